@@ -45,6 +45,8 @@ class SignatureExchange:
         chain = self._chains.get(chain_id)
         if chain is None or state.sign_bytes is None or state.signature is None:
             return None
+        if state is chain.signatures.last:
+            return state  # It was made here, or verified before.
         try:
             place = place_of(state.sign_bytes)
         except SignBytesError:

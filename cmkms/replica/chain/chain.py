@@ -74,6 +74,8 @@ class ReplicaChain(ChainState):
         self._rosters = 0
         self.has_changed = True
         """Whether another replica or its nodes reported something new about this chain."""
+        self.next_check = 0
+        """The heartbeat at which it is checked at the latest."""
         self._checked: tuple[GuardRecord | None, SignState | None] = None, None
         self.key_moves: Final = KeyHandover(self, services.seen, services.log)
         self.on_chain: Final = OnChainSignatures(self, self.key_moves, services)

@@ -36,8 +36,8 @@ from cmkms.replica.rotated_keys import new_key_note, retired_addresses, retired_
 
 RELEASED_EVERY_SECONDS: Final = 1.0
 """How often the last released signature is written: off the signing path, and an old one costs nothing."""
-_BETWEEN_SECONDS: Final = 0.1
-"""Between the files of two chains. Each takes the disk as long as several votes."""
+_RELEASED_AT_ONCE: Final = 2
+"""Chains whose file is written at a time; they take turns. Each file takes the disk as long as several votes."""
 AGAIN_SECONDS: Final = 5.0
 """After which a chain is tried again that could not be opened, or not with its new settings."""
 REFUSED_AGAIN_SECONDS: Final = 600.0
@@ -172,10 +172,10 @@ class ServedChains:
             await asyncio.sleep(RELEASED_EVERY_SECONDS)
             for nodes in self.nodes.values():
                 nodes.leave_former()
-            for served in tuple(self.served.values()):
-                if served.has_news:
-                    await asyncio.to_thread(served.keep_released, self._log)
-                    await asyncio.sleep(_BETWEEN_SECONDS)
+            unwritten = [served for served in self.served.values() if served.has_news]
+            for served in sorted(unwritten, key=lambda served: served.written_at)[:_RELEASED_AT_ONCE]:
+                served.written_at = time.monotonic()
+                await asyncio.to_thread(served.keep_released, self._log)
 
     def statuses(self) -> tuple[ChainStatus, ...]:
         """Return every configured chain's status, in the order of the configuration; those with a mistake come last."""

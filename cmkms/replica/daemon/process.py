@@ -67,6 +67,8 @@ CONFIG_SECONDS: Final = 2.0
 """How often config.toml is checked for changes. A command that has changed it does not wait for this."""
 HISTORY_SECONDS: Final = 2.0
 """How often the history compares the status with the one before."""
+CALM_HISTORY_SECONDS: Final = 10.0
+"""The same while every chain is signed and nothing happens. The status of 100 chains delays votes by 30 ms."""
 REMINDER_SECONDS: Final = 60.0
 SIGNING_FIRST_SECONDS: Final = 1.0
 """How long HTTP waits for a replica that cannot sign yet. After that the page is served, because it says why."""
@@ -434,11 +436,16 @@ class _Replica:
         history, reported = self._history, RepeatFilter()
         await asyncio.to_thread(history.load)
         history.note("note", f"{self._config.id} was started (cmkms {__version__})")
+        replica, changes, calm_until = self._runner.replica, 0, 0.0
         while True:
-            for other in self._runner.replica.others:
+            for other in replica.others:
                 if other.node_info is not None:
                     history.maintain(other.node_info.maintenance)
-            history.record_changes(self.status(), self._recent.sync_seconds)
+            if replica.changes != changes or not history.is_written or time.monotonic() >= calm_until:
+                status, changes = self.status(), replica.changes
+                history.record_changes(status, self._recent.sync_seconds)
+                is_calm = all(chain.can_sign and status.served(chain) for chain in status.chains)
+                calm_until = time.monotonic() + CALM_HISTORY_SECONDS if is_calm else 0.0
             try:
                 if not history.is_written:
                     await asyncio.to_thread(history.write)

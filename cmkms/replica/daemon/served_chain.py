@@ -169,6 +169,7 @@ class ServedChain:
         self._recent = recent
         self._refusals: Counter[str] = Counter()
         self._released = chain.opened.released  # The signature that is on disk.
+        self.written_at = 0.0
         self._asked: list[PolledNode] = []
         self._can_sign = False
         self._since = time.time()
