@@ -31,6 +31,8 @@ from tests.ports import free_port
 
 REPLICAS = 3
 READY_SECONDS = 180.0
+SETTLE_SECONDS = 4.0
+"""After its first signature, a replica still loads its HTTP server."""
 _TICKS = os.sysconf("SC_CLK_TCK")
 
 
@@ -116,6 +118,7 @@ async def measure(chains: int, a_second: float, seconds: float) -> dict[str, flo
             )
             await asyncio.gather(*first)
             ready, pause, taken = time.monotonic() - begun, chains / a_second, list[float]()
+            await asyncio.sleep(SETTLE_SECONDS)
             used, begun = cluster.cpu_seconds(), time.monotonic()
             votes = max(2, round(seconds / pause))
             delays = (pause * number / chains for number in range(chains))

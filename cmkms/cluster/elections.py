@@ -96,7 +96,6 @@ class LeaderElection:
             self._schedule_first(now)
 
     def link_up(self, member: str, now: float) -> None:
-        """A voter is connected."""
         self._linked.add(member)
         self._refused.discard(member)
         if self._gone == member:
@@ -141,7 +140,6 @@ class LeaderElection:
         self._defer(now, _VOTE_STEPS)
 
     def won(self, now: float) -> None:
-        """This member was elected."""
         self._leader = self._gone = None
         self._quiet_until = now
         self._granted.clear()
@@ -155,9 +153,7 @@ class LeaderElection:
         self._due_at = now
 
     def handed_over(self, successor: str, now: float) -> None:
-        """This member transferred the leadership: it does not campaign for a while, unless the successor
-        disconnects.
-        """
+        """This member transferred the leadership: it does not campaign for a while, if the successor stays."""
         self._successor = successor
         self._not_before = now + _HANDED_OVER_STEPS * self._timing.stagger
         self._due_at = now + self._random_between(self._timing.election_min, self._timing.election_max)

@@ -75,7 +75,6 @@ class OwnLease:
         self._update_latest()
 
     def end(self) -> None:
-        """End the lease immediately."""
         self.term = None
         self._acknowledged.clear()
         self._update_latest()
@@ -121,7 +120,6 @@ class OwnLease:
         return Lease(self._me, self.term, min(self._latest, now) + self._timing.lease)
 
     def holds(self, now: float) -> bool:
-        """Return whether this replica has the lease at `now`."""
         return self.term is not None and now < self._latest + self._timing.lease
 
     def defended(self, now: float) -> bool:

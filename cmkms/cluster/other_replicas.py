@@ -54,9 +54,7 @@ class OtherReplica(Struct):
     """See `NewKey`."""
 
     def update_node_info(self, surroundings: NodeInfo) -> frozenset[str]:
-        """Store what the replica reports about its keys and nodes. Returns the chains that it began or ceased to
-        serve.
-        """
+        """Store what it reports about its keys and nodes. Returns the chains that it began or ceased to serve."""
         self.node_info, nodes = surroundings, defaultdict[str, list[NodeSeen]](list)
         for node in surroundings.nodes:
             nodes[node.chain_id].append(node)
@@ -92,7 +90,6 @@ class OtherReplicas(Struct):
         return self._connected.get(member)
 
     def up(self, member: str, identity: bytes, hello: Hello) -> OtherReplica:
-        """Add a replica: its session began."""
         guards = {claim.chain_id: claim for claim in hello.guards}
         other = OtherReplica(member, identity, hello.release, self.clock(), guards)
         self._connected[member] = other
@@ -100,7 +97,6 @@ class OtherReplicas(Struct):
         return other
 
     def down(self, member: str) -> None:
-        """Remove a replica: its session ended."""
         self._connected.pop(member, None)
 
     @property
@@ -193,7 +189,6 @@ class OtherReplicas(Struct):
         return chain_id in other.status.able
 
     def reaches(self, member: str) -> bool:
-        """See `Routes.reaches`."""
         return member in self._connected
 
     def route(self) -> Route:
@@ -213,7 +208,6 @@ class OtherReplicas(Struct):
         return NoLeader("no replica is the leader: an election is under way", cut_off=False)
 
     def detour(self, way: ViaPeer) -> ViaPeer | None:
-        """See `Routes.detour`."""
         for member, status in self._recently_heard():
             if member != way.leader and way.leader in status.hears:
                 return ViaPeer(member, way.leader, way.term)

@@ -142,11 +142,9 @@ class Raft(SyncObj):
         self._store_vote()
 
     def connect(self, member: str) -> None:
-        """A member is connected."""
         self._SyncObj__onNodeConnected(self._members[member])
 
     def disconnect(self, member: str) -> None:
-        """A member is disconnected."""
         self._SyncObj__onNodeDisconnected(self._members[member])
 
     def set_voters(self, members: Collection[str]) -> None:

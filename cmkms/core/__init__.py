@@ -1,3 +1,1 @@
-"""The core: everything that prevents a double signature. From outside it imports only errors, files, JSON and
-limits.
-"""
+"""The core: everything that prevents a double signature. It imports nothing else of cmkms."""

@@ -29,9 +29,7 @@ class SecretFileError(OperatorError):
 
 
 class CredentialError(OperatorError):
-    """A PIN or a secret is wrong. It must not be tried again, because after a few attempts all its users are locked
-    out.
-    """
+    """A PIN or a secret is wrong. It is not tried again, because a few attempts lock all its users out."""
 
 
 class AlreadyThereError(OperatorError):
@@ -47,9 +45,7 @@ class UnavailableError(CmkmsError):
 
 
 class RefusedError(UnavailableError):
-    """A store refuses, and it is not known for how long: a role that is locked for minutes looks like one without a
-    policy.
-    """
+    """A store refuses, for an unknown time: a role that is locked for minutes looks like one without a policy."""
 
 
 class PeerError(CmkmsError):

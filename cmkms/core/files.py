@@ -1,6 +1,4 @@
-"""Reads and writes files: with a limit, and so that a power cut leaves either the complete old file or the complete
-new one.
-"""
+"""Reads files with a limit. Writes them so that a power cut leaves the whole old file or the whole new one."""
 
 from __future__ import annotations
 
@@ -89,9 +87,7 @@ def create_durably(path: Path, data: bytes) -> None:
 
 @contextmanager
 def _written_beside(path: Path, data: bytes, mode: int) -> Generator[Path]:
-    """Provide a temporary file beside `path` with `data` on disk. The caller names it, and then the name is made
-    durable.
-    """
+    """Yield a temporary file beside `path` with `data` on disk. The name that the caller gives it is durable."""
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}.tmp")
     try:
         try:
@@ -191,5 +187,4 @@ def why_unreadable(path: Path, error: OSError) -> str:
 
 
 def too_long(path: Path, found: os.stat_result, max_bytes: int) -> str:
-    """Return the error for a file that is too long."""
     return f"{path}: {found.st_size} bytes long, expected at most {max_bytes}; is it the right file?"

@@ -1,6 +1,4 @@
-"""Reads JSON and MessagePack from a file or a socket. Every error is a ValueError, also for data that is nested too
-deeply.
-"""
+"""Reads JSON and MessagePack. Every error is a ValueError, also for data that is nested too deeply."""
 
 from __future__ import annotations
 
@@ -17,7 +15,6 @@ _Form = TypeVar("_Form")
 def read_json(
     text: bytes | str, object_pairs_hook: Callable[[list[tuple[str, Any]]], dict[str, Any]] | None = None
 ) -> Any:
-    """Return the text as plain values. Raises ValueError."""
     try:
         return json.loads(text, object_pairs_hook=object_pairs_hook)
     except RecursionError:
@@ -25,7 +22,6 @@ def read_json(
 
 
 def read_json_as(text: bytes | str, form: type[_Form]) -> _Form:
-    """Return the text as a value of this type. Raises ValueError."""
     try:
         return decode(text, type=form)
     except RecursionError:
@@ -33,7 +29,6 @@ def read_json_as(text: bytes | str, form: type[_Form]) -> _Form:
 
 
 def unpack(decoder: Decoder[_Form], data: bytes) -> _Form:
-    """Return the MessagePack value of the decoder's type. Raises ValueError."""
     try:
         return decoder.decode(data)
     except RecursionError:

@@ -28,7 +28,6 @@ def is_service() -> bool:
 
 
 def is_contained() -> bool:
-    """Return whether this process runs in a container."""
     return "KUBERNETES_SERVICE_HOST" in os.environ or any(path.exists() for path in _ENGINES)
 
 

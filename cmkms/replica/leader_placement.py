@@ -20,9 +20,7 @@ from cmkms.replica.chain.chain import ReplicaChain
 LOOK_SECONDS: Final = 0.4
 """How often a leader without a node compares where requests come from. A transfer takes one or two round trips."""
 LOOK_BESIDE_A_NODE_SECONDS: Final = 10.0
-"""The same for a leader with a node. The node may be quiet for a moment: if a chain has two nodes, both send
-requests.
-"""
+"""The same for a leader with a node, which may be quiet for a moment: of two nodes, both send requests."""
 LOOK_AFTER_REQUEST_SECONDS: Final = 2.0
 """The same after an operator chose the leader."""
 MIN_ASKED: Final = 4
@@ -40,9 +38,7 @@ class LeaderPlacement:
         nodes: Callable[[], int],
         unserved: frozenset[str] = frozenset(),
     ) -> None:
-        """`nodes` returns the number of nodes that are served here. `unserved`: the chains that could not be opened
-        here.
-        """
+        """`nodes` counts the nodes that are served here. `unserved`: the chains that could not be opened here."""
         self._unserved = unserved
         self._chains = chains
         self._others = others
@@ -162,9 +158,7 @@ class LeaderPlacement:
         return {name for name in names if not later or number_of(name) >= signed.get(chain_of(name), 1)}
 
     def handover_target(self) -> str:
-        """Return the replica that should get the leadership now; empty if this one is the best, or if it is too
-        early.
-        """
+        """Return the replica that should lead now; empty if this one is the best, or if it is too early."""
         now = self._clock()
         if now - self._looked < LOOK_SECONDS or (now - self._looked < LOOK_BESIDE_A_NODE_SECONDS and self._nodes()):
             return ""

@@ -56,14 +56,11 @@ class UnsharedKey(SigningKey):
         self._key: Final = GuardedKey(key_hash(key.type_name, key.pub_key), signs_of(key))
 
     def sign(self, granted: Granted, take: Take) -> None:
-        """See `SigningKey.sign`."""
         self._key.sign_vote(granted, take)
 
     def extend(self, request: SignVoteRequest, granted: bytes, signature: bytes, take: Take) -> None:  # noqa: ARG002
-        """See `SigningKey.extend`."""
         vote = request.vote
         self._key.sign_other(extension_sign_bytes(request.chain_id, vote.height, vote.round, vote.extension), take)
 
     def sign_raw_bytes(self, request: SignRawBytesRequest, take: Take) -> None:
-        """See `SigningKey.sign_raw_bytes`."""
         self._key.sign_other(raw_sign_bytes(request), take)

@@ -78,9 +78,7 @@ class MajorityQuorum:
         self.on_granted: Callable[[float], None] | None = None
         """Called with the seconds from the question to the majority."""
         self.on_blocked: Callable[[HRS], None] | None = None
-        """Called repeatedly while a vote waits for a disconnected guard, because others have accepted
-        something else.
-        """
+        """Called repeatedly while a vote waits for a disconnected guard, because others hold another one."""
 
     def _in_order(self, members: list[str]) -> list[str]:
         """Put the own guard after the others that it needs for a majority, so that they write at the same time."""
@@ -121,9 +119,7 @@ class MajorityQuorum:
         self._start(vote)
 
     def forget(self, hrs: HRS) -> None:
-        """No request for the vote at this place is pending. Some guards may have accepted it, so read their watermarks
-        again.
-        """
+        """No request for this vote is pending. Some guards may have accepted it, so read their watermarks."""
         vote = self._votes.get(hrs)
         if vote is not None:
             self._close(vote)

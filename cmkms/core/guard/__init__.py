@@ -1,3 +1,1 @@
-"""One guard: what it accepts (`decide.py`), and the file that has the vote before the answer leaves
-(`record_file.py`).
-"""
+"""One guard: what it accepts (`decide.py`), and the file that has each vote first (`record_file.py`)."""

@@ -62,19 +62,15 @@ class AcceptRequest(Struct, frozen=True):
 
     @property
     def chain_id(self) -> str:
-        """The chain in the sign-bytes."""
         return place_of(self.sign_bytes)[0]
 
     @property
     def hrs(self) -> HRS:
-        """Height, round and step in the sign-bytes."""
         return place_of(self.sign_bytes)[1]
 
 
 class Accepted(Struct, frozen=True):
-    """The guard has exactly these bytes at this height/round/step. `advances`: they are new, and `Guard.accept`
-    writes them first.
-    """
+    """The guard has exactly these bytes here. `advances`: they are new, and `Guard.accept` writes them first."""
 
     advances: bool
 
@@ -92,9 +88,7 @@ class Conflict(Struct, frozen=True):
 
 
 class Sealed(Struct, frozen=True):
-    """The guard is blocked up to this height/round/step. If that is the end of a height above its watermark, it
-    skips that height.
-    """
+    """The guard is blocked up to this place. If that ends a height above its watermark, it skips that height."""
 
     hrs: HRS
 

@@ -72,7 +72,6 @@ class OpenFile:
             raise OSError(f"{path} is not a regular file")
 
     def read(self, offset: int, length: int) -> bytes:
-        """Read up to `length` bytes."""
         return os.pread(self._descriptor, length, offset)
 
     def write(self, offset: int, data: bytes) -> None:

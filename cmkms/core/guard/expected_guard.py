@@ -79,20 +79,17 @@ class ExpectedGuard(Struct, frozen=True):
         return ""
 
     def is_of(self, files: GuardLocation) -> bool:
-        """Return whether this is the marker of that chain, key and replica. Only then the other members may be
-        asked.
-        """
+        """Return whether it is of this chain, key and replica. Only then the other members may be asked."""
         own = self.member(files.member_id)
         expected = roster_hash(files.chain_id, files.key_hash, self.link, self.members)
         return own is not None and own.identity == files.identity and expected == self.roster_id.hash
 
     def member(self, member_id: str) -> Member | None:
-        """Return the member of that id, None if there is none."""
         return next((member for member in self.members if member.id == member_id), None)
 
 
 def read_expected_guard(path: Path) -> ExpectedGuard | None:
-    """Read a marker; None if there is none. Raises MarkerError for an unreadable one."""
+    """Read a marker; None if there is none. Raises ExpectedGuardError for an unreadable one."""
     try:
         return _parse(read_json(read_bounded(path, _MAX_MARKER_BYTES)))
     except FileNotFoundError:
@@ -115,7 +112,6 @@ def _parse(fields: dict[str, Any]) -> ExpectedGuard:
 
 
 def readable_expected_guard(path: Path) -> ExpectedGuard | None:
-    """Read a marker; None if there is none, or if it is unreadable."""
     try:
         return read_expected_guard(path)
     except ExpectedGuardError:
@@ -123,14 +119,13 @@ def readable_expected_guard(path: Path) -> ExpectedGuard | None:
 
 
 def render_expected_guard(marker: ExpectedGuard, chain_id: str) -> bytes:
-    """Write a marker as JSON."""
     fields: dict[str, Any] = {
         "format": _FORMAT,
         "chain_id": chain_id,
         "generation": marker.roster_id.number,
         "generation_hash": marker.roster_id.hash.hex(),
         "previous_hash": marker.link.hex(),
-        "members": render_members(marker.members),
+        "members": [{"id": m.id, "identity": m.identity.hex(), "nonce": m.nonce.hex()} for m in marker.members],
     }
     return (json.dumps(fields, indent=2) + "\n").encode()
 
@@ -149,9 +144,7 @@ def write_expected_guard(
 
 
 def write_founders(files: GuardLocation, disk: Disk, record: GuardRecord, members: tuple[Member, ...]) -> None:
-    """Write the members with which the guard in `record` will be bound, in the form of a marker. Durable. Raises
-    DiskError.
-    """
+    """Write the members with which this guard will be bound, in the form of a marker. Durable. Raises DiskError."""
     _write(files.founders_file, files, disk, record, ExpectedGuard(record.roster_id, NO_ROSTER.hash, members))
 
 
@@ -165,11 +158,6 @@ def _write(path: Path, files: GuardLocation, disk: Disk, record: GuardRecord, ma
     if why := marker.mismatch(record):
         raise BrokenInvariantError(f"{path} would not fit its guard: {why}")
     disk.create(path, render_expected_guard(marker, files.chain_id))
-
-
-def render_members(members: tuple[Member, ...]) -> list[dict[str, str]]:
-    """Return members in their JSON form, in their order."""
-    return [{"id": member.id, "identity": member.identity.hex(), "nonce": member.nonce.hex()} for member in members]
 
 
 def parse_members(fields: list[dict[str, Any]]) -> tuple[Member, ...]:

@@ -91,9 +91,7 @@ class Guard:
         self.opened_at: Final = 0 if file is None else file.opened_at
         """The sequence number of its file at the start."""
         self.on_disabled: Callable[[str, bool], None] | None = None
-        """Called when it is disabled, with the reason, and whether the disk failed. Then no guard on that disk can
-        be trusted.
-        """
+        """Called with the reason, and whether the disk failed. No guard on a failed disk can be trusted."""
         self._load()
 
     def _load(self) -> None:
@@ -111,7 +109,6 @@ class Guard:
 
     @property
     def phase(self) -> GuardPhase:
-        """The present phase of its life."""
         record = self.record
         if self.refused:
             return GuardPhase.REFUSED
@@ -172,8 +169,7 @@ class Guard:
             self.doubts.load_liveness(open_note(record.nonce, self.opened_at))
 
     def check_for_doubt(self, *, is_served: bool) -> None:
-        """Check whether this guard may have forgotten something, and whether the others know it. Called a few times per
-        second.
+        """Check whether this guard may have forgotten something, and whether the others know it. Called each second.
 
         `is_served`: whether a node is connected to any replica.
         """
@@ -335,7 +331,7 @@ class Guard:
     def _member(self, record: GuardRecord) -> Member:
         return Member(self._files.member_id, self._files.identity, record.nonce)
 
-    # ---------------------------------------------------------------------------------------------------------- telling
+    # ----------------------------------------------------------------------------------------------------------- status
 
     def claim(
         self,

@@ -19,9 +19,7 @@ _FORM: Final = struct.Struct(">Q")
 
 
 class LivenessMarker:
-    """The note of one guard file, named by its nonce. It is locked, so a process with a copy of the file cannot use
-    it.
-    """
+    """The note of one guard file, named by its nonce. Its lock keeps a process with a copied file from using it."""
 
     def __init__(self, nonce: bytes, sequence: int, folder: Path = FOLDER) -> None:
         """`sequence`: that of the file when it was opened."""

@@ -81,7 +81,8 @@ def survey(data: bytes) -> Survey:
             newest.append(best)
             rot = rot or _misplaced(slot, records)
     if not rot:
-        rot = _inconsistent(newest[0], newest[1])
+        older, newer = sorted(newest, key=lambda record: record.sequence)
+        rot = _not_a_successor(older, newer)
     return Survey(_highest(newest), rot, tuple(damage))
 
 
@@ -174,9 +175,7 @@ class GuardFile:
         return opened
 
     def write(self, record: GuardRecord) -> None:
-        """Make `record` durable. It must follow the present one. Raises DiskError; the file cannot be used any more
-        then.
-        """
+        """Make `record` durable; it must follow the present one. After a DiskError the file cannot be used."""
         if not self._usable:
             raise DiskError(f"the guard file {self._path} has failed before")
         why = _not_a_successor(self.record, record)
@@ -237,12 +236,6 @@ def _misplaced(slot: int, records: list[GuardRecord]) -> str:
     return ""
 
 
-def _inconsistent(one: GuardRecord, other: GuardRecord) -> str:
-    """Return why two slots cannot be successive states of one guard; empty if they can."""
-    older, newer = sorted((one, other), key=lambda record: record.sequence)
-    return _not_a_successor(older, newer)
-
-
 def _not_a_successor(older: GuardRecord, newer: GuardRecord) -> str:
     """Return why `newer` cannot be the next state after `older`; empty if it can.
 
@@ -263,9 +256,7 @@ def _not_a_successor(older: GuardRecord, newer: GuardRecord) -> str:
 
 
 def _is_lowered(older: GuardRecord, newer: GuardRecord) -> bool:
-    """Whether it enters another roster, blocked and not armed yet. That roster defines where it starts
-    (`Guard._enter`).
-    """
+    """Whether it enters another roster, blocked and unarmed. That roster says where it starts (`Guard._enter`)."""
     return newer.roster_id != older.roster_id and newer.sign_bytes is None and not newer.armed
 
 

@@ -121,7 +121,7 @@ def encode_record(record: GuardRecord) -> bytes:
     body = _LAYOUT.pack(
         _MAGIC,
         _VERSION,
-        _flags(record),
+        (_ARMED if record.armed else 0) | (_SEALED if record.sign_bytes is None else 0),
         len(chain_id),
         chain_id,
         len(member_id),
@@ -199,11 +199,6 @@ def _unpack(data: bytes) -> GuardRecord:
         )
     except ValueError as error:
         raise RecordDamagedError(f"a field is out of range ({error})") from error
-
-
-def _flags(record: GuardRecord) -> int:
-    armed = _ARMED if record.armed else 0
-    return armed | (_SEALED if record.sign_bytes is None else 0)
 
 
 def _fit(what: str, data: bytes, limit: int) -> bytes:

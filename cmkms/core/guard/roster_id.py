@@ -47,7 +47,6 @@ class Member(Struct, frozen=True):
 
 
 def majority(count: int) -> int:
-    """Return how many of `count` are a majority."""
     return count // 2 + 1
 
 

@@ -43,9 +43,7 @@ class Outranked(Struct, frozen=True):
 
 
 class Answered(Struct, frozen=True):
-    """A guard's answer to an `Accept`. `digest`: the hash of the requested bytes. `sequence`: that of the durable
-    record.
-    """
+    """The answer to an `Accept`. `digest`: the hash of the requested bytes. `sequence`: of the durable record."""
 
     rpc: int
     chain_id: str
@@ -66,9 +64,7 @@ class Peek(Struct, frozen=True):
 
 
 class Peeked(Struct, frozen=True):
-    """A guard's durable watermark. Without `sign_bytes`, its place is blocked. `usable`: the guard is armed and not
-    disabled.
-    """
+    """A guard's durable watermark, blocked without `sign_bytes`. `usable`: it is armed and not disabled."""
 
     rpc: int
     term: int

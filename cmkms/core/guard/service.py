@@ -11,12 +11,12 @@ from typing import Final, Protocol
 
 from cmkms.core.guard.decide import AcceptRequest, Decision, Refused, RefusedBecause
 from cmkms.core.guard.record_format import GuardRecord
-from cmkms.core.guard.roster_id import NO_ROSTER, NONCE_BYTES
+from cmkms.core.guard.roster_id import NO_ROSTER
 from cmkms.core.guard.rpc import Accept, Answered, Outranked, Peek, Peeked, digest_of
+from cmkms.core.guard.status import NO_NONCE
 from cmkms.core.votes.hrs import NEVER
 
 MAX_TERM: Final = 2**63 - 1
-_NO_NONCE: Final = bytes(NONCE_BYTES)
 
 
 class ServiceGuard(Protocol):
@@ -50,9 +50,7 @@ class GuardService:
         self._term = 0
 
     def accept(self, request: Accept) -> Answered:
-        """Answer an accept. ACCEPTED means that it is durable. Raises SignBytesError for bytes that are no vote or
-        proposal.
-        """
+        """ACCEPTED means that it is durable. Raises SignBytesError for bytes that are no vote or proposal."""
         asked = AcceptRequest(request.key_hash, request.roster_id, request.sign_bytes)
         verdict: Decision | Outranked
         if request.term < self._term and request.term < (newest := self._newest_term()):
@@ -70,7 +68,7 @@ class GuardService:
             request.roster_id,
             asked.hrs,
             digest_of(request.sign_bytes),
-            record.nonce if record is not None else _NO_NONCE,
+            record.nonce if record is not None else NO_NONCE,
             record.sequence if record is not None else 0,
             verdict,
         )
@@ -80,26 +78,13 @@ class GuardService:
         """The number of writes of the guard."""
         return 0 if self._guard.record is None else self._guard.record.sequence
 
-    def answer(self, leader: str, question: object) -> Answered | Peeked | None:  # noqa: ARG002 - all leaders get the same answer
-        """Answer a leader; None for other messages. Raises SignBytesError for bytes that are no vote or proposal."""
-        match question:
-            case Accept():
-                return self.accept(question)
-            case Peek():
-                return self.peek(question)
-            case _:
-                return None
-
-    def peer_down(self, leader: str) -> None:
-        """A session ended. Nothing depends on it."""
-
     def peek(self, request: Peek) -> Peeked:
         """Return the durable watermark, and remember the term of the leader that asked."""
         self._term = max(self._term, request.term)
         record = self._guard.record
         if record is None:
             return Peeked(
-                request.rpc, request.term, self._chain_id, NO_ROSTER, _NO_NONCE, 0, usable=False, hrs=NEVER,
+                request.rpc, request.term, self._chain_id, NO_ROSTER, NO_NONCE, 0, usable=False, hrs=NEVER,
                 sign_bytes=None,
             )  # fmt: skip
         return Peeked(

@@ -43,9 +43,7 @@ LIFE: Final = {
     (GuardPhase.BOUND, GuardPhase.ARMED): "all members are ready, or it takes the list that was elected",
     (GuardPhase.ARMED, GuardPhase.BOUND): "its operators replace members: it promises to accept nothing more",
 }
-"""The steps in the life of a guard's file, and when they happen. In any phase, a failed disk or a forgotten vote
-disables it.
-"""
+"""The steps in the life of a guard's file. In any phase, a failed disk or a forgotten vote disables it."""
 
 
 class GuardStatus(Struct, frozen=True):
@@ -112,7 +110,6 @@ class GuardStatus(Struct, frozen=True):
         return self.hrs > hrs or hrs.height <= self.skipped or is_too_far
 
     def answers_for(self, roster_id: RosterId) -> bool:
-        """Return whether this guard answers for that roster."""
         return self.phase is GuardPhase.ARMED and self.roster_id == roster_id
 
 
@@ -140,5 +137,4 @@ class ObservedGuard(Struct, frozen=True):
 
 
 def short_reason(reason: str) -> str:
-    """Cut a reason to the length that a status may have."""
     return reason.encode("utf-8", "replace")[:MAX_REASON_BYTES].decode(errors="ignore")

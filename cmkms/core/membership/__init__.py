@@ -1,3 +1,1 @@
-"""Decides whose guards count: how the first ones start together, and how they choose the next ones. The rules are
-pure.
-"""
+"""Decides whose guards count: how the members choose the next ones."""

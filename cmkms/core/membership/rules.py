@@ -32,9 +32,7 @@ from cmkms.core.guard.roster_id import Member
 from cmkms.core.votes.hrs import HRS, NEVER, just_below
 
 OLD_BALLOT: Final = 1
-"""Releases without rosters had no ballots. Each of their guards moved to a change by itself, which counts as a vote
-here.
-"""
+"""Releases without rosters had no ballots. A guard that moved to a change then has voted in this one."""
 FIRST_BALLOT: Final = OLD_BALLOT + 1
 MOST_BALLOTS_AT_ONCE: Final = 1_000
 """A member raises its ballot by at most so much at once. So one false message cannot use up all numbers."""
@@ -113,9 +111,7 @@ def where_it_begins(members: int, needed: int, reported: Iterable[Watermark], si
 
 
 def may_follow(roster: Roster, ballot: int, statements: Iterable[Statement], plan: Plan, signed: HRS = NEVER) -> Roster:
-    """Return the only roster that a leader with the plan `plan` may propose after these statements. Raises
-    RosterError.
-    """
+    """Return the only roster that a leader with `plan` may propose after these statements. Raises RosterError."""
     ids = {member.id for member in roster.members}
     made = {said.member_id: said for said in statements if said.member_id in ids and said.ballot == ballot}
     if len(made) < roster.needed:
@@ -179,7 +175,6 @@ def _bound_by(plan: Plan) -> tuple[frozenset[Member], HRS | None]:
 
 
 def plan_of(roster: Roster) -> Plan:
-    """Return the plan of this roster."""
     lowers_to = roster.begins.hrs if roster.lowered and roster.begins is not None else None
     return Plan(roster.members, roster.needed, roster.epoch, lowers_to)
 

@@ -155,9 +155,7 @@ def signs(seed: bytes) -> Sign:
 
 
 def stands_in(signed: SignedStatement) -> GuardProgress | None:
-    """Return the progress of a guard file in this statement, without checking the signature; None if it has another
-    kind.
-    """
+    """Return the guard's progress in this statement, without checking the signature; None for another kind."""
     try:
         body = unpack(_BODY, signed.body)
     except ValueError:
@@ -228,9 +226,7 @@ def are_enough(signed: Iterable[SignedStatement], kind: type[_Said], roster: Ros
 
 
 def statements(signed: Iterable[SignedStatement], roster: Roster, ballot: int) -> list[Statement]:
-    """Return the statements of members that promised this ballot. A vote counts only with the agreements that it
-    needed.
-    """
+    """Return the statements of members that promised this ballot. A vote counts only with its agreements."""
     found: list[Statement] = []
     for member, said in _each(signed, Promise, roster, roster.members):
         voted = said.voted
@@ -389,9 +385,7 @@ class PromiseRecord(Struct, frozen=True):
 
 
 class MembershipProof(Struct, frozen=True):
-    """A roster in force, with its proof: the votes of the members of the roster before. `approvals`: the operators'
-    approvals.
-    """
+    """A roster in force, with the votes of the members before as its proof, and the operators' approvals."""
 
     before: Roster
     roster: Roster

@@ -72,7 +72,6 @@ class CanonicalMessage(Struct, frozen=True):
     chain_id: str
 
     def with_timestamp(self, timestamp: Timestamp) -> CanonicalMessage:
-        """Return the same message with another timestamp."""
         return replace(self, timestamp=timestamp)
 
 
@@ -181,9 +180,7 @@ def _chain_id(number: int, chain_id: str) -> bytes:
 
 
 class _Fields:
-    """The fields of one message by number. The last of several counts: encoding it again shows that it is not
-    canonical.
-    """
+    """The fields of one message by number. The last of several counts; encoding it again reveals the others."""
 
     __slots__ = ("_values",)
 

@@ -81,7 +81,6 @@ def block_id_field(number: int, block: BlockID) -> bytes:
 
 @lru_cache(maxsize=16)
 def timestamp_field(number: int, time: Timestamp) -> bytes:
-    """Return a timestamp."""
     return message_field(number, varint_field(1, time.seconds) + varint_field(2, time.nanos))
 
 
@@ -96,7 +95,6 @@ class WireReader:
 
     @property
     def at_end(self) -> bool:
-        """Whether all bytes were read."""
         return self._position >= len(self._data)
 
     def uvarint(self) -> int:

@@ -48,9 +48,7 @@ class CatchUp:
         self._logged = ""
 
     def raise_guard(self, guard: Guard) -> None:
-        """Raise an armed guard to the last known signature. If its disk fails, the guard is disabled and reports
-        that.
-        """
+        """Raise an armed guard to the last known signature. If its disk fails, the guard disables itself."""
         record = guard.record
         # A guard with another member list may not know that the watermark was lowered, and would raise it again.
         signs = guard.phase is GuardPhase.ARMED and record and record.roster_id.number == self._signatures.roster_number
@@ -68,9 +66,7 @@ class CatchUp:
             return
 
     def _look_for_a_state_file(self, guard: Guard, record: GuardRecord | None) -> None:
-        """Apply the state file, and rename it once most guards know its content. Otherwise report why that is not
-        possible.
-        """
+        """Apply the state file, and rename it once most guards know its content. Otherwise report why not."""
         event, why, guard.not_taken = "a state file was laid here", "", ""
         if not self._files.state_file.exists():
             return

@@ -109,7 +109,7 @@ class ReplicaChain(ChainState):
         self._begin_with_what_is_known()
         self.report()
 
-    # ------------------------------------------------------------------------------------------------------- telling
+    # -------------------------------------------------------------------------------------------------------- status
 
     @property
     def claim(self) -> GuardStatus:
@@ -149,9 +149,7 @@ class ReplicaChain(ChainState):
 
     @property
     def activating(self) -> ActivationProgress | None:
-        """What this replica reports until the chain is active: whose guards start, and the height that a node
-        requests.
-        """
+        """Until the chain is active: whose guards start, and the height that a node requests."""
         if self.is_active:
             return None
         return ActivationProgress(self.chain_id, self._activation.members, self.asked_now)
@@ -361,9 +359,7 @@ class ReplicaChain(ChainState):
         self.reported, self.was_able = self.claim, self.is_able
 
     def catch_up(self) -> None:
-        """Raise the own guard to signatures that were made without it, and handle everything else that depends on
-        time.
-        """
+        """Raise the own guard to signatures that were made without it, and handle what depends on time."""
         if not self.is_active:
             self.asked.note(self.asked_now.height)
         if self.is_active and not self.guard.refused and not self.is_closed:
@@ -400,9 +396,7 @@ class ReplicaChain(ChainState):
         return is_skipped or len({*barred, leader}) >= majority(len(self.roster.members))
 
     def _completed(self, roster: Roster) -> Roster:
-        """Add what the hash of a first member list does not contain: with key shares, how many replicas sign
-        together.
-        """
+        """Add what the hash of a first member list lacks: with key shares, how many replicas sign together."""
         if self.sharing is None or roster.begins is not None or roster.epoch:
             return roster
         needed = self.sharing.needed_at_first(tuple(member.id for member in roster.members))
@@ -463,13 +457,11 @@ class ReplicaChain(ChainState):
             self.majority.peer_up(member)
 
     def peer_up(self, member: str) -> None:
-        """A replica is connected."""
         self.has_changed = True
         self.guards.peer_up(member)
         self.roster_change.peer_up(member)
 
     def peer_down(self, member: str) -> None:
-        """A replica is disconnected."""
         self.has_changed = True
         self.guards.peer_down(member)
         self.signer.peer_down(member)

@@ -29,18 +29,11 @@ class Guards:
         self.key: SigningKey = self._shared or UnsharedKey(chain.key)
         """Makes the signature after a majority of the guards has accepted."""
         self.raw_bytes = RawBytes(chain.chain_id, chain.config.raw_bytes, self.key)
-        self._own = (
-            own
-            if chain.sharing is None
-            else CosigningGuard(
-                own,
-                chain.sharing,
-                chain.verify,
-                services.timer,
-                self.raw_bytes.objection,
-                chain.guard,
-            )
-        )
+        self._own = own
+        self._cosigning: CosigningGuard | None = None
+        if chain.sharing is not None:
+            objection = self.raw_bytes.objection
+            self._cosigning = CosigningGuard(own, chain.sharing, chain.verify, services.timer, objection, chain.guard)
 
     def _key_in_shares(self, sharing: Sharing) -> SharedKey:
         chain, log = self._chain, self._environment.log
@@ -84,7 +77,15 @@ class Guards:
 
     def answer(self, leader: str, question: Accept | Peek | Cosign) -> Answered | Peeked | Cosigned | None:
         """Let the own guard answer a leader. Raises SignBytesError for bytes that are no vote or proposal."""
-        return self._own.answer(leader, question)
+        if self._cosigning is not None:
+            return self._cosigning.answer(leader, question)
+        match question:
+            case Accept():
+                return self._own.accept(question)
+            case Peek():
+                return self._own.peek(question)
+            case Cosign():
+                return None  # This replica has the whole key.
 
     def answered(self, member: str, identity: bytes, answer: Answered | Peeked | Cosigned) -> None:
         """Pass on the answer of a guard. The connection has proven `member` and `identity`."""
@@ -96,7 +97,6 @@ class Guards:
             self._chain.majority.answered(member, identity, reported)
 
     def peer_up(self, member: str) -> None:
-        """A replica is connected."""
         if self._shared is not None:
             self._shared.peer_up(member)
         if self._chain.majority is not None:
@@ -106,6 +106,7 @@ class Guards:
         """A replica is disconnected. Its questions are void, and others replace it."""
         if self._chain.majority is not None:
             self._chain.majority.peer_down(member)
-        self._own.peer_down(member)
+        if self._cosigning is not None:
+            self._cosigning.peer_down(member)
         if self._shared is not None:
             self._shared.peer_down(member)

@@ -38,9 +38,7 @@ class RivalSigners:
         return f"{self.names} signs with this key, too" if is_alone and self._heard else ""
 
     def check_for_rivals(self) -> None:
-        """Update `names`. A replica that signs alone stops permanently, because it may not be connected to them
-        after a restart.
-        """
+        """Update `names`. A replica that signs alone stops permanently: after a restart it may not reach them."""
         heard, now = self._heard, self._others.clock()
         if not heard:
             self._since, self.names = None, ""

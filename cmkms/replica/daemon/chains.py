@@ -64,7 +64,7 @@ class ServedChains:
         recent: RecentRequests,
         fatal: Callable[[BaseException], None],
     ) -> None:
-        """`fatal` is told of a bug."""
+        """`fatal` ends the process after a bug."""
         self._config = config
         self._identity = identity
         self._replica = replica

@@ -415,11 +415,9 @@ class _Replica:
         return NodeInfo(nodes=nodes[:MAX_NODES], page=self._page, maintenance=self._history.maintenance)
 
     def count_nodes(self) -> int:
-        """See `ProcessView`."""
         return sum(link.is_served for chain in self._chains.nodes.values() for link in chain.links)
 
     def seen(self, chain_id: str) -> tuple[NodeSeen, ...]:
-        """See `ProcessView`."""
         nodes = self._chains.nodes.get(chain_of(chain_id))
         return () if nodes is None else tuple(link.seen for link in nodes.links)
 

@@ -163,10 +163,9 @@ class ReplicaRunner:
         await self.network.stop()
 
     def later(self, delay: float, callback: Callable[[], None], /) -> asyncio.TimerHandle:
-        """See `Timer`."""
         return self._loop.call_later(delay, callback)
 
-    # ------------------------------------------------------------------------------------------------------- telling
+    # -------------------------------------------------------------------------------------------------------- status
 
     @property
     def lease(self) -> LeaseStatus | None:

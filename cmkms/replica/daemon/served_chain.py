@@ -198,7 +198,6 @@ class ServedChain:
         self.chain.guard.close()
 
     def signed(self, event: SignEvent) -> None:
-        """See `RequestObserver.signed`."""
         if event.result == "refused":
             self._refusals[event.label] += 1
         elif event.result == "gone":
@@ -253,7 +252,6 @@ class ServedChain:
         return replace(said, since=rfc3339(self._since))
 
     def status(self) -> ChainStatus:
-        """Return the chain's status."""
         chain, released, last = self.chain, self.chain.signatures.last, None
         if released is not None and released.sign_bytes is not None and released.signature is not None:
             hrs = released.hrs

@@ -85,9 +85,7 @@ class Signing:
     """One message with the commitments of all its signers."""
 
     def __init__(self, group_key: bytes, message: bytes, signatories: Signatories, roster: bytes = b"") -> None:
-        """`roster`: shares for different rosters never make a signature. Raises ValueError unless the signatories are
-        in order.
-        """
+        """Shares for different rosters never make a signature. Raises ValueError for signatories out of order."""
         self._group_key = group_key
         self._message = message
         self._commitments = dict(signatories)

@@ -78,9 +78,7 @@ class SharedKey(SigningKey):
         timer: Timer,
         blame: Callable[[str], None],
     ) -> None:
-        """`ask` sends to a guard, the own one included; `order` returns the guards, the quickest first; `blame` reports
-        a wrong share.
-        """
+        """`ask` sends to any guard; `order` returns them, the quickest first; `blame` reports a wrong share."""
         self._epochs = epochs
         self._verify = verify
         self._ask = ask
@@ -101,19 +99,16 @@ class SharedKey(SigningKey):
     # --------------------------------------------------------------------------------------------------- by the signer
 
     def expect(self, hrs: HRS, request: SignRequest) -> None:
-        """See `SigningKey.expect`."""
         if isinstance(request, SignVoteRequest) and wants_extension(request):
             self._expected[hrs] = request.vote.extension
 
     def sign(self, granted: Granted, take: Take) -> None:
-        """See `SigningKey.sign`."""
         # The session began when the guards were asked, and ends with the vote.
         if (session := self._sessions.get(granted.sign_bytes)) is not None:
             session.takes.append(take)
             self._finish(session)
 
     def extend(self, request: SignVoteRequest, granted: bytes, signature: bytes, take: Take) -> None:
-        """See `SigningKey.extend`."""
         extension = request.vote.extension
         message = extension_of(granted, extension)
         if message is None:
@@ -137,7 +132,6 @@ class SharedKey(SigningKey):
         self._request_shares(session)
 
     def forget(self, hrs: HRS) -> None:
-        """See `SigningKey.forget`."""
         self._expected.pop(hrs, None)
         for session in [
             session for session in self._sessions.values() if session.hrs == hrs and isinstance(session.about, Accept)
@@ -190,7 +184,6 @@ class SharedKey(SigningKey):
         return None if answer_to_quorum is None or answer_to_quorum.rpc == _FOR_SHARES else answer_to_quorum
 
     def peer_up(self, member: str) -> None:
-        """A replica is connected."""
         self._connected.add(member)
         for session in [session for session in self._sessions.values() if not session.signatures]:
             self._request_shares(session)
