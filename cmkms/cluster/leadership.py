@@ -1,4 +1,4 @@
-"""Elects the leader: connects elections, lease and replicated view to pysyncobj and to the peer connections.
+"""Connects the election (`elections.py`) and the replicated view to pysyncobj and to the peer connections.
 
 Runs on the event loop, without threads or sockets. Safety does not depend on it. Any exception except a PeerError for a
 message is a bug and ends the process.
@@ -28,8 +28,7 @@ from cmkms.cluster.codec import (
     decode,
     encode,
 )
-from cmkms.cluster.elections import LeaderElection
-from cmkms.cluster.lease import Lease, OwnLease
+from cmkms.cluster.elections import Election, Lease
 from cmkms.cluster.pysyncobj_audit import check_audited
 from cmkms.cluster.raft import Raft
 from cmkms.cluster.replicated_state import LeaseTaken, View
@@ -51,12 +50,6 @@ _MAX_CALLS: Final = 1024
 
 _REPLICATE_SECONDS: Final = 0.1
 """Seconds between two messages with changes of the view; only the newest state counts."""
-
-_MAX_UNSTEADY_LEASES: Final = 2.5
-"""A leader may be without a steady lease for so many leases: longer than an election or a short network problem."""
-
-_TOO_SLOW_SECONDS: Final = 60.0
-"""If all members are too slow, each steps down at most once in this time."""
 
 
 class _Published(NamedTuple):
@@ -107,12 +100,10 @@ class Coordination:
         self._unsent: set[str] = set()
         """Names of the view that the leader has not received."""
         self._next_broadcast_at = clock()
-        self._own_lease = OwnLease(me, members, timing)
         self._raft = Raft(me, members, clock, terms, view, self._apply, self._send_message, self._leadership_changed)
         restarted = self._raft.term > 0
-        self._election = LeaderElection(me, members, timing, random.random, clock(), restarted=restarted)
+        self.election: Final = Election(me, members, timing, random.random, clock(), restarted=restarted)
         self._wakes_at = 0.0
-        self._steady_at = self._lapsed_at = self._slow_until = 0.0
         self.on_request: Callable[[str], object] = lambda _member: None
         """Called on the leader if an operator wants another member to lead."""
         self._calls: deque[Callable[[], None]] = deque()
@@ -129,13 +120,12 @@ class Coordination:
     @property
     def lease(self) -> Lease | None:
         """The current lease: this replica's own, or that of the leader whose heartbeats arrive."""
-        now = self._clock()
-        return self._election.lease(now) if self._own_lease.term is None else self._own_lease.lease(now)
+        return self.election.lease(self._clock())
 
     @property
     def leads(self) -> bool:
         """Whether this replica leads now."""
-        return self._own_lease.holds(self._clock())
+        return self.election.leads(self._clock())
 
     @property
     def led_term(self) -> int | None:
@@ -144,15 +134,6 @@ class Coordination:
         The lease itself may end between two reports, and return.
         """
         return self._published.lease_term if self._published.holder == self._me else None
-
-    def is_prompt(self, member: str) -> bool:
-        """Whether this follower has acknowledged quickly for a while, so that it can lead as well."""
-        return self._own_lease.is_prompt(member)
-
-    @property
-    def too_far(self) -> float:
-        """The longest round trip to a follower, if the lease is too short for it; else 0."""
-        return self._own_lease.too_far
 
     # ----------------------------------------------------------------------------------------------------------- events
 
@@ -202,8 +183,9 @@ class Coordination:
 
         The lease ends immediately.
         """
-        successor = self._own_lease.freshest_follower if to is None else to
-        if successor not in self._election.linked or not self._own_lease.has_heard(successor):
+        followers = self.election.followers
+        successor = next(iter(followers), "") if to is None else to
+        if successor not in self.election.linked or successor not in followers:
             return False
         self._run(lambda: self._transfer(successor))
         return True
@@ -213,7 +195,7 @@ class Coordination:
 
         A leader of an earlier release does not heed it.
         """
-        return leader in self._election.linked and self._send_message(leader, TimeoutNow(self.term))
+        return leader in self.election.linked and self._send_message(leader, TimeoutNow(self.term))
 
     def yield_leadership(self, *, aside: bool, to: str | None = None) -> None:
         """Stop leading while `aside`: transfer the leadership, preferably to `to`, and do not campaign.
@@ -257,18 +239,17 @@ class Coordination:
         if self._raft.leads and self._me not in members:
             self._raft.step_down(self.term + 1)
         self.members = members
-        self._own_lease.set_voters(present, now)
         self._raft.set_voters(present)
-        self._election.set_voters(present, now, is_new=self._me in new)
+        self.election.set_voters(present, now, is_new=self._me in new)
         for member in sorted(new & self._connected):
-            self._election.link_up(member, now)
+            self.election.link_up(member, now)
             self._raft.connect(member)
         self._campaign_when_due()
 
     def _link_up(self, member: str) -> None:
         self._connected.add(member)
         if member in self.members:
-            self._election.link_up(member, self._clock())
+            self.election.link_up(member, self._clock())
             self._raft.connect(member)
         self._send_view(member)
         self._campaign_when_due()
@@ -278,13 +259,13 @@ class Coordination:
         if member not in self.members:
             return
         self._raft.disconnect(member)
-        self._election.link_down(member, self._clock(), goodbye=goodbye)
+        self.election.link_down(member, self._clock(), goodbye=goodbye)
         self._campaign_when_due()
 
     def _port_closed(self, member: str) -> None:
         if member not in self.members:
             return
-        self._election.refuse(member, self._clock())
+        self.election.refuse(member, self._clock())
         self._campaign_when_due()
 
     def _tick(self) -> None:
@@ -295,11 +276,7 @@ class Coordination:
         self._campaign_when_due()
 
     def _check_lease(self) -> None:
-        """Step down if this replica should not lead, or cannot keep its lease.
-
-        If acknowledgements come too late, there is no lease; but the heartbeats still arrive, so no other replica
-        campaigns.
-        """
+        """Step down if this replica should not lead, or cannot keep its lease."""
         now = self._clock()
         if self.yields_leadership and self.hand_over(self._transfer_target):
             return
@@ -307,33 +284,26 @@ class Coordination:
             # It does not follow: the others have elected a leader among themselves, which this replica has not heard
             # yet.
             self._raft.step_down(self.term + 1)
-            return
-        if not self.leads:
-            self._lapsed_at = now
-        elif now >= self._lapsed_at + self._timing.lease:
-            self._steady_at = now
-        slow = now > self._steady_at + _MAX_UNSTEADY_LEASES * self._timing.lease and now > self._slow_until
-        if slow or self._own_lease.has_lost_majority(now):
-            self._slow_until = now + _TOO_SLOW_SECONDS
+        elif not self.election.check_lease(now):
             self._raft.step_down(self.term + 1)
-            self._election.handed_over("", now)
+            self.election.handed_over("", now)
 
     def _campaign_when_due(self) -> None:
         """Request pre-votes if it is time; else set a timer if that is before the next tick."""
         if self.yields_leadership or self._raft.leads or self._me not in self.members:
             return
-        now, due_at = self._clock(), self._election.due_at
+        now, due_at = self._clock(), self.election.due_at
         if due_at > now:
             if due_at < now + self._timing.tick and not now < self._wakes_at <= due_at:
                 self._wakes_at = due_at
                 self._timer(due_at - now, lambda: self._run(self._campaign_when_due))
             return
         term = self.term + 1
-        if self._election.ask(term, now):
+        if self.election.ask(term, now):
             self._raft.campaign()
             return
-        request = RequestPreVote(term, self._raft.end, self._election.gone)
-        for member in self._election.linked:
+        request = RequestPreVote(term, self._raft.end, self.election.gone)
+        for member in self.election.linked:
             self._send_message(member, request)
 
     # ------------------------------------------------------------------------------------------------------- messages
@@ -360,7 +330,7 @@ class Coordination:
             case AppendEntries() | InstallView():
                 self._handle_entries(member, message)
             case Acknowledge():
-                self._own_lease.acknowledge(member, message.term, message.sent, self._clock())
+                self.election.acknowledge(member, message.term, message.sent, self._clock())
                 self._raft.acknowledged(member, message)
             case RequestVote():
                 self._handle_vote_request(member, message)
@@ -375,26 +345,26 @@ class Coordination:
             case NewerTerm(term=term):
                 if self._raft.leads and term > self.term:
                     self._raft.step_down(term)
-                    self._election.deposed(self._clock())
+                    self.election.deposed(self._clock())
 
     def _handle_entries(self, leader: str, message: AppendEntries | InstallView) -> None:
         if message.term < self.term:
             self._send_message(leader, NewerTerm(self.term))
             return
         self._raft.follow(leader, message)
-        if self._election.leader_heartbeat(leader, message.term, self._clock()):
+        if self.election.leader_heartbeat(leader, message.term, self._clock()):
             self._rebroadcast_view()
 
     def _handle_vote_request(self, candidate: str, request: RequestVote) -> None:
         now = self._clock()
         # A transfer is valid only for the next term; a late one counts as a normal candidacy.
         transfer = request.transfer and request.term == self.term + 1
-        if self._own_lease.defended(now) or not (transfer or not self._election.hears_leader(now, candidate)):
+        if self.election.defends_lease(now) or (not transfer and self.election.hears_leader(now, candidate)):
             return
         if self._raft.vote(candidate, request):
-            self._election.voted(now)
+            self.election.voted(now)
         if transfer:
-            self._election.leader_resigned()
+            self.election.leader_resigned()
 
     def _handle_leadership_transfer(self, leader: str, request: TimeoutNow) -> None:
         if self.leads:
@@ -403,25 +373,20 @@ class Coordination:
         refuses = self.yields_leadership and self._transfer_target is None
         if refuses or self._raft.leader != leader or request.term != self.term:
             return
-        self._election.leader_resigned()
+        self.election.leader_resigned()
         self._raft.campaign(transfer=True)
 
     def _handle_pre_vote_request(self, candidate: str, request: RequestPreVote) -> None:
-        now = self._clock()
-        granted = (
-            not self._own_lease.defended(now)
-            and self._election.grants(candidate, request.refused, now)
-            and request.term > self.term
-        )
+        granted = self.election.grants(candidate, request.refused, self._clock()) and request.term > self.term
         self._send_message(candidate, AnswerPreVote(request.term, granted, self.term))
 
     def _handle_pre_vote_answer(self, member: str, answer: AnswerPreVote) -> None:
         now = self._clock()
-        if self._raft.leads or self._election.hears_leader(now):
+        if self._raft.leads or self.election.hears_leader(now):
             return
         if answer.own_term > self.term:
             self._raft.step_down(answer.own_term)
-        elif answer.granted and answer.term == self.term + 1 and self._election.granted(member, answer.term, now):
+        elif answer.granted and answer.term == self.term + 1 and self.election.granted(member, answer.term, now):
             self._raft.campaign()
 
     # ------------------------------------------------------------------------------------------------------ leadership
@@ -430,20 +395,17 @@ class Coordination:
         """Update the election state. This must not call pysyncobj, which is in the middle of the change."""
         now = self._clock()
         if leads:
-            self._steady_at = self._lapsed_at = now
-            self._own_lease.begin(self.term, now)
-            self._election.won(now)
+            self.election.won(self.term, now)
             self._rebroadcast_view()
         else:
-            self._own_lease.end()
-            self._election.lost(now)
+            self.election.lost(now)
 
     def _transfer(self, successor: str) -> None:
         if self._raft.leads:
             self._send_view(successor)
             self._send_message(successor, TimeoutNow(self.term))
             self._raft.step_down(self.term + 1)
-            self._election.handed_over(successor, self._clock())
+            self.election.handed_over(successor, self._clock())
 
     # ------------------------------------------------------------------------------------------------------------ view
 
@@ -475,7 +437,7 @@ class Coordination:
                 self._raft.propose(delta)
         else:
             news = ShareView(self.view.encode(self._unsent))
-            if leader not in self._election.linked or not self._send_message(leader, news):
+            if leader not in self.election.linked or not self._send_message(leader, news):
                 return
         self._unsent = set()
         self._next_broadcast_at = now + _REPLICATE_SECONDS

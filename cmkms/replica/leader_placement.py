@@ -172,7 +172,7 @@ class LeaderPlacement:
         prompt = (
             other
             for other in self._others
-            if self._others.coordination.is_prompt(other.member)
+            if self._others.coordination.election.is_prompt(other.member)
             if other.node_info is None or not other.node_info.left
         )
         sound = (other.member for other in prompt if (_able(other, own), _is_sound(other, own)) == fit)

@@ -1,7 +1,6 @@
 """Bugs of activations, leases and elections: who may begin, who leads, and what a new leader looks at first."""
 
-from cmkms.cluster.elections import LeaderElection
-from cmkms.cluster.lease import OwnLease
+from cmkms.cluster.elections import Election
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.status import GuardPhase
 from cmkms.replica.membership.activation_rules import _Claims
@@ -43,17 +42,17 @@ def do_not_peek(product):
 @seeds("counted from the send time of what was acknowledged", faults("fade"))
 def count_the_lease_from_the_acknowledgement(product):
     """A lease lasts from when its acknowledgement came."""
-    acknowledge = OwnLease.acknowledge
+    acknowledge = Election.acknowledge
 
-    def late(mandate, member, term, _sent, now):
-        acknowledge(mandate, member, term, now, now)
+    def late(election, member, term, _sent, now):
+        acknowledge(election, member, term, now, now)
 
-    product.setattr(OwnLease, "acknowledge", late)
+    product.setattr(Election, "acknowledge", late)
 
 
 @seeds("no vote while the leader is heard")
 def vote_while_a_leader_is_heard(product):
     """A vote is given to whoever asks, whoever leads."""
 
-    product.setattr(LeaderElection, "hears_leader", lambda *_: False)
-    product.setattr(OwnLease, "defended", lambda *_: False)
+    product.setattr(Election, "hears_leader", lambda *_: False)
+    product.setattr(Election, "defends_lease", lambda *_: False)
