@@ -39,7 +39,7 @@ def check_home_kind(command: str, given: Mapping[str, Any]) -> None:
     home, _ = find_home(Flags(home=given["home"]), os.environ, setting)
     found, asks_elsewhere = classify_folder(home.path), given.get("http_addr") or os.environ.get("CMKMS_HTTP_ADDR")
     if found.kind not in _TAKES.get(command, _REPLICA) and not (command in _BY_ADDRESS and asks_elsewhere):
-        raise OperatorError(f"{found.words}{_remedy(found)}")
+        raise OperatorError(f"{found.description}{_remedy(found)}")
     if command not in {*_TAKES, "start"} and found.kind in _REPLICA:
         with suppress(CmkmsError):  # The replica does not run, or is of an older release.
             adopt_settings(control(home.control_socket, {"do": "settings"})["settings"])

@@ -53,7 +53,7 @@ def make_home(home: Home) -> Identity:
     """Make the folders and the identity of a home, if they are missing. Raises DiskError, OperatorError."""
     if (found := classify_folder(home.path)).kind is Kind.PART:
         # A replica with a new home inside its old one would start again without its guard.
-        raise OperatorError(f"{found.words}; use that one, or choose another --home")
+        raise OperatorError(f"{found.description}; use that one, or choose another --home")
     for directory in (home.path, home.data_dir, home.priv_dir):
         make_private_dir(directory, parents=directory == home.path)
     return create_identity(home.identity_file) if is_missing(home.identity_file) else load_identity(home.identity_file)
@@ -207,8 +207,8 @@ def _write_shares(wanted: HomeSet, homes: Mapping[Peer, Home], shares: Mapping[s
 
 def _key_of(wanted: HomeSet, home: Home, chain: HomeChain) -> str:
     """Return the reference to a chain's key. Each of several chains has a folder for its key and its state file."""
-    folder = home.priv_dir / home.chain_dir(chain.id).name if len(wanted.chains) > 1 else home.priv_dir
-    return chain.place or str((folder / home.default_key_file.name).relative_to(home.path))
+    file = home.chain_key_file(chain.id) if len(wanted.chains) > 1 else home.default_key_file
+    return chain.place or str(file.relative_to(home.path))
 
 
 @contextmanager

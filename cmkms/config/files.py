@@ -1,28 +1,30 @@
-"""What is known of a file before it is parsed: whether it is there, and how its text is encoded."""
+"""Checks whether a file exists, and decodes text in the encodings of Windows' editors."""
 
 from __future__ import annotations
 
 import codecs
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from pathlib import Path
 
-if TYPE_CHECKING:
-    from pathlib import Path
+from cmkms.core.files import read_bounded
 
 
 def is_missing(path: Path) -> bool:
-    """Return whether there is nothing of that name. If this user may not look, reading it says so."""
+    """Return whether nothing has this name. Other errors, such as a denied access, are left to the reader."""
     try:
         path.lstat()
-    except FileNotFoundError:
-        return True
-    except OSError:
-        return False
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
     return False
 
 
+def read_text_file(path: Path, max_bytes: int) -> str:
+    """Read a text file without secrets. Raises as `read_bounded`, and UnicodeDecodeError."""
+    return normalise_utf8(read_bounded(path, max_bytes)).decode()
+
+
 def normalise_utf8(content: bytes) -> bytes:
-    """Return a text as UTF-8 without a mark where it has a byte order mark, as Windows saves it; else as it is."""
+    """Convert a text with a byte order mark, as Windows saves it, to plain UTF-8. Other content is unchanged."""
     encodings = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
     for mark, encoding in encodings.items():
         if content.startswith(mark):

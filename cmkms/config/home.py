@@ -35,7 +35,7 @@ from cmkms.core.files import (
 )
 from cmkms.core.votes.names import chain_of
 
-_TODAY: Final = "..data"
+_CURRENT_FILES: Final = "..data"
 """The link to the current files in a Kubernetes volume."""
 
 _ACL_USER: Final = 0x02
@@ -43,14 +43,14 @@ _ACL_GROUPS: Final = frozenset({0x04, 0x08})
 """ACL_GROUP_OBJ and ACL_GROUP (Linux' include/uapi/linux/posix_acl.h)."""
 
 
-class _Within:
+class _HomePath:
     """A path that is the same in every home."""
 
-    def __init__(self, place: str) -> None:
-        self._place = place
+    def __init__(self, relative: str) -> None:
+        self._relative = relative
 
     def __get__(self, home: Home, _kind: object) -> Path:
-        return home.path / self._place
+        return home.path / self._relative
 
 
 class Home(Struct, frozen=True):
@@ -58,40 +58,47 @@ class Home(Struct, frozen=True):
 
     path: Path
 
-    config_file = _Within("config.toml")
-    data_dir = _Within("data")
+    config_file = _HomePath("config.toml")
+    data_dir = _HomePath("data")
     """Files that cmkms writes while it runs. Never restore them from a backup or a snapshot."""
-    priv_dir = _Within("priv")
+    priv_dir = _HomePath("priv")
     """Keys, the state file for the activation, and the markers of activated guards."""
-    identity_file = _Within("priv/identity_key.json")
+    identity_file = _HomePath("priv/identity_key.json")
     """The replica's own key for connections (not the consensus key)."""
-    default_key_file = _Within("priv/priv_validator_key.json")
+    default_key_file = _HomePath("priv/priv_validator_key.json")
     """The default consensus key file, in CometBFT's form."""
-    default_state_file = _Within("priv/priv_validator_state.json")
+    default_state_file = _HomePath("priv/priv_validator_state.json")
     """The default state file for the activation, in CometBFT's form."""
     # The "@" keeps these apart from the folders of chains (`_file_name`), because a chain can have the id "lock".
-    lock_file = _Within("data/@lock")
+    lock_file = _HomePath("data/@lock")
     """Locked by the process that uses this home."""
-    control_socket = _Within("data/@control")
-    history_file = _Within("data/@history")
+    control_socket = _HomePath("data/@control")
+    history_file = _HomePath("data/@history")
     """The history of the cluster. May be deleted at any time."""
-    contacts_file = _Within("data/@contacts")
+    contacts_file = _HomePath("data/@contacts")
     """The addresses of the members, as they announced them. May be deleted at any time."""
-    known_keys_file = _Within("data/@keys")
+    public_keys_file = _HomePath("data/@keys")
     """The public half of each key that was read from a store. May be deleted at any time."""
-    key_servers_file = _Within("data/operators.json")
-    """The key servers that a key server has known. No replica has this file."""
-    developers_file = _Within("data/developers.json")
+    key_servers_file = _HomePath("data/operators.json")
+    """All key servers that were ever listed. No replica has this file."""
+    developers_file = _HomePath("data/developers.json")
     """The developers' keys that a key server accepts."""
-    releases_file = _Within("data/releases.json")
+    releases_file = _HomePath("data/releases.json")
     """Releases that developers sent to a key server."""
-    rotated_keys_file = _Within("priv/keys.json")
+    rotated_keys_file = _HomePath("priv/keys.json")
     """The keys that replaced others (`rotation.py`)."""
-    own_list_file = _Within("priv/members.json")
+    saved_peers_file = _HomePath("priv/members.json")
     """The peer list, if a command of the operator has changed it."""
 
     def chain_dir(self, chain_id: str) -> Path:
         return self.data_dir / _file_name(chain_id)
+
+    def chain_key_file(self, chain_id: str) -> Path:
+        """The default key file of one of several chains. Each has its own folder."""
+        return self.priv_dir / _file_name(chain_id) / self.default_key_file.name
+
+    def chain_state_file(self, chain_id: str) -> Path:
+        return self.chain_key_file(chain_id).with_name(self.default_state_file.name)
 
     def guard_file(self, chain_id: str) -> Path:
         return self.chain_dir(chain_id) / "guard"
@@ -133,7 +140,7 @@ def read_secret(path: Path, max_bytes: int) -> bytes:
 
     The checks use the open descriptor, so they apply to the file that is read. It must be a regular file and no link,
     belong to this process' user or root, and be closed to group and others. Its folder must belong to one of these
-    users, and nobody else may replace files in it. `_open_permission_bits` and `_secret_version` accept what Kubernetes
+    users, and nobody else may replace files in it. `_exposed_bits` and `_secret_version` accept what Kubernetes
     does.
 
     Raises SecretFileError with the command that corrects it.
@@ -150,7 +157,7 @@ def read_secret(path: Path, max_bytes: int) -> bytes:
             opened.callback(os.close, descriptor)
             # With `subPath`, Kubernetes mounts the file alone.
             is_mounted = os.fstat(descriptor).st_dev != os.fstat(folder).st_dev
-            _check_secret(path, descriptor, folder, max_bytes, is_marked=is_mounted or version is not None)
+            _check_secret(path, descriptor, folder, max_bytes, is_volume=is_mounted or version is not None)
             return read_at_most(descriptor, path, max_bytes)
     except OSError as error:
         raise SecretFileError(why_unreadable(path, error)) from None
@@ -158,7 +165,7 @@ def read_secret(path: Path, max_bytes: int) -> bytes:
 
 def is_private(path: Path) -> bool:
     """Return whether no other user can read or write this file. Raises OSError."""
-    return not _open_permission_bits(path.stat(), path.parent.stat(), path, 0o077)
+    return not _exposed_bits(path.stat(), path.parent.stat(), path, 0o077)
 
 
 def _open_folder(path: Path, opened: ExitStack, within: int | None = None) -> int:
@@ -174,40 +181,40 @@ def _secret_version(name: str, folder: int) -> str | None:
     The kubelet writes the links NAME -> ..data/NAME and ..data -> ..TIME, and replaces the second when the Secret
     changes. All must belong to root, so that no other user could have made them.
     """
-    links = (name, _TODAY)
+    links = (name, _CURRENT_FILES)
     try:
         owners = {os.stat(link, dir_fd=folder, follow_symlinks=False).st_uid for link in links}
         file, version = (os.readlink(link, dir_fd=folder) for link in links)
     except OSError:
         return None
-    is_roots = owners | {os.fstat(folder).st_uid} == {0}
-    return version if is_roots and file == f"{_TODAY}/{name}" and "/" not in version else None
+    is_owned_by_root = owners | {os.fstat(folder).st_uid} == {0}
+    return version if is_owned_by_root and file == f"{_CURRENT_FILES}/{name}" and "/" not in version else None
 
 
-def _open_permission_bits(
-    found: os.stat_result, folder: os.stat_result, path: Path | str, bits: int, *, is_marked: bool = False
+def _exposed_bits(
+    status: os.stat_result, folder: os.stat_result, path: Path | str, bits: int, *, is_volume: bool = False
 ) -> int:
     """Return which of the permission `bits` give access to another user.
 
     With an access list, the group's bits are only the maximum for all entries, so the entries count. systemd makes such
     files for credentials (its src/core/exec-credential.c, write_credential).
 
-    With `fsGroup`, the kubelet opens a volume to a group, and sets setgid on each folder. `is_marked`: the volume of a
+    With `fsGroup`, the kubelet opens a volume to a group, and sets setgid on each folder. `is_volume`: the volume of a
     Secret was recognised by its links. That is safe if only this process' user is in the group. A container cannot see
     the users of its host.
     """
-    open_to = found.st_mode & bits
+    open_to = status.st_mode & bits
     if not open_to & 0o070:
         return open_to
     if access := _access_list(path):
         ours = {0, os.geteuid()}
         is_open = any(
-            may & (open_to >> 3) and (tag in _ACL_GROUPS or (tag == _ACL_USER and number not in ours))
-            for tag, may, number in access
+            permissions & (open_to >> 3) and (tag in _ACL_GROUPS or (tag == _ACL_USER and number not in ours))
+            for tag, permissions, number in access
         )
     else:
-        is_marked = is_marked or (bool(folder.st_mode & stat.S_ISGID) and folder.st_gid == found.st_gid)
-        is_open = not is_marked or not _is_ours_alone(found.st_gid)
+        is_volume = is_volume or (bool(folder.st_mode & stat.S_ISGID) and folder.st_gid == status.st_gid)
+        is_open = not is_volume or not _is_private_group(status.st_gid)
     return open_to if is_open else open_to & 0o007
 
 
@@ -223,7 +230,7 @@ def _access_list(path: Path | str) -> list[tuple[int, int, int]]:
     return list(struct.iter_unpack("<HHI", content[4:]))
 
 
-def _is_ours_alone(group: int) -> bool:
+def _is_private_group(group: int) -> bool:
     """Return whether this process' user is the only user in a group, as far as this system knows."""
     if group not in {os.getegid(), *os.getgroups()}:
         return False
@@ -235,38 +242,38 @@ def _is_ours_alone(group: int) -> bool:
 
 
 def _check_directory(directory: Path, descriptor: int) -> None:
-    found = os.fstat(descriptor)
-    if found.st_uid not in {os.geteuid(), 0}:
-        message = f"{directory}: belongs to user {found.st_uid}, who could replace the secrets in it"
-        raise SecretFileError(f"{message}; {_take_ownership(directory, found)}")
+    status = os.fstat(descriptor)
+    if status.st_uid not in {os.geteuid(), 0}:
+        message = f"{directory}: belongs to user {status.st_uid}, who could replace the secrets in it"
+        raise SecretFileError(f"{message}; {_remedy_for_owner(directory, status)}")
     # In a folder with the sticky bit, such as /tmp, nobody can replace another user's files.
-    if not found.st_mode & stat.S_ISVTX and _open_permission_bits(found, found, f"/proc/self/fd/{descriptor}", 0o022):
-        message = f"{directory}: other users could replace the secrets in it (mode {_octal(found)})"
+    if not status.st_mode & stat.S_ISVTX and _exposed_bits(status, status, f"/proc/self/fd/{descriptor}", 0o022):
+        message = f"{directory}: other users could replace the secrets in it (mode {_octal(status)})"
         raise SecretFileError(f"{message}; run: chmod go-w {_shell(directory)}")
 
 
-def _check_secret(path: Path, descriptor: int, folder: int, max_bytes: int, *, is_marked: bool) -> None:
-    found = os.fstat(descriptor)
-    if not stat.S_ISREG(found.st_mode):
+def _check_secret(path: Path, descriptor: int, folder: int, max_bytes: int, *, is_volume: bool) -> None:
+    status = os.fstat(descriptor)
+    if not stat.S_ISREG(status.st_mode):
         raise SecretFileError(f"{path}: is not a regular file. Put the file itself there")
-    if found.st_uid not in {os.geteuid(), 0}:
-        message = f"{path}: belongs to user {found.st_uid}, not to the user cmkms runs as"
-        raise SecretFileError(f"{message}; {_where_mounted(path, found) or _take_ownership(path, found)}")
-    if _open_permission_bits(found, os.fstat(folder), f"/proc/self/fd/{descriptor}", 0o077, is_marked=is_marked):
-        message = f"{path}: open to group or others (mode {_octal(found)}). Only its owner may read a secret"
-        raise SecretFileError(f"{message}; {_where_mounted(path, found) or f'run: chmod 600 {_shell(path)}'}")
-    if found.st_size > max_bytes:
-        raise SecretFileError(too_long(path, found, max_bytes))
+    if status.st_uid not in {os.geteuid(), 0}:
+        message = f"{path}: belongs to user {status.st_uid}, not to the user cmkms runs as"
+        raise SecretFileError(f"{message}; {_remedy_for_mount(path, status) or _remedy_for_owner(path, status)}")
+    if _exposed_bits(status, os.fstat(folder), f"/proc/self/fd/{descriptor}", 0o077, is_volume=is_volume):
+        message = f"{path}: open to group or others (mode {_octal(status)}). Only its owner may read a secret"
+        raise SecretFileError(f"{message}; {_remedy_for_mount(path, status) or f'run: chmod 600 {_shell(path)}'}")
+    if status.st_size > max_bytes:
+        raise SecretFileError(too_long(path, status, max_bytes))
 
 
-def _where_mounted(path: Path, found: os.stat_result) -> str:
+def _remedy_for_mount(path: Path, status: os.stat_result) -> str:
     """Return how to set the owner and mode of a mounted secret; empty if that can be done here.
 
     By default everybody in the container can read it: Docker uses mode 0444, Kubernetes and Vault's agent injector
     0644.
     """
-    is_mounted = found.st_dev != path.parent.parent.stat().st_dev
-    if not is_mounted or (found.st_uid == os.geteuid() and not os.statvfs(path).f_flag & os.ST_RDONLY):
+    is_mounted = status.st_dev != path.parent.parent.stat().st_dev
+    if not is_mounted or (status.st_uid == os.geteuid() and not os.statvfs(path).f_flag & os.ST_RDONLY):
         return ""
     return (
         "it is mounted, so set its owner and mode where it comes from: on the host, or by defaultMode: 0400 "
@@ -275,17 +282,17 @@ def _where_mounted(path: Path, found: os.stat_result) -> str:
     )
 
 
-def _take_ownership(path: Path, found: os.stat_result) -> str:
+def _remedy_for_owner(path: Path, status: os.stat_result) -> str:
     if os.geteuid() != 0 and path.parent.stat().st_uid == os.geteuid():
         # Usually root has copied it into the home.
         return f"run: sudo chown {shlex.quote(user_name(os.geteuid()))} {_shell(path)}"
-    return f"run {as_user(found.st_uid)}"
+    return f"run {as_user(status.st_uid)}"
 
 
-def as_user(number: int) -> str:
+def as_user(uid: int) -> str:
     """Return the command line of this process for another user, who owns a home."""
-    typed = shlex.join(redact(word) for word in sys.argv[1:])
-    return f"`sudo -u {shlex.quote(user_name(number))} cmkms {typed}`"
+    arguments = shlex.join(redact(word) for word in sys.argv[1:])
+    return f"`sudo -u {shlex.quote(user_name(uid))} cmkms {arguments}`"
 
 
 def check_private_dir(path: Path) -> None:
@@ -304,8 +311,8 @@ def check_private_dir(path: Path) -> None:
         _check_directory(path, folder)
 
 
-def _octal(found: os.stat_result) -> str:
-    return f"{stat.S_IMODE(found.st_mode):04o}"
+def _octal(status: os.stat_result) -> str:
+    return f"{stat.S_IMODE(status.st_mode):04o}"
 
 
 def _shell(path: Path) -> str:
@@ -330,18 +337,18 @@ class HomeLock:
         except OSError as error:
             raise DiskError(f"{home.lock_file}: cannot be opened to lock the home{why_denied(error)}") from error
         try:
-            self._take(home.lock_file, holder)
+            self._acquire(home.lock_file, holder)
         except BaseException:
             os.close(self._descriptor)
             raise
 
-    def _take(self, path: Path, holder: str) -> None:
+    def _acquire(self, path: Path, holder: str) -> None:
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
-            who = os.pread(self._descriptor, _MAX_HOLDER_BYTES, 0).decode(errors="replace").strip()
+            other = os.pread(self._descriptor, _MAX_HOLDER_BYTES, 0).decode(errors="replace").strip()
             raise HomeLockedError(
-                f"{path.parent.parent} is in use by {who or 'another process'}: two signers on one home would sign "
+                f"{path.parent.parent} is in use by {other or 'another process'}: two signers on one home would sign "
                 f"twice. Stop it first"
             ) from error
         except OSError as error:

@@ -35,10 +35,10 @@ _SIGNERS: Final = {
 }
 """By a top-level field that only this signer's configuration has."""
 
-_OF_RELAY: Final = {"listen", "node", "replica", "pub_key"}
+_RELAY_SETTINGS: Final = {"listen", "node", "replica", "pub_key"}
 """Settings that only a relay has."""
 
-_TOP: Final = re.compile(r"""^\s*(?:\[\[?\s*)?["']?([A-Za-z_-]+)""", re.MULTILINE)
+_FIRST_WORD: Final = re.compile(r"""^\s*(?:\[\[?\s*)?["']?([A-Za-z_-]+)""", re.MULTILINE)
 
 _LOST_AND_FOUND: Final = "lost+found"
 """Every new ext4 file system has this folder."""
@@ -79,7 +79,7 @@ class Folder(Struct, frozen=True):
     homes: tuple[str, ...] = ()
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         """What the folder is, as a sentence without its end."""
         if self.kind is Kind.MISSING:
             return f"there is no home at {self.path}"
@@ -119,7 +119,7 @@ def _inspect(path: Path) -> Folder:
     except NotADirectoryError:
         return Folder(path, Kind.OTHER if path.is_file() else Kind.MISSING)
     except PermissionError as error:
-        return _closed(path, Path(error.filename))
+        return _closed_folder(path, Path(error.filename))
     except OSError:
         return Folder(path, Kind.OTHER)
 
@@ -134,19 +134,19 @@ def _classify(path: Path) -> Folder:
     names = set(os.listdir(path)) - {_LOST_AND_FOUND}  # noqa: PTH208 - the names are all that is needed
     if not names:
         return Folder(path, Kind.EMPTY)
-    home, keys = Home(path), _settings(path / "config.toml")
-    if (own := _own(home, names, keys)) is not None:
-        return Folder(path, own)
-    fields = {key for pattern in CONFIG_FILES for file in path.glob(pattern) for key in _settings(file)}
-    if theirs := fields & _SIGNERS.keys():
-        return Folder(path, Kind.SIGNER, _SIGNERS[min(theirs)])
+    home, keys = Home(path), _setting_names(path / "config.toml")
+    if (kind := _cmkms_home_kind(home, names, keys)) is not None:
+        return Folder(path, kind)
+    fields = {key for pattern in CONFIG_FILES for file in path.glob(pattern) for key in _setting_names(file)}
+    if foreign := fields & _SIGNERS.keys():
+        return Folder(path, Kind.SIGNER, _SIGNERS[min(foreign)])
     homes = tuple(name for name in sorted(names) if _is_home(path / name))
     return Folder(path, Kind.HOMES, homes=homes) if homes else Folder(path, Kind.OTHER)
 
 
-def _own(home: Home, names: set[str], keys: set[str]) -> Kind | None:
-    """Return which home of cmkms it is; None if it is none."""
-    if home.identity_file.name in names or (keys & _OF_RELAY and not names & {home.priv_dir.name, home.data_dir.name}):
+def _cmkms_home_kind(home: Home, names: set[str], keys: set[str]) -> Kind | None:
+    has_folders = bool(names & {home.priv_dir.name, home.data_dir.name})
+    if home.identity_file.name in names or (keys & _RELAY_SETTINGS and not has_folders):
         return Kind.RELAY
     if not names & {home.priv_dir.name, home.config_file.name} or keys & _SIGNERS.keys():
         return None
@@ -161,20 +161,21 @@ def _own(home: Home, names: set[str], keys: set[str]) -> Kind | None:
 
 def _is_home(path: Path) -> bool:
     with suppress(OSError):
-        return path.is_dir() and _own(Home(path), set(os.listdir(path)), _settings(path / "config.toml")) is not None  # noqa: PTH208
+        names = set(os.listdir(path))  # noqa: PTH208 - the names are all that is needed
+        return _cmkms_home_kind(Home(path), names, _setting_names(path / "config.toml")) is not None
     return False
 
 
-def _settings(file: Path) -> set[str]:
+def _setting_names(file: Path) -> set[str]:
     """Return the first word of each line in a configuration; none for a missing file."""
     with suppress(FileNotFoundError, NotADirectoryError):
         if file.is_file():
             with file.open("rb") as stream:
-                return set(_TOP.findall(stream.read(_MAX_BYTES).decode("utf-8", "replace")))
+                return set(_FIRST_WORD.findall(stream.read(_MAX_BYTES).decode("utf-8", "replace")))
     return set()
 
 
-def _closed(path: Path, closed: Path) -> Folder:
+def _closed_folder(path: Path, closed: Path) -> Folder:
     """Return the owner of the closed part, or of the nearest folder above it that is visible."""
-    seen = next(path for path in (closed, *closed.parents) if os.access(path.parent, os.X_OK, effective_ids=True))
-    return Folder(path, Kind.CLOSED, owner=seen.stat().st_uid, closed=seen)
+    visible = next(path for path in (closed, *closed.parents) if os.access(path.parent, os.X_OK, effective_ids=True))
+    return Folder(path, Kind.CLOSED, owner=visible.stat().st_uid, closed=visible)

@@ -46,9 +46,6 @@ MAX_REPLICAS: Final = 9
 _SOLE_ADDR: Final = HostPort("127.0.0.1", 9430)
 """A single replica has no peers, so its address only has to be valid, and closed to other machines."""
 
-_STATE_FILE_NAME: Final = "priv_validator_state.json"
-"""CometBFT's name for it. By default it is beside the key."""
-
 
 def load_config(flags: Flags, environ: Mapping[str, str]) -> NodeConfig:
     """Load the configuration. Raises ConfigError with all problems."""
@@ -60,20 +57,20 @@ def load_running_config(flags: Flags, environ: Mapping[str, str], content: str |
 
     `content`: the text to use instead of config.toml.
     """
-    return resolve_config(flags, environ, content, runs=True)[0]
+    return resolve_config(flags, environ, content, skip_faulty=True)[0]
 
 
 def resolve_config(
-    flags: Flags, environ: Mapping[str, str], content: str | None = None, *, runs: bool = False
+    flags: Flags, environ: Mapping[str, str], content: str | None = None, *, skip_faulty: bool = False
 ) -> tuple[NodeConfig, tuple[EffectiveValue, ...]]:
     """Load the configuration, and all values with their sources. Raises ConfigError with all problems."""
     home, home_source = find_home(flags, environ)
     table = read_config_file(home) if content is None else tomllib.loads(content)
     reader = Reader(home.config_file, table, flags, environ)
-    reader.faulty = {} if runs else None
+    reader.faulty = {} if skip_faulty else None
     _check_keys(reader)
     check_variables(environ, reader.problems)
-    reader.note(settings.HOME, (str(home.path),), home_source)
+    reader.record(settings.HOME, (str(home.path),), home_source)
     config = read_values(reader, home)
     raise_problems(reader.problems)
     listed = reader.given(settings.PEER)
@@ -92,17 +89,17 @@ def resolve_config(
 
 def _with_saved_peers(config: NodeConfig, reader: Reader) -> NodeConfig:
     """Use the peer list that commands on this machine saved. Raises ConfigError if `peer` contradicts it."""
-    typed = read_saved_peers(config.home)
-    if typed is None:
+    saved = read_saved_peers(config.home)
+    if saved is None:
         return config
-    file, peers = config.home.own_list_file, merge_peer_list(config.peers, typed)
+    file, peers = config.home.saved_peers_file, merge_peer_list(config.peers, saved)
     raise_problems([f"{file}, with the later changes of peer: {fault}" for fault in list_faults(peers, config.id)])
     reader.values = [value for value in reader.values if value.key != settings.PEER.key]
-    reader.note(settings.PEER, tuple(map(str, peers)), file.name)
-    return _listed(config, peers, typed.removed)
+    reader.record(settings.PEER, tuple(map(str, peers)), file.name)
+    return _with_peers(config, peers, saved.removed)
 
 
-def _listed(config: NodeConfig, peers: tuple[Peer, ...], removed: Iterable[str]) -> NodeConfig:
+def _with_peers(config: NodeConfig, peers: tuple[Peer, ...], removed: Iterable[str]) -> NodeConfig:
     return replace(config, peers=peers, removed=frozenset(removed) - {peer.id for peer in peers})
 
 
@@ -116,7 +113,7 @@ def save_peer_list(config: NodeConfig, lines: Sequence[str]) -> NodeConfig:
     except ValueError as error:
         raise ConfigError(f"the peer list: {error}") from None
     raise_problems([f"the peer list {fault}" for fault in list_faults(peers, config.id)])
-    after = _listed(config, peers, config.removed.union(peer.id for peer in config.peers))
+    after = _with_peers(config, peers, config.removed.union(peer.id for peer in config.peers))
     write_saved_peers(config.home, SavedPeerList(peers, config.peer_setting, tuple(sorted(after.removed))))
     return after
 
@@ -134,7 +131,7 @@ def read_values(reader: Reader, home: Home) -> NodeConfig:
     """Parse every value. Before the caller uses the result, it must raise the reader's problems."""
     replica_id = _read_id(reader)
     peers = _read_peers(reader, replica_id)
-    shares = _table(reader, settings.SHARES_TABLE, (settings.RENEW, settings.RECOVERY, settings.SEALED_BY))
+    shares = _open_table(reader, settings.SHARES_TABLE, (settings.RENEW, settings.RECOVERY, settings.SEALED_BY))
     recovery = shares.given(settings.RECOVERY) and shares.one(settings.RECOVERY, syntax.parse_recovery_key)
     sealed_by = shares.given(settings.SEALED_BY) and shares.one(settings.SEALED_BY, syntax.parse_secret_source)
     return NodeConfig(
@@ -167,30 +164,30 @@ def _check_keys(reader: Reader) -> None:
     reader.check_keys([*(setting.key for setting in every), *tables], misplaced, former)
 
 
-def _table(reader: Reader, name: str, known: tuple[Setting, ...]) -> Reader:
-    within = reader.within(name, reader.table.get(name, {}))
-    within.check_keys([setting.key for setting in known], {})
-    return within
+def _open_table(reader: Reader, name: str, allowed: tuple[Setting, ...]) -> Reader:
+    inner = reader.within(name, reader.table.get(name, {}))
+    inner.check_keys([setting.key for setting in allowed], {})
+    return inner
 
 
 def _read_key_stores(reader: Reader) -> dict[str, Mapping[str, str]]:
     """Read the tables of key stores. The store itself reports missing values when it is used."""
     found: dict[str, Mapping[str, str]] = {}
-    for store, known in settings.KEY_STORES.items():
+    for store, allowed in settings.KEY_STORES.items():
         names = [store, *(alias for alias, name in settings.KEY_STORE_ALIASES.items() if name == store)]
-        within = _table(reader, next((name for name in names if name in reader.table), store), known)
+        inner = _open_table(reader, next((name for name in names if name in reader.table), store), allowed)
         # No value in these lists contains a comma.
         if given := {
-            setting.key: ",".join(map(str, within.many(setting, str)))
-            for setting in known
-            if within.given(setting) is not None
+            setting.key: ",".join(map(str, inner.many(setting, str)))
+            for setting in allowed
+            if inner.given(setting) is not None
         }:
             found[store] = given
-        secrets = [setting.key for setting in known if setting.secret and setting.key in within.table]
+        secrets = [setting.key for setting in allowed if setting.secret and setting.key in inner.table]
         for key in secrets:
-            if not names_source(str(within.table[key])) and not is_private(reader.file):
+            if not names_source(str(inner.table[key])) and not is_private(reader.file):
                 why = f"is a secret, and other users can read this file; run: chmod 600 {quote(str(reader.file))}"
-                within.refuse_key(key, why)
+                inner.refuse_key(key, why)
     return found
 
 
@@ -202,7 +199,7 @@ def _read_id(reader: Reader) -> str:
     if reader.given(settings.ID) is None:
         with contextlib.suppress(ValueError):
             name = syntax.parse_replica_id(socket.gethostname())
-            reader.note(settings.ID, (name,), "host name")
+            reader.record(settings.ID, (name,), "host name")
             return name
     return reader.one(settings.ID, syntax.parse_replica_id)
 
@@ -238,7 +235,7 @@ def _read_raft_addr(reader: Reader, replica_id: str) -> HostPort:
         return reader.one(settings.RAFT_ADDR, syntax.parse_listen_addr)
     own = _listed_addr(reader, replica_id)
     if own is not None:
-        reader.note(settings.RAFT_ADDR, (str(own),), settings.PEER.key)
+        reader.record(settings.RAFT_ADDR, (str(own),), settings.PEER.key)
     # The default is never used, because a replica that is not in its peer list is refused.
     return own or _SOLE_ADDR
 
@@ -343,13 +340,13 @@ def _read_chains(reader: Reader, home: Home) -> tuple[ChainConfig, ...]:
     several = len(tables) + len(chains) > 1
     for number, table in enumerate(cast("list[object]", tables), 1):
         named = table.get("id") if isinstance(table, dict) else None
-        within = reader.within(f"{CHAIN_TABLE} {named if named and isinstance(named, str) else number}", table)
+        inner = reader.within(f"{CHAIN_TABLE} {named if named and isinstance(named, str) else number}", table)
         if reader.faulty is not None:
-            within.problems = []
-        within.check_keys([setting.key for setting in settings.CHAIN_TABLE_SETTINGS], misplaced, settings.FORMER_KEYS)
-        chain = _read_chain(within, settings.CHAIN_TABLE_SETTINGS, home, several=several)
-        if reader.faulty is not None and within.problems:
-            reader.faulty[chain.id or within.name] = "; ".join(within.problems)
+            inner.problems = []
+        inner.check_keys([setting.key for setting in settings.CHAIN_TABLE_SETTINGS], misplaced, settings.FORMER_KEYS)
+        chain = _read_chain(inner, settings.CHAIN_TABLE_SETTINGS, home, several=several)
+        if reader.faulty is not None and inner.problems:
+            reader.faulty[chain.id or inner.name] = "; ".join(inner.problems)
         else:
             chains.append(_with_own_state(chain, chains, home))
     return tuple(chains)
@@ -359,18 +356,18 @@ def _with_own_state(chain: ChainConfig, before: list[ChainConfig], home: Home) -
     """Use another default state file if two chains have their keys in one folder."""
     if chain.names_state or all(other.state_file != chain.state_file for other in before):
         return chain
-    return structs.replace(chain, state_file=home.priv_dir / home.chain_dir(chain.id).name / _STATE_FILE_NAME)
+    return structs.replace(chain, state_file=home.chain_state_file(chain.id))
 
 
-def _read_chain(reader: Reader, of_chain: tuple[Setting, ...], home: Home, *, several: bool) -> ChainConfig:
-    chain_id, validator_addr, *_, rpc = of_chain
+def _read_chain(reader: Reader, chain_settings: tuple[Setting, ...], home: Home, *, several: bool) -> ChainConfig:
+    chain_id, validator_addr, *_, rpc = chain_settings
     key = reader.one(settings.KEY, partial(parse_key_reference, home=home.path))
     name = reader.one(chain_id, syntax.parse_chain_id)
     if reader.given(settings.STATE) is not None or key is None:
         state_file = reader.one(settings.STATE, partial(_path_within, home))
     else:
         state_file = default_state_file(home, key, name if several else None)
-        reader.note(settings.STATE, (str(state_file),), "default")
+        reader.record(settings.STATE, (str(state_file),), "default")
     return ChainConfig(
         id=name or "",
         validator_addrs=tuple(filter(None, reader.many(validator_addr, syntax.parse_validator_addr))),
@@ -388,8 +385,9 @@ def default_state_file(home: Home, key: KeyReference, one_of_several: str | None
 
     `one_of_several`: the chain's id if each chain has its own folder.
     """
-    folder = home.priv_dir / home.chain_dir(one_of_several).name if one_of_several else home.priv_dir
-    return (key.path or folder / _STATE_FILE_NAME).with_name(_STATE_FILE_NAME)
+    if key.path is not None:
+        return key.path.with_name(home.default_state_file.name)
+    return home.chain_state_file(one_of_several) if one_of_several else home.default_state_file
 
 
 def _path_within(home: Home, text: str) -> Path:

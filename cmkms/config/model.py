@@ -89,7 +89,6 @@ class HostPort(Struct, frozen=True):
 
     @property
     def is_numeric(self) -> bool:
-        """Whether the host is an IP address, not a name."""
         with contextlib.suppress(ValueError):
             ipaddress.ip_address(self.host)
             return True
@@ -129,7 +128,7 @@ class ValidatorAddress(Struct, frozen=True):
     node_id: str | None = None
 
     @property
-    def doubt(self) -> str:
+    def warning(self) -> str:
         if self.scheme is Scheme.UNIX:
             return ""
         if HostPort(self.host, self.port).is_every_interface:
@@ -159,19 +158,17 @@ class ChainConfig(Struct, frozen=True):
     state_file: Path
     on_outage: OnOutage
     raw_bytes: frozenset[str] = frozenset()
+    names_state: bool = False
+    """Whether the operator named the state file. Then it must exist before the activation."""
+    rpc: tuple[str, ...] = ()
+    """The RPC addresses of nodes."""
 
     @property
-    def doubt(self) -> str:
+    def warning(self) -> str:
         """Why this is probably a mistake; empty if it is not."""
         if not CELESTIA.fullmatch(self.id) or self.raw_bytes:
             return ""
         return f'{self.id}: this validator votes, and proposes no block, without raw_bytes = "celestia"'
-
-    names_state: bool = False
-    """Whether the operator named the state file. Then it must exist before the activation."""
-
-    rpc: tuple[str, ...] = ()
-    """The RPC addresses of nodes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,8 +212,8 @@ class NodeConfig:
     @property
     def warnings(self) -> tuple[str, ...]:
         """What is valid, but probably a mistake. Sentences without a full stop."""
-        found = [why for chain in self.chains if (why := chain.doubt)]
-        found += [why for chain in self.chains for addr in chain.validator_addrs if (why := addr.doubt)]
+        found = [why for chain in self.chains if (why := chain.warning)]
+        found += [why for chain in self.chains for addr in chain.validator_addrs if (why := addr.warning)]
         count = len(self.peers)
         spare = (count - 1) // 2
         if count > 1 and spare == 0:

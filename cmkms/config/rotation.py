@@ -20,11 +20,10 @@ from cmkms.core.json_text import read_json_as
 from cmkms.core.votes.names import chain_of, number_of
 
 _MAX_FILE_BYTES: Final = 1024 * 1024
-_STATE_FILE: Final = "priv_validator_state.json"
 
 
 class RotatedKey(Struct, frozen=True, omit_defaults=True):
-    """One key. `key`: its place, as in config.toml; empty for a first key.
+    """One key. `key`: its reference, as in config.toml; empty for a first key.
 
     The others are of a retired key. `last_height`: the last one that it signed. Until `evidence_height` and
     `evidence_until` (Unix seconds), two votes by it still cost the stake; 0: not known.
@@ -52,7 +51,7 @@ def read_rotated_keys(home: Home) -> dict[str, RotatedKey]:
 
 
 def write_rotated_key(home: Home, name: str, key: RotatedKey) -> None:
-    """Add a key, or what is new about it. Raises DiskError, ConfigError."""
+    """Add or update a key. Raises DiskError, ConfigError."""
     keys = read_rotated_keys(home) | {name: key}
     write_durably(home.rotated_keys_file, msgspec.json.format(msgspec.json.encode(keys)) + b"\n")
 
@@ -68,7 +67,6 @@ def with_later_keys(home: Home, chains: tuple[ChainConfig, ...]) -> tuple[ChainC
     return tuple(found)
 
 
-def _later_key(home: Home, chain: ChainConfig, name: str, place: str) -> ChainConfig:
-    state_file = home.priv_dir / home.chain_dir(name).name / _STATE_FILE
-    key = parse_key_reference(place, home.path)
-    return structs.replace(chain, id=name, key=key, state_file=state_file, names_state=False)
+def _later_key(home: Home, chain: ChainConfig, name: str, reference: str) -> ChainConfig:
+    key = parse_key_reference(reference, home.path)
+    return structs.replace(chain, id=name, key=key, state_file=home.chain_state_file(name), names_state=False)

@@ -34,16 +34,14 @@ class SavedPeerList(Struct, frozen=True):
     removed: tuple[str, ...] = ()
 
 
-def merge_peer_list(peer: tuple[Peer, ...], saved: SavedPeerList | None) -> tuple[Peer, ...]:
-    """Return the peer list, from the present value of `peer` and the saved list, if there is one."""
-    if saved is None:
-        return peer
+def merge_peer_list(peer: tuple[Peer, ...], saved: SavedPeerList) -> tuple[Peer, ...]:
+    """Return the peer list, from the present value of `peer` and the saved list."""
     now, before, lines = ({line.id: line for line in several} for several in (peer, saved.peer, saved.lines))
-    found = (_line(now.get(name), before.get(name), lines.get(name)) for name in sorted({*now, *lines}))
+    found = (_merge_line(now.get(name), before.get(name), lines.get(name)) for name in sorted({*now, *lines}))
     return tuple(line for line in found if line is not None)
 
 
-def _line(now: Peer | None, before: Peer | None, line: Peer | None) -> Peer | None:
+def _merge_line(now: Peer | None, before: Peer | None, line: Peer | None) -> Peer | None:
     """Merge the lines of one replica: `now` and `before` from `peer`, `line` from the command."""
     if before is None:
         return now or line
@@ -60,7 +58,7 @@ def _line(now: Peer | None, before: Peer | None, line: Peer | None) -> Peer | No
 
 def read_saved_peers(home: Home) -> SavedPeerList | None:
     """Return the saved list, or None. Raises ConfigError for a damaged file."""
-    path = home.own_list_file
+    path = home.saved_peers_file
     try:
         written = read_json_as(read_bounded(path, _MAX_FILE_BYTES), dict[str, tuple[str, ...]])
         lines, peer = (tuple(map(parse_peer, written[key])) for key in ("lines", "peer"))
@@ -76,4 +74,4 @@ def read_saved_peers(home: Home) -> SavedPeerList | None:
 def write_saved_peers(home: Home, saved: SavedPeerList) -> None:
     """Save a list. Raises DiskError."""
     written = {name: [str(peer) for peer in value] for name, value in asdict(saved).items()}
-    write_durably(home.own_list_file, msgspec.json.format(msgspec.json.encode(written)) + b"\n")
+    write_durably(home.saved_peers_file, msgspec.json.format(msgspec.json.encode(written)) + b"\n")

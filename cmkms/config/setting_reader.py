@@ -16,7 +16,7 @@ from typing import Final, TypeVar, cast
 
 from msgspec import Struct
 
-from cmkms.config.files import normalise_utf8
+from cmkms.config.files import read_text_file
 from cmkms.config.home import Home
 from cmkms.config.redaction import REDACTED, redact, redact_url
 from cmkms.config.secret_sources import names_source
@@ -33,7 +33,6 @@ from cmkms.config.settings import (
 )
 from cmkms.config.toml_mistakes import hint_for_value, read_toml
 from cmkms.core.errors import ConfigError, OperatorError
-from cmkms.core.files import read_bounded
 
 MAX_CONFIG_FILE_BYTES: Final = 256 * 1024
 """Enough for a thousand chains. A longer file is not a configuration."""
@@ -44,14 +43,14 @@ _MAX_SHOWN: Final = 80
 _MAX_PROBLEMS: Final = 50
 """More lines would not help."""
 
-_NEAR: Final = 0.8
+_TYPO_SIMILARITY: Final = 0.8
 """An unknown CMKMS_* variable this similar to a real one is a typing error. Others are ignored, because Kubernetes sets
 CMKMS_PORT and more for a Service named cmkms."""
 
-_BETWEEN: Final = re.compile(r"[,;\n]|(?<!-)\s+(?=(?:- +)?[\w.-]+(?:=|://))")
+_SEPARATOR: Final = re.compile(r"[,;\n]|(?<!-)\s+(?=(?:- +)?[\w.-]+(?:=|://))")
 """Between the items of a list. Blanks separate items only if the next word looks like an item."""
 
-_AROUND: Final = " \t\r\"'"
+_PADDING: Final = " \t\r\"'"
 """Characters around an item."""
 
 SERVICE_HOME: Final = "/var/lib/cmkms"
@@ -181,7 +180,7 @@ class Reader:
             self.problems.append(f"{given.label}: {given.fault}")
             return unread
         texts = tuple(text.strip() for text in given.texts)
-        self.note(setting, texts, given.source)
+        self.record(setting, texts, given.source)
         values: list[_Value] = []
         for text in texts:
             try:
@@ -190,7 +189,7 @@ class Reader:
                 self.problems.append(f"{given.label}: {shown(text)}: {hint_for_value(text) or error}")
         return tuple(values) if len(values) == len(texts) else unread
 
-    def note(self, setting: Setting, texts: tuple[str, ...], source: str) -> None:
+    def record(self, setting: Setting, texts: tuple[str, ...], source: str) -> None:
         if setting.secret:
             texts = tuple(text if names_source(text) else REDACTED for text in texts)
         elif setting is RPC:
@@ -199,11 +198,11 @@ class Reader:
             texts = tuple(map(redact, texts))
         self.values.append(EffectiveValue(f"{self.name} {setting.key}".strip(), show_toml(setting, texts), source))
 
-    def check_keys(self, known: Iterable[str], misplaced: Mapping[str, str], silent: Iterable[str] = ()) -> None:
-        """Refuse all unknown keys. `misplaced`: errors for keys that belong elsewhere; `silent`: ignored keys."""
-        names = [*known]
+    def check_keys(self, allowed: Iterable[str], misplaced: Mapping[str, str], ignored: Iterable[str] = ()) -> None:
+        """Refuse all unknown keys. `misplaced`: errors for keys that belong elsewhere; `ignored`: former keys."""
+        names = [*allowed]
         for key in self.table:
-            if key not in {*names, *silent}:
+            if key not in {*names, *ignored}:
                 near = difflib.get_close_matches(key.lower().replace("-", "_"), names, 1)
                 hint = f"did you mean {near[0]}?" if near else f"known are {', '.join(names)}"
                 self.refuse_key(key, misplaced.get(key, f"unknown key; {hint}"))
@@ -232,7 +231,7 @@ def _from_environ(setting: Setting, environ: Mapping[str, str]) -> Given | None:
     for variable in setting.variables:
         # In Compose files and unit files, an empty variable means that it is not set.
         if text := _unquoted(environ.get(variable, "")):
-            source = REPORTED.get(variable, variable)
+            source = _ADOPTED.get(variable, variable)
             return Given(split_list([text]) if setting.kind is Kind.LIST else (text,), source, source)
     return None
 
@@ -247,22 +246,22 @@ def given_outside_file(flags: Flags, environ: Mapping[str, str]) -> dict[str, tu
     return found
 
 
-REPORTED: Final[dict[str, str]] = {}
+_ADOPTED: Final[dict[str, str]] = {}
 """The variables that `adopt_settings` set, each with its source at the running replica."""
 
 
-def adopt_settings(reported: Mapping[str, Sequence[str]]) -> None:
+def adopt_settings(settings: Mapping[str, Sequence[str]]) -> None:
     """Set the flags and variables of the running replica as variables of this process, unless they are set."""
-    for variable, (text, source) in reported.items():
+    for variable, (text, source) in settings.items():
         if variable not in os.environ:
-            os.environ[variable], REPORTED[variable] = text, f"{source} of the running replica"
+            os.environ[variable], _ADOPTED[variable] = text, f"{source} of the running replica"
 
 
 def forget_settings() -> None:
     """Undo `adopt_settings` after the command."""
-    for variable in REPORTED:
+    for variable in _ADOPTED:
         os.environ.pop(variable, None)
-    REPORTED.clear()
+    _ADOPTED.clear()
 
 
 def _unquoted(text: str) -> str:
@@ -279,8 +278,8 @@ def split_list(texts: Iterable[str]) -> tuple[str, ...]:
     items: list[str] = []
     for text in texts:
         is_path = text.startswith("unix:") and "://" not in text.removeprefix("unix://")
-        parts = [text.strip().removesuffix(",")] if is_path else _BETWEEN.split(text.strip().strip("[]"))
-        items += filter(None, (part.strip().removeprefix("- ").strip(_AROUND) for part in parts))
+        parts = [text.strip().removesuffix(",")] if is_path else _SEPARATOR.split(text.strip().strip("[]"))
+        items += filter(None, (part.strip().removeprefix("- ").strip(_PADDING) for part in parts))
     return tuple(items)
 
 
@@ -323,7 +322,7 @@ def find_home(flags: Flags | RelayFlags, environ: Mapping[str, str], setting: Se
 
 def read_config_text(file: Path) -> str:
     """Read a configuration file, in any encoding of Windows' editors. Raises OperatorError, OSError, ValueError."""
-    return normalise_utf8(read_bounded(file, MAX_CONFIG_FILE_BYTES)).decode()
+    return read_text_file(file, MAX_CONFIG_FILE_BYTES)
 
 
 def read_config_file(home: Home) -> Mapping[str, object]:
@@ -350,7 +349,7 @@ def check_variables(environ: Mapping[str, str], problems: list[str]) -> None:
         key = variable.removeprefix(prefix or variable).lower()
         if key == NEVER_SIGNED:
             problems.append(f"{variable}: belongs on the command line only: --never-signed CHAIN")
-        elif key and key not in names and (near := difflib.get_close_matches(key, names, 1, _NEAR)):
+        elif key and key not in names and (near := difflib.get_close_matches(key, names, 1, _TYPO_SIMILARITY)):
             problems.append(f"{variable}: unknown variable; did you mean {prefix}{near[0].upper()}?")
 
 

@@ -43,7 +43,7 @@ _MAX_HOST_LENGTH: Final = 253
 _MAX_PORT: Final = 65535
 
 _REPLICA_ID: Final = re.compile(r"[A-Za-z0-9._-]{1,32}")
-_PIN: Final = re.compile(r"[0-9A-Fa-f]{64}")
+_HEX_KEY: Final = re.compile(r"[0-9A-Fa-f]{64}")
 _NODE_ID: Final = re.compile(r"[0-9A-Fa-f]{40}")
 _PORT: Final = re.compile(r"[0-9]{1,5}")
 _HOST_LABEL: Final = r"[A-Za-z0-9_](?:[A-Za-z0-9_-]*[A-Za-z0-9_])?"
@@ -55,7 +55,7 @@ _DURATION_PART: Final = re.compile(r"([0-9]{1,15}(?:\.[0-9]{0,15})?|\.[0-9]{1,15
 
 _UNITS: Final = {"ns": "1e-9", "us": "1e-6", "µs": "1e-6", "μs": "1e-6", "ms": "1e-3", "s": "1", "m": "60", "h": "3600"}
 
-_OF_CELESTIA: Final = ("compactBlock", "fibre/pp:v0", "celestia-fibre-tls-v1")
+_CELESTIA_IDS: Final = ("compactBlock", "fibre/pp:v0", "celestia-fibre-tls-v1")
 """What Celestia's nodes request besides votes: at each proposal, each blob promise, each start of the fibre server.
 
 CompactBlockUID in celestia-core; signBytesPrefix and SignUniqueID in the fibre packages of celestia-app."""
@@ -100,7 +100,7 @@ def parse_secret_source(text: str) -> str:
 
 
 def parse_recovery_key(text: str) -> bytes:
-    if not _PIN.fullmatch(text):
+    if not _HEX_KEY.fullmatch(text):
         raise ValueError("expected the 64 hex digits that `cmkms shares recovery-key` prints")
     return bytes.fromhex(text)
 
@@ -120,7 +120,6 @@ def parse_replica_id(text: str) -> str:
 
 
 def parse_chain_id(text: str) -> str:
-    """Parse a chain id: `chain_id` of the genesis file."""
     if is_key(text):
         raise ValueError("expected the chain_id of the genesis file, and this looks like a key")
     if why := hint_for_value(text):
@@ -188,7 +187,7 @@ def parse_peer(text: str) -> Peer:
     if not equals:
         raise ValueError('expected "id=host:port" or "id=host:port#FINGERPRINT", such as "node-0=10.0.0.10:9430"')
     addr, sharp, pin = rest.partition("#")
-    if sharp and not _PIN.fullmatch(pin):
+    if sharp and not _HEX_KEY.fullmatch(pin):
         raise ValueError("expected 64 hex digits after the #: the fingerprint, which `cmkms identity show` prints")
     return Peer(parse_replica_id(name.strip()), parse_host_port(addr.strip()), pin.lower() if sharp else None)
 
@@ -238,7 +237,6 @@ def _parse_unix(path: str) -> ValidatorAddress:
 
 
 def parse_path(text: str) -> str:
-    """Parse the path of a file, absolute or relative to the home."""
     if is_key(text):
         raise ValueError("expected a path, and this looks like a key")
     if not text or not text.isprintable():
@@ -247,7 +245,6 @@ def parse_path(text: str) -> str:
 
 
 def parse_log_level(text: str) -> LogLevel:
-    """Parse a level; `warn` is `warning`."""
     return LogLevel.WARNING if text.lower() == "warn" else parse_choice(text, LogLevel)
 
 
@@ -270,10 +267,10 @@ def parse_rpc(text: str) -> str:
 def parse_raw_bytes(text: str) -> frozenset[str]:
     """Parse an id of raw bytes, or `celestia` or `none`."""
     if text in {"none", "celestia"}:
-        return frozenset(_OF_CELESTIA if text == "celestia" else ())
+        return frozenset(_CELESTIA_IDS if text == "celestia" else ())
     if not text or not text.isprintable() or len(text.encode()) > MAX_UNIQUE_ID_BYTES:
         raise ValueError('expected "celestia", "none", or an id such as "compactBlock"')
-    if text not in _OF_CELESTIA and (near := [known for known in _OF_CELESTIA if known.lower() == text.lower()]):
+    if text not in _CELESTIA_IDS and (near := [known for known in _CELESTIA_IDS if known.lower() == text.lower()]):
         raise ValueError(f"nodes write it {near[0]}")
     return frozenset({text})
 

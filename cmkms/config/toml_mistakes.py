@@ -16,8 +16,8 @@ _NAME: Final = r"[\"']?[A-Za-z][\w.-]*[\"']?"
 _STRING: Final = r"""(?:"[^"]*"|'[^']*')"""
 
 _MISTAKES: Final = tuple(
-    (re.compile(pattern), words)
-    for pattern, words in (
+    (re.compile(pattern), remedy)
+    for pattern, remedy in (
         (r"```|~~~", "is the fence of a Markdown block: remove the line"),
         (r".*&(?:quot|apos|amp|lt|gt|nbsp|#\d+);", 'has HTML in it, such as &quot; for ": type it again'),
         (r"--[a-z]", "is a flag for the command line: write the setting with _ for -, = and its value in quotes"),
@@ -61,7 +61,7 @@ _INVISIBLE: Final = frozenset({"Zs", "Cf", "Cc", "Pd"})
 """The Unicode categories of blanks, marks, controls and dashes."""
 _OPEN_QUOTE: Final = re.compile(rf"\s*{_NAME}\s*=\s*(?:\"[^\"]*|'[^']*)$")
 _IN_STRINGS: Final = re.compile(rf"{_STRING}|#.*")
-_PLACE: Final = re.compile(r" \(at (?:line (\d+), column \d+|end of document)\)$")
+_POSITION: Final = re.compile(r" \(at (?:line (\d+), column \d+|end of document)\)$")
 """The end of tomllib's errors. They have attributes only since Python 3.14."""
 
 
@@ -89,8 +89,8 @@ def lookalike_character(text: str) -> str:
 def _is_alike(char: str, name: str, text: str) -> bool:
     """Return whether this is a wide form of a Latin letter, or a letter of another script among Latin letters."""
     is_foreign = name.startswith(("CYRILLIC", "GREEK", "ARMENIAN", "CHEROKEE"))
-    among_ours = any(letter.isascii() and letter.isalpha() for letter in text)
-    return unicodedata.normalize("NFKC", char).isascii() or (is_foreign and among_ours)
+    has_latin = any(letter.isascii() and letter.isalpha() for letter in text)
+    return unicodedata.normalize("NFKC", char).isascii() or (is_foreign and has_latin)
 
 
 def read_toml(text: str) -> dict[str, Any]:
@@ -98,28 +98,28 @@ def read_toml(text: str) -> dict[str, Any]:
     try:
         return tomllib.loads(text)
     except (ValueError, RecursionError) as error:
-        raise ValueError(_why_no_toml(text, str(error)[:_MAX_SHOWN])) from None
+        raise ValueError(_explain_error(text, str(error)[:_MAX_SHOWN])) from None
 
 
-def _why_no_toml(text: str, error: str) -> str:
-    lines, found = text.split("\n"), _PLACE.search(error)
+def _explain_error(text: str, error: str) -> str:
+    lines, found = text.split("\n"), _POSITION.search(error)
     if found is None or found[1] is None:
         # Something was not closed, usually a quote.
-        at = next((at for at, line in enumerate(lines) if _OPEN_QUOTE.match(line)), len(lines) - 1)
+        index = next((index for index, line in enumerate(lines) if _OPEN_QUOTE.match(line)), len(lines) - 1)
     else:
-        at = int(found[1]) - 1
+        index = int(found[1]) - 1
     if "overwrite" in error or "twice" in error:
-        return f"line {at + 1} sets what an earlier line sets: remove one of them"
-    before = _IN_STRINGS.sub("", "\n".join(lines[:at]))
+        return f"line {index + 1} sets what an earlier line sets: remove one of them"
+    before = _IN_STRINGS.sub("", "\n".join(lines[:index]))
     if before.count("[") > before.count("]"):
-        if re.match(rf"\s*{_STRING}", lines[at]):
-            return f"line {at + 1} is an item of a list: write a comma after each item, and ] after the last one"
-        return f"a list before line {at + 1} is not closed: write ] after its last item"
-    return _hint_for_line(lines[at].strip(), at + 1) or f"is not valid TOML: {error}"
+        if re.match(rf"\s*{_STRING}", lines[index]):
+            return f"line {index + 1} is an item of a list: write a comma after each item, and ] after the last one"
+        return f"a list before line {index + 1} is not closed: write ] after its last item"
+    return _hint_for_line(lines[index].strip(), index + 1) or f"is not valid TOML: {error}"
 
 
 def _hint_for_line(line: str, number: int) -> str:
     """Return what is wrong with a line; empty if it is no usual mistake."""
     if why := lookalike_character(line.partition("#")[0] if line.count('"') % 2 == 0 else line):
         return f"line {number}: {why}"
-    return next((f"line {number} {words}" for pattern, words in _MISTAKES if pattern.match(line)), "")
+    return next((f"line {number} {remedy}" for pattern, remedy in _MISTAKES if pattern.match(line)), "")

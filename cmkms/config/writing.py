@@ -73,10 +73,11 @@ def render_sample(given: Flags, chains: Sequence[tuple[str, tuple[str, ...], str
     every = (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS)
     proposed = {settings.RAW_BYTES: Given(("celestia",), "", "")} if CELESTIA.fullmatch(given.chain_id or "") else {}
     keys = [_render(setting, reader.given(setting) or proposed.get(setting)) for setting in every]
-    return "\n".join([_HEAD, *keys, *(_table(*chain) for chain in chains)] if chains else [_HEAD, *keys, _TAIL])
+    tables = [_new_chain_table(*chain) for chain in chains]
+    return "\n".join([_HEAD, *keys, *(tables or [_TAIL])])
 
 
-def _table(chain_id: str, validator_addr: tuple[str, ...], key: str) -> str:
+def _new_chain_table(chain_id: str, validator_addr: tuple[str, ...], key: str) -> str:
     more = {settings.RAW_BYTES.key: "celestia"} if CELESTIA.fullmatch(chain_id) else {}
     return _chain_table({"id": chain_id, "validator_addr": validator_addr, "key": key, **more})
 
@@ -122,7 +123,7 @@ def _render(setting: Setting, given: Given | None) -> str:
 
 # --------------------------------------------------------------------------------------------- edit an existing file
 
-_TABLE: Final = re.compile(r"^[ \t]*\[.*$", re.MULTILINE)
+_TABLE_HEADER: Final = re.compile(r"^[ \t]*\[.*$", re.MULTILINE)
 
 
 def with_values(content: str, chain_id: str, values: Mapping[str, str]) -> str | None:
@@ -131,37 +132,37 @@ def with_values(content: str, chain_id: str, values: Mapping[str, str]) -> str |
     None if the file has an unusual form, so that the result would not have exactly these values.
     """
     wanted = tomllib.loads(content)
-    number = _number(wanted, chain_id)
-    if (found := _lines_of_chain(content, wanted, number)) is None:
+    index = _table_index(wanted, chain_id)
+    if (found := _chain_span(content, wanted, index)) is None:
         return None
     _, begin, end = found
-    (wanted if number is None else wanted[CHAIN_TABLE][number]).update(values)
+    (wanted if index is None else wanted[CHAIN_TABLE][index]).update(values)
     section = content[begin:end]
     for key, value in values.items():
         section = _with_line(section, key, f"{key} = {toml_string(value)}")
     return _checked(content[:begin] + section + content[end:], wanted)
 
 
-def _number(table: Mapping[str, Any], chain_id: str) -> int | None:
-    """Return the number of a chain's table; None if it has none."""
+def _table_index(table: Mapping[str, Any], chain_id: str) -> int | None:
+    """Return the index of a chain's table; None if it has none."""
     tables = enumerate(table.get(CHAIN_TABLE, []))
-    return next((number for number, chain in tables if chain.get(CHAIN_TABLE_SETTINGS[0].key) == chain_id), None)
+    return next((index for index, chain in tables if chain.get(CHAIN_TABLE_SETTINGS[0].key) == chain_id), None)
 
 
-def _lines_of_chain(content: str, table: Mapping[str, Any], number: int | None) -> tuple[int, int, int] | None:
-    """Return where a chain's table begins, where the line after its head begins, and where it ends.
+def _chain_span(content: str, table: Mapping[str, Any], index: int | None) -> tuple[int, int, int] | None:
+    """Return where a chain's table begins, where the line after its header begins, and where it ends.
 
-    Without a number, the chain is at the top of the file. None if a table has an unusual form.
+    Without an index, the chain is at the top of the file. None if a table has an unusual form.
     """
-    heads = [*_TABLE.finditer(content)]
-    ends = [*(head.start() for head in heads), len(content)]
-    if number is None:
+    headers = [*_TABLE_HEADER.finditer(content)]
+    ends = [*(header.start() for header in headers), len(content)]
+    if index is None:
         return 0, 0, ends[0]
-    chains = [place for place, head in enumerate(heads) if head[0].split("#")[0].split() == [f"[[{CHAIN_TABLE}]]"]]
+    chains = [at for at, header in enumerate(headers) if header[0].split("#")[0].split() == [f"[[{CHAIN_TABLE}]]"]]
     if len(chains) != len(table[CHAIN_TABLE]):
         return None
-    place = chains[number]
-    return heads[place].start(), min(heads[place].end() + 1, len(content)), ends[place + 1]
+    at = chains[index]
+    return headers[at].start(), min(headers[at].end() + 1, len(content)), ends[at + 1]
 
 
 def _checked(edited: str, wanted: Mapping[str, Any]) -> str | None:
@@ -180,9 +181,8 @@ def with_chain(content: str, values: Mapping[str, str | Sequence[str]]) -> tuple
 def _chain_table(values: Mapping[str, str | Sequence[str]]) -> str:
     lines = [f"[[{CHAIN_TABLE}]]"]
     for key, value in values.items():
-        given = [value] if isinstance(value, str) else value
-        texts = ", ".join(map(toml_string, given))
-        lines.append(f"{key} = {texts}" if isinstance(value, str) else f"{key} = [{texts}]")
+        text = toml_string(value) if isinstance(value, str) else f"[{', '.join(map(toml_string, value))}]"
+        lines.append(f"{key} = {text}")
     return "\n".join(lines) + "\n"
 
 
@@ -194,7 +194,7 @@ def _with_tables_only(content: str) -> str:
         return content
     table = {CHAIN_TABLE_SETTINGS[0].key: top.pop(settings.CHAIN_ID.key), **top}
     wanted[CHAIN_TABLE] = [table, *wanted.get(CHAIN_TABLE, [])]
-    first = _TABLE.search(content)
+    first = _TABLE_HEADER.search(content)
     end = first.start() if first else len(content)
     above = _commented_out(content[:end], [setting.key for setting in settings.CHAIN_SETTINGS])
     return _checked(f"{above.rstrip()}\n\n{_chain_table(table)}\n{content[end:]}", wanted) or content
@@ -206,18 +206,18 @@ def without_chain(content: str, chain_id: str) -> str | None:
     None if the file has no such chain, or has an unusual form.
     """
     wanted = tomllib.loads(content)
-    number = _number(wanted, chain_id)
-    found = _lines_of_chain(content, wanted, number)
-    if found is None or (number is None and wanted.get(settings.CHAIN_ID.key) != chain_id):
+    index = _table_index(wanted, chain_id)
+    found = _chain_span(content, wanted, index)
+    if found is None or (index is None and wanted.get(settings.CHAIN_ID.key) != chain_id):
         return None
     begin, _, end = found
     rest = ""
-    if number is None:
+    if index is None:
         keys = [setting.key for setting in settings.CHAIN_SETTINGS]
         rest = _commented_out(content[:end], keys)
         wanted = {key: value for key, value in wanted.items() if key not in keys}
     elif len(wanted[CHAIN_TABLE]) > 1:
-        del wanted[CHAIN_TABLE][number]
+        del wanted[CHAIN_TABLE][index]
     else:
         del wanted[CHAIN_TABLE]
     return _checked(content[:begin] + rest + content[end:], wanted)
@@ -242,7 +242,7 @@ def with_table_value(content: str, table: str, key: str, value: str) -> str | No
     wanted.setdefault(table, {})[key] = value
     line = f"{key} = {toml_string(value)}"
     if found := re.search(rf"(?m)^[ \t]*\[[ \t]*{re.escape(table)}[ \t]*\].*\n?", content):
-        following = _TABLE.search(content, found.end())
+        following = _TABLE_HEADER.search(content, found.end())
         end = following.start() if following else len(content)
         edited = content[: found.end()] + _with_line(content[found.end() : end], key, line) + content[end:]
     else:

@@ -69,7 +69,7 @@ class KeyStores:
         self._home = home
         self._tables = tables
         self._log = log
-        self._notes = Home(home).known_keys_file
+        self._notes = Home(home).public_keys_file
         self._opened: dict[tuple[str, Owner], TextStore | SigningStore] = {}
 
     def load(self, reference: KeyReference, owner: Owner) -> ConsensusKey:

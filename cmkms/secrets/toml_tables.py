@@ -8,10 +8,9 @@ from typing import Annotated, Final, TypeVar
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, ValidationError
 
-from cmkms.config.files import normalise_utf8
+from cmkms.config.files import read_text_file
 from cmkms.config.toml_mistakes import read_toml
 from cmkms.core.errors import ConfigError
-from cmkms.core.files import read_bounded
 from cmkms.secrets.encoding import decoded, from_base64
 
 _MAX_FILE_BYTES: Final = 4 * 1024 * 1024
@@ -61,7 +60,7 @@ def read_table(path: Path, form: type[_T]) -> _T:
                 f"{path}: was replaced outside of this container, which still has the old file. Restart the container, "
                 f"and mount the folder of the file, not the file alone"
             )
-        text = normalise_utf8(read_bounded(path, _MAX_FILE_BYTES)).decode()
+        text = read_text_file(path, _MAX_FILE_BYTES)
     except FileNotFoundError:
         raise ConfigError(f"{path}: no such file") from None
     except ValueError as error:

@@ -70,7 +70,7 @@ def add(
     if why := load_running_config(Flags(home=str(at.path)), os.environ, content).faulty.get(chain):
         raise OperatorError(why)
     if whole is not None:
-        make_private_dir((own := _own_key_file(at, chain)).parent)
+        make_private_dir((own := at.chain_key_file(chain)).parent)
         write_key_file(own, whole)
         if new_key:
             typer.echo(f"Made {own}. Keep a copy offline, and give it to the other machines by --key.")
@@ -125,7 +125,7 @@ def _state(chain: ChainStatus) -> str:
 
 def _place_of_key(home: Home, chain: str, key: str | None, *, new_key: bool) -> tuple[str, WholeKey | None]:
     """Return the value of `key` for config.toml, and the key to write into the home, if any."""
-    own = _own_key_file(home, chain)
+    own = home.chain_key_file(chain)
     place = str(own.relative_to(home.path))
     if new_key:
         if key is not None or not is_missing(own):
@@ -149,10 +149,6 @@ def _place_of_key(home: Home, chain: str, key: str | None, *, new_key: bool) -> 
     if load_key_file(own).pub_key != whole.pub_key:
         raise OperatorError(f"{own}: is another key of {chain}, which may have signed here. Move it away first")
     return place, None
-
-
-def _own_key_file(home: Home, chain: str) -> Path:
-    return home.priv_dir / home.chain_dir(chain).name / home.default_key_file.name
 
 
 def _read(home: Home) -> str:

@@ -19,11 +19,10 @@ from msgspec import convert
 from msgspec.structs import asdict
 
 from cmkms.cli.migration.signers import READERS, Document, ForeignChain
-from cmkms.config.files import normalise_utf8
+from cmkms.config.files import read_text_file
 from cmkms.config.home import Home
 from cmkms.config.home_detection import CONFIG_FILES, Kind, classify_folder, has_begun
 from cmkms.core.errors import OperatorError
-from cmkms.core.files import read_bounded
 
 MAX_FILE_BYTES: Final = 256 * 1024
 """Configurations, keys and states have a few KiB."""
@@ -81,9 +80,9 @@ def _refuse_own(path: Path) -> None:
                 if has_begun(Home(folder.path))
                 else f"It has signed nothing yet. `cmkms start --home {where}` uses it"
             )
-            raise OperatorError(f"{folder.words}, not of another signer. {then}")
+            raise OperatorError(f"{folder.description}, not of another signer. {then}")
         if folder.kind in {Kind.RELAY, Kind.KEY_SERVER}:
-            raise OperatorError(f"{folder.words}, which has no consensus key; {_EXPECTED}")
+            raise OperatorError(f"{folder.description}, which has no consensus key; {_EXPECTED}")
 
 
 def _in_folder(folder: Path) -> list[ForeignChain]:
@@ -154,7 +153,7 @@ def _loose(path: Path) -> list[ForeignChain]:
 def read_text(path: Path) -> str:
     """Read a small text file, in any encoding of Windows' editors. Raises OperatorError."""
     try:
-        return normalise_utf8(read_bounded(path, MAX_FILE_BYTES)).decode()
+        return read_text_file(path, MAX_FILE_BYTES)
     except FileNotFoundError:
         raise OperatorError(f"{path}: no such file") from None
     except ValueError:

@@ -132,7 +132,7 @@ def run(options: Options, create_app: Callable[[Server], ASGIApp]) -> int:
 def _open_home(options: Options) -> Home:
     home, found = Home(options.home), classify_folder(options.home)
     if found.kind not in {*NEW, Kind.KEY_SERVER} and not is_missing(home.config_file):
-        raise OperatorError(f"{found.words}. A key server needs its own folder. Choose another --home")
+        raise OperatorError(f"{found.description}. A key server needs its own folder. Choose another --home")
     options.home.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     for folder in (home.path, home.data_dir, home.priv_dir):
         make_private_dir(folder)

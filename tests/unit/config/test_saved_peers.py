@@ -69,6 +69,6 @@ def test_a_saved_list_that_contradicts_peer_is_refused(tmp_path):
 def test_a_damaged_list_is_reported_with_the_remedy(tmp_path, content):
     home = Home(tmp_path)
     home.priv_dir.mkdir()
-    home.own_list_file.write_bytes(content)
+    home.saved_peers_file.write_bytes(content)
     with pytest.raises(ConfigError, match=r"members\.json is damaged\. Remove it"):
         load(tmp_path, "a=10.0.0.1:1")

@@ -19,7 +19,7 @@ from nacl.signing import VerifyKey
 from cmkms.cli.commands.secrets.options import KeyServers, setting
 from cmkms.cli.options import argument, flag, takes
 from cmkms.cli.terminal import printable
-from cmkms.config.files import normalise_utf8
+from cmkms.config.files import read_text_file
 from cmkms.config.home import read_secret
 from cmkms.core.errors import CmkmsError, OperatorError, SecretFileError
 from cmkms.core.files import read_bounded, write_durably
@@ -158,7 +158,7 @@ def release(
 ) -> None:
     """Replace all releases of an application, as its developer. The operators have to do nothing."""
     client = servers.client()
-    text = normalise_utf8(read_bounded(releases, MAX_PUBLICATION_BYTES)).decode()
+    text = read_text_file(releases, MAX_PUBLICATION_BYTES)
     if env is not None:
         content, apps = read_bounded(env, MAX_PUBLICATION_BYTES), read_table(releases, ReleaseFile).release
         text = with_values(text, "encrypted_env", [client.encrypt(release.app_id, content) for release in apps])
