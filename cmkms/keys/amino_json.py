@@ -7,7 +7,6 @@ validator. Errors must not contain a value.
 from __future__ import annotations
 
 import base64
-import binascii
 import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -48,7 +47,7 @@ _BARE_FORMS: Final = {
 
 
 def parse_key_document(content: bytes, path: Path, expected: str) -> dict[str, object]:
-    """Parse the JSON object of a key file. Errors say that `expected` was expected. Raises SecretFileError.
+    """Parse the JSON object of a key file. `expected` describes it in errors. Raises SecretFileError.
 
     Repeated fields are refused, because Go and Python read them differently.
     """
@@ -100,7 +99,7 @@ def decode_bare_key(content: bytes, loaders: Mapping[int, Callable[[bytes], T]],
     text = normalise_utf8(content).decode(errors="replace").strip()
     value = bytes.fromhex(text) if _HEX_KEY.fullmatch(text) else _decode_base64(text) or b""
     load = loaders.get(len(value))
-    return None if load is None else _read(value, load, "the key", path)
+    return None if load is None else _load_value(value, load, "the key", path)
 
 
 def decode_entry(entry: object, field: str, forms: Forms[T], path: Path) -> T:
@@ -117,10 +116,10 @@ def decode_entry(entry: object, field: str, forms: Forms[T], path: Path) -> T:
     value = _decode_base64(encoded)
     if value is None:
         raise SecretFileError(f"{path}: {field}.value is not base64; {_RESTORE}")
-    return _read(value, forms[found], f"{field}.value", path)
+    return _load_value(value, forms[found], f"{field}.value", path)
 
 
-def _read(value: bytes, read: Callable[[bytes], T], name: str, path: Path) -> T:
+def _load_value(value: bytes, read: Callable[[bytes], T], name: str, path: Path) -> T:
     try:
         return read(value)
     except ValueError as error:
@@ -138,5 +137,5 @@ def _describe_type(found: str) -> str:
 def _decode_base64(text: str) -> bytes | None:
     try:
         return base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except ValueError:
         return None

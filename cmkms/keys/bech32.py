@@ -1,4 +1,4 @@
-"""The form in which the chains' own commands and explorers want a validator's address (BIP 173)."""
+"""Bech32 (BIP 173): the form of a validator's address in the chains' own commands and in explorers."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ _CHECKSUM_CHARS: Final = 6
 
 
 def bech32(prefix: str, data: bytes) -> str:
-    """Write bytes behind a prefix in small letters. Their number of bits is a multiple of five, as in an address."""
+    """Encode `data` after a lower-case prefix. Its number of bits must be a multiple of five, as in an address."""
     number = int.from_bytes(data, "big")
-    values = [number >> at & 31 for at in range(len(data) * 8 - 5, -1, -5)]
-    spread = [ord(char) >> 5 for char in prefix] + [0] + [ord(char) & 31 for char in prefix]
-    rest = _remainder([*spread, *values, *[0] * _CHECKSUM_CHARS]) ^ 1
-    checksum = [rest >> 5 * at & 31 for at in range(_CHECKSUM_CHARS - 1, -1, -1)]
+    values = [number >> shift & 31 for shift in range(len(data) * 8 - 5, -1, -5)]
+    expanded_prefix = [ord(char) >> 5 for char in prefix] + [0] + [ord(char) & 31 for char in prefix]
+    rest = _polymod([*expanded_prefix, *values, *[0] * _CHECKSUM_CHARS]) ^ 1
+    checksum = [rest >> 5 * shift & 31 for shift in range(_CHECKSUM_CHARS - 1, -1, -1)]
     return f"{prefix}1{''.join(_CHARS[value] for value in values + checksum)}"
 
 
-def _remainder(values: list[int]) -> int:
+def _polymod(values: list[int]) -> int:
     rest = 1
     for value in values:
         top = rest >> 25
         rest = (rest & 0x1FFFFFF) << 5 ^ value
-        for at, generator in enumerate(_GENERATOR):
-            rest ^= generator if top >> at & 1 else 0
+        for bit, generator in enumerate(_GENERATOR):
+            rest ^= generator if top >> bit & 1 else 0
     return rest

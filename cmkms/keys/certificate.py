@@ -27,8 +27,8 @@ _LEAF_NAME: Final = "cmkms replica"
 _PUBLIC_KEY_BYTES: Final = 32
 _LEAVES_ONLY: Final = 0
 """The path length of an identity's certificate: no other authority below it (RFC 5280, 4.2.1.9)."""
-_IDENTITIES: Final = 1
-_NOT_OURS: Final = "the certificate is none of a cmkms replica"
+_IDENTITIES_AND_LEAVES: Final = 1
+_FOREIGN: Final = "the certificate is none of a cmkms replica"
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,8 +64,8 @@ def anchor_for(public_key: bytes, *, authority: bool = False) -> bytes:
     An anchor's own signature is not checked (RFC 5280, 6.1).
     """
     name = public_key.hex()
-    below = _IDENTITIES if authority else _LEAVES_ONLY
-    builder = _certificate(name, name, Ed25519PublicKey.from_public_bytes(public_key), below)
+    path_length = _IDENTITIES_AND_LEAVES if authority else _LEAVES_ONLY
+    builder = _certificate(name, name, Ed25519PublicKey.from_public_bytes(public_key), path_length)
     return builder.sign(Ed25519PrivateKey.generate(), None).public_bytes(serialization.Encoding.DER)
 
 
@@ -80,10 +80,10 @@ def issuer_of(certificate: bytes) -> bytes:
         issuer = _named_key(leaf)
         Ed25519PublicKey.from_public_bytes(issuer).verify(leaf.signature, leaf.tbs_certificate_bytes)
     except InvalidSignature:
-        raise PeerError(f"{_NOT_OURS}: its signature is not the issuer's") from None
+        raise PeerError(f"{_FOREIGN}: its signature is not the issuer's") from None
     except (ValueError, TypeError, x509.InvalidVersion, Warning):
         # The parser's errors are for programmers. An unexpected name is a TypeError, a serial number below 1 a warning.
-        raise PeerError(f"{_NOT_OURS}: it is damaged, or its issuer's name is no public key") from None
+        raise PeerError(f"{_FOREIGN}: it is damaged, or its issuer's name is no public key") from None
     return issuer
 
 
@@ -95,10 +95,8 @@ def _named_key(leaf: x509.Certificate) -> bytes:
     return key
 
 
-def _certificate(issuer: str, subject: str, key: Ed25519PublicKey, below: int | None) -> x509.CertificateBuilder:
-    """Return an unsigned certificate. `below`: how many authorities may be between this one and a leaf; None for a
-    leaf.
-    """
+def _certificate(issuer: str, subject: str, key: Ed25519PublicKey, path_length: int | None) -> x509.CertificateBuilder:
+    """Return an unsigned certificate. `path_length`: as in RFC 5280, 4.2.1.9; None for a leaf."""
     return (
         x509.CertificateBuilder()
         .issuer_name(_name(issuer))
@@ -107,7 +105,7 @@ def _certificate(issuer: str, subject: str, key: Ed25519PublicKey, below: int | 
         .serial_number(x509.random_serial_number())
         .not_valid_before(_FROM)
         .not_valid_after(_UNTIL)
-        .add_extension(x509.BasicConstraints(ca=below is not None, path_length=below), critical=True)
+        .add_extension(x509.BasicConstraints(ca=path_length is not None, path_length=path_length), critical=True)
     )
 
 

@@ -47,18 +47,19 @@ class SignsLater(ConsensusKey, Protocol):
     def end(self) -> None:
         """Stop trying: the chain is closed, or has another key."""
 
-    def sign_soon(self, sign_bytes: bytes, take: Callable[[bytes], None]) -> None:
-        """Sign as soon as possible, then call `take` with the signature."""
+    def sign_soon(self, sign_bytes: bytes, done: Callable[[bytes], None]) -> None:
+        """Sign as soon as possible, then call `done` with the signature."""
 
 
 def trouble_of(key: ConsensusKey) -> str:
     """Return why a key cannot sign now; empty for a key in memory."""
-    return getattr(key, "trouble", "")  # asked at every beat: `isinstance` of a Protocol takes longer than a signature
+    # This runs at every heartbeat, and `isinstance` of a Protocol takes longer than a signature.
+    return getattr(key, "trouble", "")
 
 
 def signs_of(key: ConsensusKey) -> Callable[[bytes, Callable[[bytes], None]], None]:
     """Return a function that signs with a key, at once or later, and passes the signature on."""
-    return key.sign_soon if isinstance(key, SignsLater) else lambda sign_bytes, take: take(key.sign(sign_bytes))
+    return key.sign_soon if isinstance(key, SignsLater) else lambda sign_bytes, done: done(key.sign(sign_bytes))
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,9 +71,7 @@ class KeyInShares:
     address: str = field(init=False)
 
     def __post_init__(self) -> None:
-        """Cache the address."""
         object.__setattr__(self, "address", address_of(self.pub_key))
 
-    def sign(self, sign_bytes: bytes) -> bytes:  # noqa: ARG002 - as every consensus key has it
-        """Raise BrokenInvariantError."""
+    def sign(self, sign_bytes: bytes) -> bytes:  # noqa: ARG002 - part of `ConsensusKey`
         raise BrokenInvariantError("a key in shares is asked for a signature of its own")

@@ -1,7 +1,7 @@
 """An Ed25519 consensus key in memory.
 
 Must never show its private part: not in its repr, not to pickle or copy. Python cannot wipe what it frees, so the key
-lives as long as the process does and is not handed around.
+lives as long as the process does and is not passed around.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ SEED_BYTES: Final = 32
 SIGNATURE_BYTES: Final = 64
 
 GO_PRIVATE_BYTES: Final = 64
-"""Go has the public key behind the seed."""
+"""In Go, the public key follows the seed."""
 _YUBIHSM_EXPORT_BYTES: Final = 96
 
 _ADDRESS_BYTES: Final = 20
@@ -37,7 +37,6 @@ class Ed25519Key(Unpicklable):
     __slots__ = ("_secret", "address", "pub_key", "type_name")
 
     def __init__(self, seed: bytes) -> None:
-        """Take the private key: `seed`, 32 bytes."""
         if len(seed) != SEED_BYTES:
             raise ValueError(f"an Ed25519 seed is {SEED_BYTES} bytes long, not {len(seed)}")
         self.type_name: Final = "ed25519"
@@ -48,7 +47,7 @@ class Ed25519Key(Unpicklable):
 
     @classmethod
     def load(cls, value: bytes) -> Ed25519Key:
-        """Take the `value` of a key file. Raises ValueError as `seed_of`."""
+        """Load the `value` of a key file. Raises ValueError as `seed_of`."""
         return cls(seed_of(value))
 
     def sign(self, sign_bytes: bytes) -> bytes:
@@ -63,7 +62,7 @@ class Ed25519Key(Unpicklable):
     def scalar(self) -> bytes:
         """Return the secret scalar modulo L, 32 bytes, little-endian. Only to derive other secrets from.
 
-        It is what a key that was put together from shares has, too; such a key has no seed.
+        A key that was combined from shares has the same scalar, but no seed.
         """
         # RFC 8032, section 5.1.5: the first half of the seed's hash, its lowest three bits and the highest one cleared,
         # the second highest set.
@@ -72,12 +71,11 @@ class Ed25519Key(Unpicklable):
         return crypto_core_ed25519_scalar_reduce(secret.to_bytes(2 * SEED_BYTES, "little"))
 
     def __repr__(self) -> str:
-        """Name the key by its address; never show the private part."""
         return f"Ed25519Key(address={self.address})"
 
 
 def seed_of(value: bytes) -> bytes:
-    """Take the seed out of a private key as Go has it: 64 bytes, of which the second half is the public key.
+    """Return the seed of a private key in Go's form: 64 bytes, of which the second half is the public key.
 
     An expanded key (scalar and prefix) has the same length, and read as a seed is a *different* key. Raises ValueError
     with a reason that shows nothing of the value.

@@ -61,5 +61,4 @@ class Ed25519ScalarKey(Unpicklable):
         return self._scalar + self._prefix
 
     def __repr__(self) -> str:
-        """Show only the address."""
         return f"ExpandedKey(address={self.address})"

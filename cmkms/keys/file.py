@@ -23,10 +23,10 @@ from cmkms.keys.types import ED25519, KEY_TYPES, SECRET_BYTES, KeyType, WholeKey
 
 _EXPECTED: Final = "CometBFT's priv_validator_key.json"
 
-_EXPANDED: Final = "cmkms/PrivKeyEd25519Expanded"
+_SCALAR_KEY_TYPE: Final = "cmkms/PrivKeyEd25519Expanded"
 """Our own type, for a key without a seed: scalar and prefix. CometBFT refuses the name, and would misread the value."""
 
-_PRIVATE: Final = {kind.priv_key_name: kind.load for kind in KEY_TYPES.values()} | {_EXPANDED: Ed25519ScalarKey}
+_PRIVATE: Final = {kind.priv_key_name: kind.load for kind in KEY_TYPES.values()} | {_SCALAR_KEY_TYPE: Ed25519ScalarKey}
 _PUBLIC: Final = {kind.pub_key_name: kind.check_pub_key for kind in KEY_TYPES.values()}
 
 _ADDRESS: Final = re.compile(r"[0-9A-Fa-f]{0,40}")
@@ -57,16 +57,16 @@ def parse_key(content: bytes, path: Path, bare: KeyType = ED25519) -> WholeKey:
     if "pub_key" in document:
         stated = decode_entry(document["pub_key"], "pub_key", _PUBLIC, path)
         if stated != key.pub_key:
-            raise SecretFileError(_disagreement(path, "pub_key", stated.hex(), key.pub_key.hex()))
+            raise SecretFileError(_mismatch(path, "pub_key", stated.hex(), key.pub_key.hex()))
     if "address" in document:
         address = document["address"]
         if not isinstance(address, str) or address.upper() != key.address:
-            said = address if isinstance(address, str) and _ADDRESS.fullmatch(address) else "no address at all"
-            raise SecretFileError(_disagreement(path, "address", said, key.address))
+            shown = address if isinstance(address, str) and _ADDRESS.fullmatch(address) else "no address at all"
+            raise SecretFileError(_mismatch(path, "address", shown, key.address))
     return key
 
 
-def _disagreement(path: Path, field: str, stated: str, derived: str) -> str:
+def _mismatch(path: Path, field: str, stated: str, derived: str) -> str:
     message = f"{path}: {field} says {stated}, but the private key in the same file belongs to {derived}"
     return f"{message}; two keys were mixed up: restore the file as the node had it"
 
@@ -83,7 +83,7 @@ def encode_key(key: WholeKey, indent: int | None = None) -> bytes:
         "address": key.address,
         "pub_key": genesis_pub_key(key.pub_key),
         "priv_key": {
-            "type": _EXPANDED if isinstance(key, Ed25519ScalarKey) else usual,
+            "type": _SCALAR_KEY_TYPE if isinstance(key, Ed25519ScalarKey) else usual,
             "value": base64.b64encode(key.expose_secret()).decode("ascii"),
         },
     }

@@ -1,4 +1,4 @@
-"""The files of one chain's guard in a home, and what they say about signatures of its key.
+"""The files of one chain's guard in a home, and what they record of signatures of its key.
 
 The **last released** signature answers repeated requests, even if the guard is blocked there. It may be old or missing,
 but no guard of its key and roster may be below it.
@@ -43,12 +43,10 @@ class GuardFiles(Struct, frozen=True):
 
     @property
     def key_hash(self) -> bytes:
-        """The hash of the key in the guard's record."""
         return key_hash(self.key_type, self.pub_key)
 
     @property
     def path(self) -> Path:
-        """The guard's file."""
         return self.home.guard_file(self.chain_id)
 
     @property
@@ -78,15 +76,12 @@ class GuardFiles(Struct, frozen=True):
 
     @property
     def alone(self) -> bool:
-        """Whether this replica is configured as the only one."""
         return len(self.members) == 1
 
     def member(self, record: GuardRecord) -> Member:
-        """Return the guard in `record` as a member of a roster."""
         return Member(self.member_id, self.identity, record.nonce)
 
     def verify(self, sign_bytes: bytes, signature: bytes) -> bool:
-        """Return whether this key made `signature`."""
         return signed_by(self.pub_key, sign_bytes, signature)
 
 
@@ -103,9 +98,7 @@ def load_released(files: GuardFiles) -> SignState | None:
 
 
 def store_released(files: GuardFiles, disk: Disk, state: SignState) -> None:
-    """Write the last released signature, with the number of its roster, so that `is_forgotten` works. Raises
-    DiskError.
-    """
+    """Write the last released signature, with the number of its roster for `is_forgotten`. Raises DiskError."""
     disk.create(files.home.released_file(files.chain_id), render_state(state, ours=True))
 
 
@@ -176,7 +169,7 @@ def set_state_file_aside(files: GuardFiles, disk: Disk, record: GuardRecord) -> 
             # It answers repeated requests of a node.
             store_released(files, disk, replace(state, roster_number=record.roster_id.number))
         if home_state(files) != state:
-            return ""  # Copied once more, while that was written: it stays, to be read.
+            return ""  # The file was replaced meanwhile, so it must be read again.
         disk.rename(files.state_file, aside)
     except DiskError as error:
         # For example on a read-only mount. The guard has the state; a leftover file can only refuse a start.

@@ -38,12 +38,11 @@ class Identity(Unpicklable):
 
     @classmethod
     def generate(cls) -> Identity:
-        """Make a new one from the kernel's random source."""
+        """Make a new identity from the kernel's random source."""
         return cls.from_seed(random_bytes(SEED_BYTES))
 
     @classmethod
     def from_seed(cls, seed: bytes) -> Identity:
-        """Derive the rest from the private key: `seed`, 32 bytes."""
         public_key = bytes(SigningKey(seed).verify_key)
         return cls(seed, public_key, address_of(public_key).lower())
 

@@ -43,15 +43,15 @@ from cmkms.keys.types import WholeKey
 if TYPE_CHECKING:
     from cmkms.keys.sealed import OwnSealer
 
-_AGAIN_SECONDS: Final = 0.5
+_RETRY_SECONDS: Final = 0.5
 """Between two attempts to read a key at the start."""
-_RESTARTS_SECONDS: Final = 2.0
+_STORE_RESTART_SECONDS: Final = 2.0
 """Before the fallback is used: restarting a store seldom takes longer."""
-_HEARD_SECONDS: Final = 3.0
+_REPLICATION_SECONDS: Final = 3.0
 """Time in which a store's standbys learn of a change. OpenBao's need up to one second."""
 _PASSPHRASE_BYTES: Final = 32
 """Of a new passphrase: as strong as the derived key."""
-_PATIENCE_SECONDS: Final = 15.0
+_START_TIMEOUT_SECONDS: Final = 15.0
 """For a key without a known public key. Then the supervisor restarts cmkms; systemd waits for 30 s."""
 
 
@@ -69,7 +69,7 @@ class KeyStores:
         self._home = home
         self._tables = tables
         self._log = log
-        self._notes = Home(home).public_keys_file
+        self._public_keys_file = Home(home).public_keys_file
         self._opened: dict[tuple[str, Owner], TextStore | SigningStore] = {}
 
     def load(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
@@ -95,14 +95,14 @@ class KeyStores:
         If the store is unreachable, the fallback is used, if it is configured; else the replica runs without the key
         until then, if the public key is known. Raises OperatorError, UnavailableError.
         """
-        copy, known = self.fallback(reference, owner), self._known(reference, owner)
-        spare = copy is not None and copy.path is not None and not is_missing(copy.path)
-        patience = _RESTARTS_SECONDS if spare else 0.0 if known.pub_key else _PATIENCE_SECONDS
+        copy, cached = self.fallback(reference, owner), self._with_cached_pub_key(reference, owner)
+        has_copy = copy is not None and copy.path is not None and not is_missing(copy.path)
+        timeout = _STORE_RESTART_SECONDS if has_copy else 0.0 if cached.pub_key else _START_TIMEOUT_SECONDS
         try:
-            key = self._retry_while_unavailable(reference, owner, patience if waits else 0.0)
+            key = self._retry_while_unavailable(reference, owner, timeout if waits else 0.0)
         except UnavailableError as error:
             # If the store refuses access, the key may have been revoked.
-            if copy is not None and spare and not isinstance(error, RefusedError):
+            if copy is not None and has_copy and not isinstance(error, RefusedError):
                 notice = (
                     f"FALL-BACK: {reference.place} was not reached at the start, and the key is from {copy.place}. "
                     f"Restart this replica when `cmkms key check` reaches it"
@@ -114,32 +114,32 @@ class KeyStores:
                 else:
                     self._log.warning(notice, chain=owner.chain)
                     return key, notice
-            if not known.pub_key:
+            if not cached.pub_key:
                 raise
-            return self.defer(known, owner), ""
+            return self.defer(cached, owner), ""
         if reference.store != FILE:
-            self._remember(replace(reference, pub_key=key.pub_key.hex()), owner)
+            self._cache_pub_key(replace(reference, pub_key=key.pub_key.hex()), owner)
         if copy is not None:
-            self._keep(copy, owner, key)
+            self._write_fallback(copy, owner, key)
         return key, ""
 
-    def _known(self, reference: KeyReference, owner: Owner) -> KeyReference:
+    def _with_cached_pub_key(self, reference: KeyReference, owner: Owner) -> KeyReference:
         """Add the public key to a reference, if it was read from there before."""
         with suppress(OSError, ValueError, TypeError, AttributeError):
-            noted = parse_key_reference(read_json(self._notes.read_bytes())[owner.chain], self._home)
-            if not reference.pub_key and replace(noted, pub_key="") == reference:
-                return noted
+            cached = parse_key_reference(read_json(self._public_keys_file.read_bytes())[owner.chain], self._home)
+            if not reference.pub_key and replace(cached, pub_key="") == reference:
+                return cached
         return reference
 
-    def _remember(self, reference: KeyReference, owner: Owner) -> None:
+    def _cache_pub_key(self, reference: KeyReference, owner: Owner) -> None:
         """Store the public key, for a start without the store."""
-        notes: dict[str, str] = {}
+        cached: dict[str, str] = {}
         with suppress(OSError, ValueError):
-            notes = dict(read_json(self._notes.read_bytes()))
-        if notes.get(owner.chain) != (written := reference.written(self._home)):
+            cached = dict(read_json(self._public_keys_file.read_bytes()))
+        if cached.get(owner.chain) != (written := reference.written(self._home)):
             try:
-                make_private_dir(self._notes.parent)
-                write_durably(self._notes, json.dumps(notes | {owner.chain: written}).encode())
+                make_private_dir(self._public_keys_file.parent)
+                write_durably(self._public_keys_file, json.dumps(cached | {owner.chain: written}).encode())
             except CmkmsError as error:
                 self._log.warning("the public key cannot be noted", chain=owner.chain, reason=str(error))
 
@@ -154,7 +154,7 @@ class KeyStores:
                 # Repeated attempts may lock the account.
                 if isinstance(error, RefusedError) or time.monotonic() >= until:
                     raise
-                time.sleep(_AGAIN_SECONDS)
+                time.sleep(_RETRY_SECONDS)
 
     def check(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
         """Load a key for `cmkms doctor`, and find faults that would only show without its store."""
@@ -176,7 +176,7 @@ class KeyStores:
         name = home.priv_dir / "fallback" / f"{home.chain_dir(owner.chain).name}.key"
         return KeyReference("encrypted-file", str(name), reference.pub_key)
 
-    def _keep(self, copy: KeyReference, owner: Owner, key: ConsensusKey) -> None:
+    def _write_fallback(self, copy: KeyReference, owner: Owner, key: ConsensusKey) -> None:
         """Write the fallback copy, and replace one of another key."""
         from cmkms.keys.sealed import MAX_SEALED_BYTES, sealed_for  # noqa: PLC0415 - as below
 
@@ -202,22 +202,22 @@ class KeyStores:
 
     def create(self, reference: KeyReference, owner: Owner, key: WholeKey) -> None:
         """Write a key where there is none, or the same one, and read it back. Raises as `load`."""
-        refused: AlreadyThereError | UnavailableError | None = None
+        write_error: AlreadyThereError | UnavailableError | None = None
         try:
             self._open(reference.store, owner).create(reference.name, key)
             self._log.info("consensus key written", chain=owner.chain, to=reference.place, address=key.address)
         except (AlreadyThereError, UnavailableError) as error:
             # Another replica may have written the same key at the same time, which gives various errors.
-            refused = error
-        found = self._read_back(reference, owner, refused)
-        if refused is not None and found.pub_key != key.pub_key:
-            raise refused
+            write_error = error
+        found = self._read_back(reference, owner, write_error)
+        if write_error is not None and found.pub_key != key.pub_key:
+            raise write_error
         if found.sign(PROBE) != key.sign(PROBE):
             raise OperatorError(f"{reference.place}: contains another key than was written; nothing else was changed")
 
-    def _read_back(self, reference: KeyReference, owner: Owner, refused: CmkmsError | None) -> ConsensusKey:
+    def _read_back(self, reference: KeyReference, owner: Owner, write_error: CmkmsError | None) -> ConsensusKey:
         """Read a written key, or the one in its place. A standby may know it a little later."""
-        until = time.monotonic() + (0.0 if reference.path else _HEARD_SECONDS)
+        until = time.monotonic() + (0.0 if reference.path else _REPLICATION_SECONDS)
         while True:
             try:
                 return self._read(reference, owner)
@@ -226,8 +226,8 @@ class KeyStores:
                     raise
                 if time.monotonic() >= until:
                     # The content in its place may be anything, so its own error would not help.
-                    raise refused or error from None
-                time.sleep(_AGAIN_SECONDS)
+                    raise write_error or error from None
+                time.sleep(_RETRY_SECONDS)
 
     def share_sealer(self, owner: Owner, sealed_by: str = "") -> OwnSealer | None:
         """Return what encrypts key shares in this home; None without a configured passphrase.
@@ -242,14 +242,12 @@ class KeyStores:
         return OwnSealer("share", owner.replica, owner.chain, partial(self._passphrase, source, owner))
 
     def make_passphrase(self, source: str, owner: Owner) -> bool:
-        """Create a passphrase in a store, if `source` names one, and there is none. Returns whether it did. Raises as
-        `load`.
-        """
+        """Create a missing passphrase if `source` names a store. Returns whether it did. Raises as `load`."""
         store, name = self._store_of(source, owner)
         if store is None:
             return False
         try:
-            store.keep(name, secrets.token_urlsafe(_PASSPHRASE_BYTES))
+            store.create_secret(name, secrets.token_urlsafe(_PASSPHRASE_BYTES))
         except AlreadyThereError:
             return False
         return True
@@ -316,7 +314,7 @@ class KeyStores:
 class _PlainFile(TextStore):
     """CometBFT's own file. Names are paths."""
 
-    def keep(self, name: str, secret: str) -> None:
+    def create_secret(self, name: str, secret: str) -> None:
         create_durably(Path(name), secret.encode())
 
     def read(self, name: str) -> bytes:
@@ -334,21 +332,15 @@ def copies_of(pub_key: bytes, home: Home) -> list[Path]:
     if is_missing(home.priv_dir):
         return []
     files = [path for path in sorted(home.priv_dir.rglob("*")) if path.is_file() and path != home.identity_file]
-    return [path for path in files if _holds(path, pub_key)]
+    return [path for path in files if _contains_key(path, pub_key)]
 
 
-def _holds(path: Path, pub_key: bytes) -> bool:
+def _contains_key(path: Path, pub_key: bytes) -> bool:
     from cmkms.keys.sealed import MAX_SEALED_BYTES, sealed_for  # noqa: PLC0415 - no running replica looks for copies
 
-    try:
+    with suppress(CmkmsError):
         content = read_secret(path, MAX_SEALED_BYTES)
-    except CmkmsError:
-        return False
-    try:
-        return parse_key(content, path).pub_key == pub_key
-    except CmkmsError:
-        pass
-    try:
+        with suppress(CmkmsError):
+            return parse_key(content, path).pub_key == pub_key
         return sealed_for(content, path).get("cluster") == pub_key.hex()
-    except CmkmsError:
-        return False
+    return False

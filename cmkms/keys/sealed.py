@@ -33,13 +33,13 @@ from cmkms.keys.types import WholeKey
 
 MAX_SEALED_BYTES: Final = 64 * 1024
 
-_FORM: Final = "cmkms sealed file v1"
+_FORMAT: Final = "cmkms sealed file v1"
 _KDF: Final = "argon2id"
 _PASSES: Final = 3
 _MEMORY_BYTES: Final = 64 * 1024 * 1024
-"""RFC 9106, section 4: the second recommended option, but for the lanes, of which libsodium has one."""
-_MOST_PASSES: Final = 64
-_MOST_MEMORY_BYTES: Final = 2**30
+"""RFC 9106, section 4: the second recommended option, except that libsodium has only one lane."""
+_MAX_PASSES: Final = 64
+_MAX_MEMORY_BYTES: Final = 2**30
 """A file may ask for more than we do, but not for a start that takes minutes, or all of the machine's memory."""
 _SALT_BYTES: Final = 16
 _KEY_BYTES: Final = 32
@@ -70,20 +70,19 @@ class Sealer(Unpicklable):
         """Encrypt a secret as a file. `bound_to`: its owner, which the file contains unencrypted."""
         how = self._derivation
         kdf = {"kdf": _KDF, "passes": how.passes, "memory": how.memory, "salt": b64encode(how.salt).decode()}
-        header = json.dumps({"form": _FORM, **kdf, "for": dict(bound_to)}).encode()
+        header = json.dumps({"form": _FORMAT, **kdf, "for": dict(bound_to)}).encode()
         nonce = random_bytes(_NONCE_BYTES)
         sealed = AESGCM(self._key(how, self._passphrase)).encrypt(nonce, secret, header)
         return header + b"\n" + b64encode(nonce + sealed) + b"\n"
 
     def open(self, content: bytes, path: Path, bound_to: Mapping[str, str]) -> bytes:
         """Decrypt a file. `path` is for the error. Raises SecretFileError."""
-        header, _, rest = content.partition(b"\n")
-        derivation, sealed_for, sealed = _parse(header, rest, path)
-        for name in sorted(bound_to.keys() | sealed_for.keys()):
-            if (found := sealed_for.get(name)) != (wanted := bound_to.get(name)):
+        header, derivation, owner, sealed = _parse(content, path)
+        for name in sorted(bound_to.keys() | owner.keys()):
+            if (found := owner.get(name)) != (wanted := bound_to.get(name)):
                 reason = f"is encrypted for the {name} {found!r}, and this is {wanted!r}"
                 raise SecretFileError(f"{path}: {reason}; an encrypted file works where it was made, and nowhere else")
-        for passphrase in (self._passphrase, *_as_once_read(self._passphrase)):
+        for passphrase in (self._passphrase, *_legacy_forms(self._passphrase)):
             with suppress(InvalidTag, ValueError):
                 key = self._key(derivation, passphrase)
                 secret = AESGCM(key).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], header)
@@ -105,7 +104,7 @@ class Sealer(Unpicklable):
         return self._keys[derivation, passphrase]
 
 
-def _as_once_read(passphrase: bytes) -> Iterator[bytes]:
+def _legacy_forms(passphrase: bytes) -> Iterator[bytes]:
     """Yield how releases before 0.1.0 read this passphrase from a file that Windows wrote.
 
     They used the byte order mark, the encoding and, in UTF-16, the line end as a part of it.
@@ -168,24 +167,25 @@ class SealedFile(TextStore):
     def read(self, name: str) -> bytes:
         return self._sealer.open(read_secret(Path(name), MAX_SEALED_BYTES), Path(name))
 
-    def keep(self, name: str, secret: str, pub_key: bytes = b"") -> None:
+    def create_secret(self, name: str, secret: str, pub_key: bytes = b"") -> None:
         if not is_missing(Path(name)):
             raise AlreadyThereError(name)
         create_durably(Path(name), self._sealer.seal(secret.encode(), pub_key))
 
     def create(self, name: str, key: WholeKey) -> None:
-        self.keep(name, encode_key(key).decode(), key.pub_key)
+        self.create_secret(name, encode_key(key).decode(), key.pub_key)
 
 
 def sealed_for(content: bytes, path: Path) -> dict[str, str]:
     """Return the owner in a file's header, which is only authenticated by decryption. Raises SecretFileError."""
+    _, _, owner, _ = _parse(content, path)
+    return owner
+
+
+def _parse(content: bytes, path: Path) -> tuple[bytes, _Derivation, dict[str, str], bytes]:
+    """Return the header, the derivation, the owner, and nonce, ciphertext and tag."""
     header, _, rest = content.partition(b"\n")
-    return _parse(header, rest, path)[1]
-
-
-def _parse(header: bytes, rest: bytes, path: Path) -> tuple[_Derivation, dict[str, str], bytes]:
-    """Return the derivation, the owner, and nonce, ciphertext and tag."""
-    try:
+    with suppress(ValueError):
         sealed = b64decode(rest.strip(), validate=True)
         match read_json(header):
             case {
@@ -195,10 +195,6 @@ def _parse(header: bytes, rest: bytes, path: Path) -> tuple[_Derivation, dict[st
                 "memory": int(memory),
                 "salt": str(salt),
                 "for": dict(bound_to),
-            } if form == _FORM and kdf == _KDF and passes <= _MOST_PASSES and memory <= _MOST_MEMORY_BYTES:
-                return _Derivation(b64decode(salt, validate=True), passes, memory), bound_to, sealed
-            case _:
-                pass
-    except ValueError:
-        pass
+            } if form == _FORMAT and kdf == _KDF and passes <= _MAX_PASSES and memory <= _MAX_MEMORY_BYTES:
+                return header, _Derivation(b64decode(salt, validate=True), passes, memory), bound_to, sealed
     raise SecretFileError(f"{path}: is no file that cmkms has encrypted, or it is damaged")

@@ -36,7 +36,7 @@ class Secp256k1Key(Unpicklable):
     __slots__ = ("_key", "_secret", "address", "pub_key", "type_name")
 
     def __init__(self, secret: bytes) -> None:
-        """Take the private key: the secret scalar, 32 bytes, big-endian. Raises ValueError for what is none."""
+        """`secret`: the secret scalar, 32 bytes, big-endian. Raises ValueError if it is no valid scalar."""
         if len(secret) != _SCALAR_BYTES or not 0 < int.from_bytes(secret) < _ORDER:
             raise ValueError("is no private key of secp256k1, which is a number of 32 bytes; restore the file")
         self.type_name: Final = "secp256k1"
@@ -60,7 +60,6 @@ class Secp256k1Key(Unpicklable):
         return self._secret
 
     def __repr__(self) -> str:
-        """Show only the address."""
         return f"Secp256k1Key(address={self.address})"
 
 

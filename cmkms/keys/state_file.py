@@ -31,8 +31,8 @@ _MAX_DIGITS: Final = 19
 """Of an int64. Python refuses to convert much longer numbers."""
 
 _COPY_AGAIN: Final = "copy it again from the signer that wrote it"
-_GENERATION: Final = "generation"
-_TMKMS_ONLY: Final = "block_id"
+_ROSTER_FIELD: Final = "generation"
+_TMKMS_FIELD: Final = "block_id"
 _TMKMS_MAX_STEP: Final = 8
 """Before 0.8, tmkms wrote step numbers of Tendermint's consensus, up to 8."""
 
@@ -75,18 +75,18 @@ def parse_state(
     and any other form counts as the end of its round.
     """
     fields = _load(data, source)
-    roster_number = _number(fields.get(_GENERATION, 0), _GENERATION, source) if ours else 0
+    roster_number = _number(fields.get(_ROSTER_FIELD, 0), _ROSTER_FIELD, source) if ours else 0
     hrs = _hrs(fields, source)
     sign_bytes = _optional(fields, "signbytes", source, _hex_or_base64)
     signature = _optional(fields, "signature", source, _base64)
     if sign_bytes is None and signature is None:
         if hrs.height == 0:
             return SignState(NEVER, roster_number=roster_number)
-        exact = _TMKMS_ONLY in fields
+        exact = _TMKMS_FIELD in fields
         return SignState(hrs if exact else HRS(hrs.height, hrs.round, Step.PRECOMMIT), roster_number=roster_number)
     if sign_bytes is None or signature is None:
         _refuse(source, f"it has only one of `signature` and `signbytes`, so it is damaged; {_COPY_AGAIN}")
-    _check(sign_bytes, hrs, chain_id, source)
+    _check_sign_bytes(sign_bytes, hrs, chain_id, source)
     if not verify(sign_bytes, signature):
         _refuse(
             source,
@@ -118,7 +118,7 @@ def render_state(state: SignState, *, ours: bool = False) -> bytes:
         fields["signature"] = base64.b64encode(state.signature).decode()
         fields["signbytes"] = state.sign_bytes.hex().upper()
     if ours:
-        fields[_GENERATION] = state.roster_number
+        fields[_ROSTER_FIELD] = state.roster_number
     return (json.dumps(fields, indent=2) + "\n").encode()
 
 
@@ -127,7 +127,7 @@ def _load(data: bytes, source: str) -> dict[str, Any]:
         _refuse(source, f"it has {len(data)} bytes, more than any state file")
     try:
         # Bytes, so that byte order marks and UTF-16 are read, too.
-        loaded: object = read_json(data, object_pairs_hook=_unique)
+        loaded: object = read_json(data, object_pairs_hook=_refuse_repeated_fields)
     except ValueError:
         _refuse(source, f"it is empty, torn or no state file, and does not say what was signed; {_COPY_AGAIN}")
     if not isinstance(loaded, dict):
@@ -141,7 +141,7 @@ def _load(data: bytes, source: str) -> dict[str, Any]:
 
 def _hrs(fields: dict[str, Any], source: str) -> HRS:
     height, round_, step = (_number(fields[name], name, source) for name in ("height", "round", "step"))
-    if _TMKMS_ONLY in fields and step <= _TMKMS_MAX_STEP:
+    if _TMKMS_FIELD in fields and step <= _TMKMS_MAX_STEP:
         # tmkms counts proposal, prevote and precommit from 0.
         step = min(step + 1, Step.PRECOMMIT)
     try:
@@ -159,7 +159,7 @@ def _number(value: object, name: str, source: str) -> int:
     return value
 
 
-def _check(sign_bytes: bytes, hrs: HRS, chain_id: str, source: str) -> None:
+def _check_sign_bytes(sign_bytes: bytes, hrs: HRS, chain_id: str, source: str) -> None:
     try:
         parse_sign_bytes(sign_bytes)
         signed_on, signed = place_of(sign_bytes)
@@ -193,7 +193,7 @@ def _hex_or_base64(text: str) -> bytes:
         return _base64(text)
 
 
-def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _refuse_repeated_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     fields = dict(pairs)
     if len(fields) != len(pairs):
         raise ValueError("a repeated field")

@@ -15,7 +15,6 @@ from cmkms.keys.secp256k1 import Secp256k1Key
 WholeKey = Ed25519Key | Ed25519ScalarKey | Secp256k1Key
 """A consensus key that this process has as a whole."""
 
-
 SECRET_BYTES: Final = 32
 
 
@@ -88,5 +87,4 @@ def address_of(pub_key: bytes) -> str:
 
 
 def signed_by(pub_key: bytes, sign_bytes: bytes, signature: bytes) -> bool:
-    """Return whether this key made `signature`."""
     return type_of(pub_key).verify(pub_key, sign_bytes, signature)

@@ -24,11 +24,11 @@ SIGN_SECONDS: Final = 1.0
 """After this time a signature is late, and the leadership moves to another replica. A YubiHSM needs a tenth of a
 second.
 """
-_AWAY_SECONDS: Final = 2.0
+_OFFLINE_PAUSE_SECONDS: Final = 2.0
 """The longest pause between two attempts while the store or device is unreachable."""
 _REFUSED_SECONDS: Final = 600.0
 """The longest pause after a refusal, because frequent attempts may lock the account."""
-_FIRST: Final = 1 / 20
+_FIRST_PAUSE: Final = 1 / 20
 """The first pause, as a fraction of the longest. Each is twice as long as the previous one."""
 _END: Final = b""
 """The job that ends the thread."""
@@ -52,7 +52,7 @@ class DeferredKey:
         self._connected = sign
         self._log = log
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._waiting: dict[bytes, list[Callable[[bytes], None]]] = {}
+        self._pending: dict[bytes, list[Callable[[bytes], None]]] = {}
         """Callbacks of pending signatures, by sign-bytes."""
         self._jobs: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self._has_signed = False
@@ -61,9 +61,9 @@ class DeferredKey:
     def begin(self) -> None:
         if self._loop is (loop := asyncio.get_running_loop()):
             return
-        # After a restart within the process nobody waits any more for what the former loop had asked for.
+        # After a restart within the process, nobody waits for the requests of the former loop.
         self.end()
-        self._loop, self._waiting, self._jobs = loop, {}, queue.SimpleQueue()
+        self._loop, self._pending, self._jobs = loop, {}, queue.SimpleQueue()
         if self._connected is None:
             self._jobs.put(None)
         threading.Thread(target=self._work, args=(self._jobs,), name="consensus key", daemon=True).start()
@@ -74,13 +74,13 @@ class DeferredKey:
         former, self._jobs = self._jobs, queue.SimpleQueue()
         former.put(_END)
 
-    def sign_soon(self, sign_bytes: bytes, take: Callable[[bytes], None]) -> None:
-        waiting = self._waiting.setdefault(sign_bytes, [])
-        waiting.append(take)
+    def sign_soon(self, sign_bytes: bytes, done: Callable[[bytes], None]) -> None:
+        waiting = self._pending.setdefault(sign_bytes, [])
+        waiting.append(done)
         if len(waiting) == 1:
             # A node repeats a request that was not answered.
             self._jobs.put(sign_bytes)
-            asyncio.get_running_loop().call_later(SIGN_SECONDS, self._look, sign_bytes)
+            asyncio.get_running_loop().call_later(SIGN_SECONDS, self._check_timeout, sign_bytes)
 
     def sign(self, sign_bytes: bytes) -> bytes:
         """Sign and wait, for a command. Raises as `Sign`."""
@@ -97,31 +97,28 @@ class DeferredKey:
         with contextlib.suppress(RuntimeError):  # the loop is closed: the replica has stopped
             while (job := jobs.get()) != _END:
                 pause = 0.0
-                while jobs is self._jobs and (longest := self._try(job)):
-                    pause = min(max(2 * pause, _FIRST * longest), longest)
+                while jobs is self._jobs and (longest := self._attempt(job)):
+                    pause = min(max(2 * pause, _FIRST_PAUSE * longest), longest)
                     time.sleep(pause)
 
-    def _try(self, job: bytes | None) -> float:
+    def _attempt(self, job: bytes | None) -> float:
         """Try a job. Returns 0 after success, else the maximum pause before the next attempt."""
         try:
             if job is None:
                 self._connected = self._connect()
-                self._in_loop(self._tell, "")
+                self._in_loop(self._set_trouble, "")
             else:
-                self._in_loop(self._done, job, self.sign(job))
+                self._in_loop(self._deliver, job, self.sign(job))
         except CredentialError as error:
-            self._in_loop(self._tell, f"{error}. Restart this replica then")
+            self._in_loop(self._set_trouble, f"{error}. Restart this replica then")
             threading.Event().wait()
-        except Exception as error:  # noqa: BLE001 - without this thread nothing would be signed here, nor said
-            is_away = isinstance(error, UnavailableError) and not isinstance(error, RefusedError)
-            why = (
-                str(error)
-                if isinstance(error, CmkmsError)
-                else f"the consensus key's store failed: {type(error).__name__}"
-            )
-            hint = "" if is_away else ". It is asked again ever more slowly, and at a restart of this replica"
-            self._in_loop(self._tell, f"{why}{hint}")
-            return _AWAY_SECONDS if is_away else _REFUSED_SECONDS
+        except Exception as error:  # noqa: BLE001 - without this thread nothing would be signed here, or reported
+            is_offline = isinstance(error, UnavailableError) and not isinstance(error, RefusedError)
+            unexpected = f"the consensus key's store failed: {type(error).__name__}"
+            why = str(error) if isinstance(error, CmkmsError) else unexpected
+            hint = "" if is_offline else ". It is asked again ever more slowly, and at a restart of this replica"
+            self._in_loop(self._set_trouble, f"{why}{hint}")
+            return _OFFLINE_PAUSE_SECONDS if is_offline else _REFUSED_SECONDS
         return 0
 
     def _in_loop(self, callback: Callable[..., None], *arguments: object) -> None:
@@ -131,22 +128,22 @@ class DeferredKey:
     def _probe(self, jobs: queue.SimpleQueue[bytes | None]) -> None:
         if jobs is not self._jobs:
             return
-        if not self._has_signed and not self._waiting:
+        if not self._has_signed and not self._pending:
             self.sign_soon(PROBE, lambda _signature: None)
         self._has_signed = False
         asyncio.get_running_loop().call_later(PROBE_SECONDS, self._probe, jobs)
 
-    def _done(self, sign_bytes: bytes, signature: bytes) -> None:
-        self._tell("")
+    def _deliver(self, sign_bytes: bytes, signature: bytes) -> None:
+        self._set_trouble("")
         self._has_signed = True
-        for take in self._waiting.pop(sign_bytes, ()):
-            take(signature)
+        for done in self._pending.pop(sign_bytes, ()):
+            done(signature)
 
-    def _look(self, sign_bytes: bytes) -> None:
-        if sign_bytes in self._waiting and not self.trouble:
-            self._tell(f"the consensus key has not signed within {SIGN_SECONDS:g} s")
+    def _check_timeout(self, sign_bytes: bytes) -> None:
+        if sign_bytes in self._pending and not self.trouble:
+            self._set_trouble(f"the consensus key has not signed within {SIGN_SECONDS:g} s")
 
-    def _tell(self, trouble: str) -> None:
+    def _set_trouble(self, trouble: str) -> None:
         if trouble and trouble != self.trouble:
             self._log.warning("nothing is signed here for now", address=self.address, reason=trouble)
         elif self.trouble and not trouble:

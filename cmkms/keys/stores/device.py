@@ -33,7 +33,7 @@ _POINT_FORMS: Final = (b"\x04\x20", b"", b"\x03\x21\x00")
 SoftHSM, OpenSC to 0.26), nothing (3.1, section 6.3.5), or the DER header of a BIT STRING (3.0, section 2.3.5)."""
 _BY_ID: Final = "id="
 """The prefix of a name that is an id, not a label."""
-_ONE_AT_A_TIME: Final = threading.Lock()
+_MODULE_LOCK: Final = threading.Lock()
 """A module is opened without locks of its own (C_Initialize), and the keys of several chains may be in one."""
 _restarts: Final[dict[str, int]] = {}
 """How often each module was initialised again, which a reconnected device needs, but which ends all sessions."""
@@ -58,8 +58,8 @@ class Device(SigningStore):
         self._has_failed = False
 
     def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
-        with self._used(name) as session:
-            privates, publics = _halves(session, name)
+        with self._use_session(name) as session:
+            privates, publics = _find_key_objects(session, name)
             found = {_public_key(bytes(half[Attribute.EC_POINT])): _id_of(half) for half in publics}
             if not found and pub_key:
                 # Some tokens have only the private half. Each signature shows whether the two match.
@@ -81,24 +81,21 @@ class Device(SigningStore):
         return key
 
     def _connect(self, name: str, key_id: bytes) -> Sign:
-        with self._used(name) as session:
-            keys, _ = _halves(session, name)
+        with self._use_session(name) as session:
+            keys, _ = _find_key_objects(session, name)
             # Both halves of a pair should have the same id; of one pair alone it does not matter.
             private = next((half for half in keys if _id_of(half) == key_id), keys[0])
 
         def sign(sign_bytes: bytes) -> bytes:
-            with self._used(name):
+            with self._use_session(name):
                 return bytes(private.sign(sign_bytes, mechanism=Mechanism.EDDSA))
 
         return sign
 
     def create(self, name: str, key: WholeKey) -> None:
         if not isinstance(key, Ed25519Key):
-            why = (
-                "this key was put together from shares"
-                if key.type_name == "ed25519"
-                else f"this is a {key.type_name} key"
-            )
+            is_combined = key.type_name == "ed25519"
+            why = "this key was put together from shares" if is_combined else f"this is a {key.type_name} key"
             raise OperatorError(f"pkcs11:{name}: {why}, and no device takes such a one")
         if name.startswith(_BY_ID):
             raise OperatorError(f"pkcs11:{name}: is the id of a key that is there already; name a new key by a label")
@@ -109,7 +106,7 @@ class Device(SigningStore):
         private |= {Attribute.SENSITIVE: True, Attribute.EXTRACTABLE: False}
         public = {Attribute.CLASS: ObjectClass.PUBLIC_KEY, Attribute.VERIFY: True}
         points = [header + key.pub_key for header in _POINT_FORMS]
-        with self._used(name, writes=True) as session:
+        with self._use_session(name, writes=True) as session:
             if list(session.get_objects({Attribute.LABEL: name})):
                 raise AlreadyThereError(f"pkcs11:{name}")
             curve, written = _create(session, common | private, Attribute.EC_PARAMS, _ED25519)
@@ -122,11 +119,11 @@ class Device(SigningStore):
                 raise
 
     @contextmanager
-    def _used(self, name: str, *, writes: bool = False) -> Generator[Any]:
-        """Give a session, and turn the device's errors into ours."""
+    def _use_session(self, name: str, *, writes: bool = False) -> Generator[Any]:
+        """Yield a session, and turn the device's errors into ours."""
         where = f"pkcs11:{name}: token {self._token!r} of {self._module}"
         try:
-            with _ONE_AT_A_TIME:
+            with _MODULE_LOCK:
                 yield self._open(writes=writes)
         except _PIN_REFUSED as error:
             why = f"no access: the PIN is refused ({type(error).__name__})"
@@ -135,7 +132,7 @@ class Device(SigningStore):
             raise OperatorError(f"{where}: no such key; `pkcs11-tool --list-objects` shows the labels") from None
         except pkcs11.MultipleTokensReturned:
             raise ConfigError(
-                f"{where}: several have this label; choose one by serial = {self._seen('serial')}"
+                f"{where}: several have this label; choose one by serial = {self._list_tokens('serial')}"
             ) from None
         except pkcs11.PKCS11Error as error:
             self._session, self._has_failed = None, True
@@ -146,17 +143,17 @@ class Device(SigningStore):
         """Return the most likely reason for an error without a text."""
         match error:
             case pkcs11.NoSuchToken():
-                seen = self._seen("label")
-                return f"; user {os.geteuid()} sees {seen} there, and no token that another user has made"
+                tokens = self._list_tokens("label")
+                return f"; user {os.geteuid()} sees {tokens} there, and no token that another user has made"
             case pkcs11.GeneralError():
                 return f"; may user {os.geteuid()} read its configuration? Of SoftHSM, SOFTHSM2_CONF names another"
             case _:
                 return ""
 
-    def _seen(self, what: str) -> str:
+    def _list_tokens(self, attribute: str) -> str:
         """List the tokens that the module shows, by label or serial number."""
         tokens = pkcs11.lib(self._module).get_tokens()
-        names = [getattr(token, what) for token in tokens if what == "label" or token.label == self._token]
+        names = [getattr(token, attribute) for token in tokens if attribute == "label" or token.label == self._token]
         shown = [repr(name.decode(errors="replace") if isinstance(name, bytes) else name) for name in names if name]
         return " or ".join(shown) or "none"
 
@@ -177,7 +174,7 @@ class Device(SigningStore):
         return self._session
 
 
-def _halves(session: Any, name: str) -> tuple[list[Any], list[Any]]:
+def _find_key_objects(session: Any, name: str) -> tuple[list[Any], list[Any]]:
     """Return the private and the public halves of the keys with this name; the latter may be missing.
 
     The name is a label, or `id=%00%01`, as in the URI of a key (RFC 7512). A half with another label is found by the id

@@ -29,19 +29,19 @@ from cmkms.core.errors import ConfigError, RefusedError, UnavailableError
 from cmkms.core.json_text import read_json
 from cmkms.keys.stores.store import StoreTable
 
-_SILENCE_SECONDS: Final = 5.0
+_TIMEOUT_SECONDS: Final = 5.0
 """Timeout for a connection, and for each pause in an answer."""
-_LONGEST_SECONDS: Final = 15.0
+_ANSWER_SECONDS: Final = 15.0
 """Timeout for a whole answer."""
 _MAX_ANSWER_BYTES: Final = 1024 * 1024
-_PASSES: Final = frozenset({408, 412, 429, 472, 473})
+_TEMPORARY: Final = frozenset({408, 412, 429, 472, 473})
 """Temporary errors: timeout, a standby of Vault that does not know a login yet, rate limit, and Vault's standbys; as
 all 5xx. (Vault's HTTP API, "HTTP status codes", and system/health)
 """
 _DENIED: Final = frozenset({HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN})
 _SOCKET: Final = "unix://"
 """The prefix of an agent's address on this machine that is a Unix socket."""
-_OUR_CERTIFICATE: Final = ("CERTIFICATE_REQUIRED", "HANDSHAKE_FAILURE", "BAD_CERTIFICATE", "UNKNOWN_CA")
+_CLIENT_CERTIFICATE_ERRORS: Final = ("CERTIFICATE_REQUIRED", "HANDSHAKE_FAILURE", "BAD_CERTIFICATE", "UNKNOWN_CA")
 """OpenSSL's names for the error of a server that requires client certificates."""
 
 
@@ -51,22 +51,19 @@ class StoreClient:
     def __init__(
         self, table: StoreTable, addr: str, root: str, log_in: Callable[[StoreClient], Mapping[str, str]]
     ) -> None:
-        """`root`: the prefix of all paths, which an address may contain. `log_in` returns the headers that authenticate
-        requests.
-        """
+        """`root`: the prefix of all paths, which an address may contain. `log_in` returns the login's headers."""
         self._table = table
         self._root = root
         self._log_in = log_in
-        self._access: Mapping[str, str] = {}
+        self._auth_headers: Mapping[str, str] = {}
         self._addr = f"[{table.store}] {addr}"
         urls = [url.strip().rstrip("/").removesuffix(root) for url in table.needed(addr).split(",")]
-        self._urls = {url: self._check(url) for url in urls}
+        self._urls = {url: self._check_url(url) for url in urls}
         """The addresses, the last successful one first, and whether each is on this machine."""
         self._pools: dict[str, urllib3.PoolManager | urllib3.HTTPConnectionPool] = {}
-        self.likely = "the token has expired"
+        self.refusal_hint = "the token has expired"
         """The most likely reason for a refusal after the login."""
-        self.silence: float = _SILENCE_SECONDS
-        """Timeout for a connection, and for each pause in an answer (s)."""
+        self.timeout: float = _TIMEOUT_SECONDS
 
     @property
     def name(self) -> str:
@@ -83,20 +80,18 @@ class StoreClient:
         query: Mapping[str, str] | None = None,
         body: Any = None,
     ) -> tuple[int, dict[str, Any]]:
-        """Send an authenticated request. Raises as `call`, and RefusedError if access to `what` is refused, with the
-        reason `denied`.
-        """
-        is_new = not self._access
+        """Log in and `call`. Raises RefusedError, with the reason `denied`, if access to `what` is refused."""
+        is_new = not self._auth_headers
         if is_new:
-            self._access = self._log_in(self)
-        status, answer = self.call(method, path, headers=self._access, query=query, body=body)
+            self._auth_headers = self._log_in(self)
+        status, answer = self.call(method, path, headers=self._auth_headers, query=query, body=body)
         if status in _DENIED and not is_new:
             # The token has expired, or was renewed at its source.
-            self._access = self._log_in(self)
-            status, answer = self.call(method, path, headers=self._access, query=query, body=body)
+            self._auth_headers = self._log_in(self)
+            status, answer = self.call(method, path, headers=self._auth_headers, query=query, body=body)
         if status in _DENIED:
-            self._access = {}
-            raise RefusedError(f"{self.name}: no access to {what} (status {status}): {self.likely}, or {denied}")
+            self._auth_headers = {}
+            raise RefusedError(f"{self.name}: no access to {what} (status {status}): {self.refusal_hint}, or {denied}")
         return status, answer
 
     def call(
@@ -117,20 +112,20 @@ class StoreClient:
             raise ConfigError(f"[{self._table.store}]: its token is not one line of ASCII; write it again")
         target = f"{self._root}{path}" + (f"?{urlencode(query)}" if query else "")
         data = None if body is None else json.dumps(body).encode()
-        left, troubles = [*self._urls], list[str]()
-        while left:
-            url = left.pop(0)
+        untried, errors = [*self._urls], list[str]()
+        while untried:
+            url = untried.pop(0)
             try:
                 status, location, content = self._send(url, method, target, headers, data)
                 # A standby may redirect to the active server. It is tried next if it is configured.
-                left.sort(key=lambda url: not location.startswith(f"{url}/"))
+                untried.sort(key=lambda url: not location.startswith(f"{url}/"))
                 answer = self._parse(status, location, content)
             except UnavailableError as error:
-                troubles.append(f"{self._table.store} at {url}: {error}")
+                errors.append(f"{self._table.store} at {url}: {error}")
                 continue
             self._urls = {url: self._urls[url]} | self._urls
             return status, answer
-        raise UnavailableError("; ".join(troubles))
+        raise UnavailableError("; ".join(errors))
 
     def _send(
         self, url: str, method: str, target: str, headers: Mapping[str, str], data: bytes | None
@@ -144,7 +139,7 @@ class StoreClient:
                 target if url.startswith(_SOCKET) else f"{url}{target}",
                 body=data,
                 headers={"Content-Type": "application/json", **headers},
-                timeout=self.silence,
+                timeout=self.timeout,
                 redirect=False,
                 preload_content=False,
             )
@@ -156,9 +151,9 @@ class StoreClient:
         except (HTTPError, OSError) as error:
             # The next attempt reads the certificate files again.
             self._pools.pop(url, None)
-            raise UnavailableError(_explained(error)) from None
+            raise UnavailableError(_explain(error)) from None
 
-    def _check(self, url: str) -> bool:
+    def _check_url(self, url: str) -> bool:
         """Return whether an address is on this machine. Raises ConfigError for an invalid one."""
         if url.startswith(f"{_SOCKET}/"):
             return True
@@ -169,13 +164,13 @@ class StoreClient:
             parts, host = urlsplit(""), ""
         if parts.scheme not in {"http", "https"} or not host or parts.username or parts.password:
             raise ConfigError(f"{self._addr}: expected https://HOST:PORT, or unix:///PATH for an agent on this machine")
-        here = HostPort(host, 0).is_loopback
-        if parts.scheme == "http" and not here and self._table.get("plain_http") != "true":
+        is_local = HostPort(host, 0).is_loopback
+        if parts.scheme == "http" and not is_local and self._table.get("plain_http") != "true":
             raise ConfigError(
                 f"{self._addr}: {url} would get a secret in plain, over the network; use https, or say "
                 f"plain_http = true for a network of yours"
             )
-        return here
+        return is_local
 
     def _pool(self, url: str) -> urllib3.PoolManager | urllib3.HTTPConnectionPool:
         """Open a connection pool, through the proxy of the environment, if there is one."""
@@ -183,13 +178,13 @@ class StoreClient:
             pool = urllib3.HTTPConnectionPool("localhost", retries=False)
             pool.ConnectionCls = partial(_SocketConnection, url.removeprefix(_SOCKET))  # type: ignore[assignment]
             return pool
-        trusted = self._tls() if url.startswith("https:") else None
+        context = self._tls() if url.startswith("https:") else None
         proxy = "" if self._urls[url] else proxy_for(url)
         if not proxy:
-            return urllib3.PoolManager(ssl_context=trusted, retries=False)
-        access = urllib3.util.parse_url(proxy).auth
-        known = urllib3.make_headers(proxy_basic_auth=access) if access else None
-        return urllib3.ProxyManager(proxy, proxy_headers=known, ssl_context=trusted, retries=False)
+            return urllib3.PoolManager(ssl_context=context, retries=False)
+        credentials = urllib3.util.parse_url(proxy).auth
+        proxy_headers = urllib3.make_headers(proxy_basic_auth=credentials) if credentials else None
+        return urllib3.ProxyManager(proxy, proxy_headers=proxy_headers, ssl_context=context, retries=False)
 
     def _tls(self) -> ssl.SSLContext:
         """Return the TLS settings. The files are read again for each connection."""
@@ -209,14 +204,14 @@ class StoreClient:
         return context
 
     def _parse(self, status: int, location: str, content: bytes) -> dict[str, Any]:
-        if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in _PASSES:
+        if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in _TEMPORARY:
             raise UnavailableError(f"does not serve now (status {status})")
         if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
             if "://" not in location:
                 raise UnavailableError("sends us to another path; check the name, and the address")
-            there = "://".join(urlsplit(location)[:2])
-            hint = "" if there in self._urls else f"; add that to {self._addr} if it is yours"
-            raise UnavailableError(f"sends us to {there}{hint}")
+            target = "://".join(urlsplit(location)[:2])
+            hint = "" if target in self._urls else f"; add that to {self._addr} if it is yours"
+            raise UnavailableError(f"sends us to {target}{hint}")
         try:
             answer = read_json(content or b"{}")
         except ValueError:
@@ -226,12 +221,12 @@ class StoreClient:
         return answer
 
 
-def _explained(error: Exception) -> str:
+def _explain(error: Exception) -> str:
     cause = next((cause for cause in (error.__cause__, *error.args) if isinstance(cause, OSError)), error)
     if isinstance(cause, ssl.SSLCertVerificationError):
         why = f"its certificate is not trusted ({cause.verify_message})"
         return f"{why}; name the authority that issued it in ca_file"
-    if isinstance(cause, ssl.SSLError) and any(name in str(cause.reason) for name in _OUR_CERTIFICATE):
+    if isinstance(cause, ssl.SSLError) and any(name in str(cause.reason) for name in _CLIENT_CERTIFICATE_ERRORS):
         return "it needs a client certificate that it trusts; name one in client_cert, and its key in client_key"
     why = str(cause.strerror or cause) if isinstance(cause, OSError) else type(cause).__name__
     return f"no connection: {why}; check the address and the network"
@@ -256,7 +251,7 @@ class _SocketConnection(HTTPConnection):
 
 
 def _read(response: urllib3.BaseHTTPResponse) -> bytes:
-    until, content = time.monotonic() + _LONGEST_SECONDS, b""
+    until, content = time.monotonic() + _ANSWER_SECONDS, b""
     while chunk := response.read1(65536):
         content += chunk
         if len(content) > _MAX_ANSWER_BYTES or time.monotonic() > until:
@@ -276,12 +271,12 @@ def proxy_for(url: str) -> str:
     host, port = parts.hostname or "", parts.port or _PORTS[parts.scheme]
     excepted = re.split(r"[\s,]+", proxies.get("no", ""))
     proxy = proxies.get(parts.scheme, "")
-    if not proxy or any(_holds(entry, host, port) for entry in excepted):
+    if not proxy or any(_matches_no_proxy(entry, host, port) for entry in excepted):
         return ""
     return proxy if "://" in proxy else f"http://{proxy}"
 
 
-def _holds(entry: str, host: str, port: int) -> bool:
+def _matches_no_proxy(entry: str, host: str, port: int) -> bool:
     """Return whether an entry of `no_proxy` matches this host, in any form that curl, Go or Python accept.
 
     A name includes its subdomains, with or without `*.` or a leading dot. Networks include IP addresses.

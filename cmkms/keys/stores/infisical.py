@@ -21,7 +21,7 @@ class Infisical(TextStore):
     def __init__(self, table: StoreTable) -> None:
         self._table = table
         self._client = StoreClient(table, "site_url", "/api", self._log_in)
-        self._place = {
+        self._location = {
             "workspaceId": table.needed("project_id"),
             "environment": table.needed("environment"),
             "secretPath": table.needed("secret_path"),
@@ -29,31 +29,31 @@ class Infisical(TextStore):
 
     def read(self, name: str) -> bytes:
         # A value that looks like a reference must not be expanded.
-        asked = {"type": "shared", "expandSecretReferences": "false", "include_imports": "false"}
-        status, answer = self._call("GET", name, query=self._place | asked)
+        options = {"type": "shared", "expandSecretReferences": "false", "include_imports": "false"}
+        status, answer = self._call("GET", name, query=self._location | options)
         match answer:
             case {"secret": {"secretValueHidden": True}}:
                 raise OperatorError(f"{self._client.name}: no access to the value of {name}; let the identity read it")
             case {"secret": {"secretValue": str(value)}}:
                 return value.encode()
             case _:
-                place = ", ".join(
+                where = ", ".join(
                     f"{key} {self._table.get(key)}" for key in ("project_id", "environment", "secret_path")
                 )
-                raise OperatorError(f"infisical:{name}: no such secret (status {status}) in {place}; check these three")
+                raise OperatorError(f"infisical:{name}: no such secret (status {status}) in {where}; check these three")
 
-    def keep(self, name: str, secret: str) -> None:
-        if self._call("GET", name, query=self._place)[0] == HTTPStatus.OK:
+    def create_secret(self, name: str, secret: str) -> None:
+        if self._call("GET", name, query=self._location)[0] == HTTPStatus.OK:
             raise AlreadyThereError(f"infisical:{name}")
         value = {"type": "shared", "secretValue": secret, "skipMultilineEncoding": True}
-        status, answer = self._call("POST", name, body=self._place | value)
+        status, answer = self._call("POST", name, body=self._location | value)
         if "approval" in answer:
             raise OperatorError(
                 f"infisical:{name}: not written yet: the project requires an approval; give it there, then "
                 f"run the same command again"
             )
         if status == HTTPStatus.BAD_REQUEST:
-            if self._call("GET", name, query=self._place)[0] == HTTPStatus.OK:
+            if self._call("GET", name, query=self._location)[0] == HTTPStatus.OK:
                 raise AlreadyThereError(f"infisical:{name}")
             hint = f"does it need names in capitals, as infisical:{name.upper()}?"
             raise OperatorError(f"infisical:{name}: the project does not take it (status {status}); {hint}")

@@ -22,11 +22,9 @@ PROBE: Final = b"cmkms: does this key sign?"
 class KeyLog(Protocol):
     """Logs reads and writes of keys, and errors."""
 
-    def info(self, event: str, /, **fields: object) -> None:
-        """Log a normal event."""
+    def info(self, event: str, /, **fields: object) -> None: ...
 
-    def warning(self, event: str, /, **fields: object) -> None:
-        """Log an event that may cost a vote."""
+    def warning(self, event: str, /, **fields: object) -> None: ...
 
 
 class _Silent:
@@ -53,10 +51,10 @@ class TextStore(KeyStore):
     """Stores keys as key files, and returns them."""
 
     def create(self, name: str, key: WholeKey) -> None:
-        self.keep(name, encode_key(key).decode())
+        self.create_secret(name, encode_key(key).decode())
 
     @abstractmethod
-    def keep(self, name: str, secret: str) -> None:
+    def create_secret(self, name: str, secret: str) -> None:
         """Store another secret, one line of text, where there is none. Raises as `create`."""
 
     @abstractmethod
@@ -99,13 +97,10 @@ class StoreTable:
         return next(setting for setting in KEY_STORES[self.store] if setting.key == key)
 
     def path(self, key: str) -> Path | None:
-        """Return the path in a setting."""
         return self.home / value if (value := self.get(key)) else None
 
     def secret(self, key: str) -> str:
-        """Return a secret: the setting itself, or the content of its source; empty if it is missing. Raises
-        OperatorError.
-        """
+        """Return the setting itself, or the content of its source; empty if it is missing. Raises OperatorError."""
         value = self.get(key)
         found = read_source(value, self.home, f"{key} of {self.store}") if value else b""
         return value if found is None else found.decode(errors="replace")

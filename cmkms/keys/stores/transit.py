@@ -27,7 +27,7 @@ from cmkms.keys.stores.store import KeyLog, SigningStore, StoreTable
 from cmkms.keys.stores.vault import vault_client
 from cmkms.keys.types import WholeKey
 
-_MAKES_RSA_SECONDS: Final = 60.0
+_RSA_KEYGEN_SECONDS: Final = 60.0
 """Seldom more than a few, on a machine with nothing else to do."""
 
 
@@ -52,7 +52,7 @@ class Transit(SigningStore):
                 raise UnavailableError(
                     f"vault-transit:{name}: was deleted there; restore it: bao write -f {path}/soft-delete-restore"
                 )
-            case {"data": {"type": "ed25519", "derived": False, "keys": dict(versions)} as reported}:
+            case {"data": {"type": "ed25519", "derived": False, "keys": dict(versions)} as details}:
                 known = {b64decode(version["public_key"]).hex(): int(number) for number, version in versions.items()}
             case {"data": {"type": kind}}:
                 raise OperatorError(
@@ -62,8 +62,8 @@ class Transit(SigningStore):
                 raise OperatorError(f"vault-transit:{name}: no such key (status {status}); `vault list transit/keys`")
         # Versions below the first are not listed, and those below the second do not sign, with status 500 (Vault's
         # sdk/helper/keysutil/policy.go, SignWithOptions).
-        least = max(reported.get("min_decryption_version", 0), reported.get("min_encryption_version", 0))
-        lowest = max(1, reported.get("min_available_version", 0))
+        least = max(details.get("min_decryption_version", 0), details.get("min_encryption_version", 0))
+        lowest = max(1, details.get("min_available_version", 0))
         if pub_key and known.get(pub_key, 0) < least > lowest:
             raise UnavailableError(
                 f"vault-transit:{name}: signs with version {least} and later, and none of these is the validator's "
@@ -100,17 +100,17 @@ class Transit(SigningStore):
         if self._call("GET", name, "keys/*")[0] == HTTPStatus.OK:
             raise AlreadyThereError(f"vault-transit:{name}")
         # The first call creates one with 4096 bits.
-        self._client.silence = _MAKES_RSA_SECONDS
+        self._client.timeout = _RSA_KEYGEN_SECONDS
         _, answer = self._call("GET", name, "wrapping_key")
+        wrapping_key = None
         match answer:
-            case {"data": {"public_key": str(pem)}} if isinstance(
-                theirs := load_pem_public_key(pem.encode()), RSAPublicKey
-            ):
-                body = {"type": "ed25519", "ciphertext": _wrapped(key, theirs), "hash_function": "SHA256"}
-            case _:
-                raise OperatorError(
-                    f"vault-transit:{name}: no transit engine is mounted there: vault secrets enable transit"
-                )
+            case {"data": {"public_key": str(pem)}}:
+                wrapping_key = load_pem_public_key(pem.encode())
+        if not isinstance(wrapping_key, RSAPublicKey):
+            raise OperatorError(
+                f"vault-transit:{name}: no transit engine is mounted there: vault secrets enable transit"
+            )
+        body = {"type": "ed25519", "ciphertext": _wrapped(key, wrapping_key), "hash_function": "SHA256"}
         status, _ = self._call("POST", name, "keys/*/import", body)
         if status not in {HTTPStatus.OK, HTTPStatus.NO_CONTENT}:
             raise OperatorError(f"vault-transit:{name}: cannot be written (status {status})")
@@ -123,10 +123,10 @@ class Transit(SigningStore):
         return self._client.ask(method, f"/{quote(path)}", name, f"no policy lets it {verb} {path}", body=body)
 
 
-def _wrapped(key: Ed25519Key, theirs: RSAPublicKey) -> str:
+def _wrapped(key: Ed25519Key, wrapping_key: RSAPublicKey) -> str:
     """Encrypt a key for Vault's import: with a new AES key, which is encrypted with Vault's RSA key."""
-    once = os.urandom(32)
+    aes_key = os.urandom(32)
     seed = Ed25519PrivateKey.from_private_bytes(key.expose_secret()[:SEED_BYTES])
     inner = seed.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
-    outer = theirs.encrypt(once, OAEP(MGF1(SHA256()), SHA256(), None))
-    return b64encode(outer + aes_key_wrap_with_padding(once, inner)).decode()
+    outer = wrapping_key.encrypt(aes_key, OAEP(MGF1(SHA256()), SHA256(), None))
+    return b64encode(outer + aes_key_wrap_with_padding(aes_key, inner)).decode()

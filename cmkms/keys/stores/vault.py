@@ -27,7 +27,7 @@ from cmkms.keys.stores.http_client import StoreClient
 from cmkms.keys.stores.store import StoreTable, TextStore
 from cmkms.keys.types import WholeKey
 
-_HEARD_SECONDS: Final = 1.0
+_REPLICATION_SECONDS: Final = 1.0
 """Time in which a standby learns of a new secret id."""
 _MAX_JWT_BYTES: Final = 16 * 1024
 
@@ -67,7 +67,7 @@ class Vault(TextStore):
     def create(self, name: str, key: WholeKey) -> None:
         self._create(name, json.loads(encode_key(key)))
 
-    def keep(self, name: str, secret: str) -> None:
+    def create_secret(self, name: str, secret: str) -> None:
         self._create(name, {"passphrase": secret})
 
     def _create(self, name: str, fields: dict[str, Any]) -> None:
@@ -112,7 +112,6 @@ class Vault(TextStore):
         return f"; leave out data/: vault:{mount}/{path[5:]}" if path.startswith("data/") and path[5:] else ""
 
     def _split(self, name: str) -> tuple[str, str]:
-        """Return mount and path."""
         mount, _, path = name.partition("/")
         if self._mount and name.startswith(f"{self._mount}/"):
             mount, path = self._mount, name.removeprefix(f"{self._mount}/")
@@ -133,8 +132,6 @@ def _refuse_deleted(name: str, answer: Mapping[str, Any]) -> None:
         case {"data": {"metadata": {"version": version}}}:
             back = f"restore it with: vault kv undelete -versions={version} {name}"
             raise OperatorError(f"vault:{name}: was deleted there; {back}, or end it: vault kv metadata delete {name}")
-        case _:
-            pass
 
 
 def _log_in(table: StoreTable, client: StoreClient) -> dict[str, str]:
@@ -142,33 +139,41 @@ def _log_in(table: StoreTable, client: StoreClient) -> dict[str, str]:
     headers = {"X-Vault-Request": "true"}
     if namespace := table.get("namespace"):
         headers["X-Vault-Namespace"] = namespace
+    if token := _find_token(table, client, headers):
+        return headers | {"X-Vault-Token": token}
+    # Vault Agent and Vault Proxy can add their own token to a request without one.
+    # (https://developer.hashicorp.com/vault/docs/agent-and-proxy/proxy/apiproxy: use_auto_auth_token)
+    client.refusal_hint = "[vault] has no token, role or role_id, and no agent at that address logs in by itself"
+    return headers
+
+
+def _find_token(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> str:
+    """Return the configured token, or log in by the first configured method; empty if there is none."""
     try:
-        token = table.secret("token")
+        if token := table.secret("token"):
+            return token
     except SecretFileError as error:
         raise SecretFileError(f"{error}. Where an agent writes it: mode = 0600 in the config of its sink") from None
-    if token:
-        return headers | {"X-Vault-Token": token}
     if role := table.get("role"):
-        return headers | {"X-Vault-Token": _log_in_by_jwt(table, client, headers, role)}
-    if not table.get("role_id") and not table.get("secret_id"):
-        if table.get("client_cert") and (by_certificate := _log_in_by_certificate(table, client, headers)):
-            return headers | {"X-Vault-Token": by_certificate}
-        # Vault Agent and Vault Proxy can add their own token to a request without one.
-        # (https://developer.hashicorp.com/vault/docs/agent-and-proxy/proxy/apiproxy: use_auto_auth_token)
-        client.likely = "[vault] has no token, role or role_id, and no agent at that address logs in by itself"
-        return headers
-    role_id, secret_id = table.needed("role_id"), table.secret("secret_id")
-    path, body = f"/auth/{_mount(table, 'approle')}/login", {"role_id": role_id, "secret_id": secret_id}
+        return _log_in_by_jwt(table, client, headers, role)
+    if table.get("role_id") or table.get("secret_id"):
+        return _log_in_by_approle(table, client, headers)
+    return _log_in_by_certificate(table, client, headers) if table.get("client_cert") else ""
+
+
+def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> str:
+    path = f"/auth/{_mount(table, 'approle')}/login"
+    body = {"role_id": table.needed("role_id"), "secret_id": table.secret("secret_id")}
     status, answer = client.call("POST", path, headers=headers, body=body)
     if status == HTTPStatus.BAD_REQUEST:
         # Retry only once: after five failures the role is locked for 15 minutes, for all its users.
         # (https://developer.hashicorp.com/vault/docs/concepts/user-lockout)
-        time.sleep(_HEARD_SECONDS)
+        time.sleep(_REPLICATION_SECONDS)
         status, answer = client.call("POST", path, headers=headers, body=body)
     if status == HTTPStatus.BAD_REQUEST:
         why = f"no access: the AppRole is refused (status {status})"
         raise CredentialError(f"{client.name}: {why}; check role_id, and whether secret_id is still good")
-    return headers | {"X-Vault-Token": _token(client, path, status, answer, "the role is locked for some minutes")}
+    return _token(client, path, status, answer, "the role is locked for some minutes")
 
 
 def _log_in_by_certificate(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> str:
