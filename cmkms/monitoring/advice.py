@@ -27,7 +27,7 @@ def advice(status: NodeStatus, shown: Headline) -> list[tuple[str, str]]:
 def _what_to_do(status: NodeStatus, code: str, chains: Sequence[ChainStatus]) -> str:
     others = [peer.id for peer in status.peers]
     lacking = {part.replica: part for chain in chains for part in chain.parts if part.trouble or part.node}
-    steps = dict.fromkeys(_remedy(part, _on(status, part.replica)) for part in lacking.values())
+    steps = dict.fromkeys(_remedy(part, _on_replica(status, part.replica)) for part in lacking.values())
     match code:
         case Code.TOO_FEW | Code.NO_SPARE if steps or code == Code.TOO_FEW:
             return "; ".join(steps) or "`cmkms doctor`"
@@ -37,11 +37,11 @@ def _what_to_do(status: NodeStatus, code: str, chains: Sequence[ChainStatus]) ->
                 "`cmkms identity show` prints there"
             )
         case Code.NO_ANSWER:
-            return "; ".join([*steps, f"`cmkms history`{_on(status, status.leader_id)}"])
+            return "; ".join([*steps, f"`cmkms history`{_on_replica(status, status.leader_id)}"])
         case Code.KEY_FAILS:
-            return f"`cmkms key check`{_on(status, status.leader_id)}"
+            return f"`cmkms key check`{_on_replica(status, status.leader_id)}"
         case Code.LEADER_CUT_OFF:
-            return f"if it stays: `cmkms doctor`{_on(status, status.leader_id)}"
+            return f"if it stays: `cmkms doctor`{_on_replica(status, status.leader_id)}"
         case Code.NO_LEADER if others:
             return f"if it stays: `cmkms status` on {others[0]}"
         case Code.THIS_MACHINE if any("config.toml" in trouble for trouble in status.troubles):
@@ -58,7 +58,7 @@ def _what_to_do(status: NodeStatus, code: str, chains: Sequence[ChainStatus]) ->
     return in_message if in_message and code == Code.NOT_READY else run.replace(_IN_MESSAGE, in_message or _IN_MESSAGE)
 
 
-def _on(status: NodeStatus, replica: str) -> str:
+def _on_replica(status: NodeStatus, replica: str) -> str:
     return f" on {replica}" if replica and replica != status.id else ""
 
 

@@ -50,7 +50,7 @@ DANGERS: Final = frozenset({Code.ANOTHER_SIGNER, Code.NODE_TAKEN})
 
 ELSEWHERE_SECONDS: Final = 10
 """A node accepts the next signer and sends a request within 4 s, and within 9 s after it lost a signer."""
-IN_VAIN_SECONDS: Final = 6.0
+UNANSWERED_SECONDS: Final = 6.0
 """Longer than one attempt of a node. A shorter outage is shown as late votes."""
 SEEN_ON_CHAIN_SECONDS: Final = 150
 """By then the RPC, which is asked once a minute, shows the signatures of another signer."""
@@ -218,9 +218,7 @@ class Verdict(Struct, frozen=True, kw_only=True):
         return _lacking(self.parts)
 
 
-class _Cause(Struct, frozen=True):
-    """A trouble and its code."""
-
+class _Trouble(Struct, frozen=True):
     code: Code
     text: str
 
@@ -229,32 +227,32 @@ def _lacking(parts: tuple[ReplicaHealth, ...]) -> tuple[str, ...]:
     return tuple(f"{part.replica}: {why}" for part in parts if (why := part.trouble or part.node))
 
 
-def judge(now: ChainView) -> Verdict:
-    answering = sum(not part.guard for part in now.parts)
-    signing = sum(not (part.trouble if now.shared else part.key) for part in now.parts)
-    parts = _with_their_nodes(now)
-    spare = _spare(parts, now.needed, now.shared, tuple(sorted(now.hears.items())))
-    why = _why_not(now, min(answering, signing) if now.shared else answering) or _why_height_refused(now)
+def judge(view: ChainView) -> Verdict:
+    answering = sum(not part.guard for part in view.parts)
+    signing = sum(not (part.trouble if view.shared else part.key) for part in view.parts)
+    parts = _with_node_troubles(view)
+    spare = _spare(parts, view.needed, view.shared, tuple(sorted(view.hears.items())))
+    why = _why_unable(view, min(answering, signing) if view.shared else answering) or _why_height_refused(view)
     # Before the activation, the node still uses the old signer.
-    address = "" if now.first or _may_be_served(now) else node_served_elsewhere(now.nodes)
-    alarm = _alarm(now, address)
-    why = why or (alarm if address and not _served(now) else None) or _why_unanswered(now)
-    notice = _notice(now)
+    address = "" if view.first or _may_be_served(view) else node_served_elsewhere(view.nodes)
+    alarm = _alarm(view, address)
+    why = why or (alarm if address and not _served(view) else None) or _why_unanswered(view)
+    notice = _notice(view)
     worst = alarm or why or notice
     if worst is None and len(parts) > 1 and spare <= 0:
-        worst = _Cause(Code.NO_SPARE, "")
+        worst = _Trouble(Code.NO_SPARE, "")
     return Verdict(
         can_sign=why is None,
         waiting_for="" if why is None else why.text,
         spare=0 if why else max(spare, 0),
-        needed=now.needed,
+        needed=view.needed,
         parts=parts,
-        next=_after(now.passed),
+        next=_next_place(view.passed),
         elsewhere=address,
         alarm="" if alarm is None else alarm.text,
         notice="" if notice is None else notice.text,
         code="" if worst is None else worst.code,
-        served=_served(now) if now.nodes else None,
+        served=_served(view) if view.nodes else None,
     )
 
 
@@ -265,99 +263,99 @@ def _spare(
     """Return how many replicas can fail in any combination while the others still sign."""
     lost = 0
     while lost < len(parts) and all(
-        _sign(tuple(part for part in parts if part not in gone), needed, shared=shared, hears=dict(hears))
-        for gone in combinations(parts, lost + 1)
+        _signs(tuple(part for part in parts if part not in failed), needed, shared, dict(hears))
+        for failed in combinations(parts, lost + 1)
     ):
         lost += 1
     return lost
 
 
-def _sign(parts: tuple[ReplicaHealth, ...], needed: int, *, shared: bool, hears: Mapping[str, frozenset[str]]) -> bool:
+def _signs(parts: tuple[ReplicaHealth, ...], needed: int, shared: bool, hears: Mapping[str, frozenset[str]]) -> bool:
     """Return whether one of these replicas could lead: it reaches enough guards, a key, and a replica with a node."""
-    everybody = frozenset(part.replica for part in parts)
+    all_ids = frozenset(part.replica for part in parts)
     for leader in parts:
         if leader.away or (leader.key and not shared):
             continue
-        heard = hears.get(leader.replica, everybody)
-        near = [part for part in parts if not part.away and (part is leader or part.replica in heard)]
-        signing = sum(not (part.trouble if shared else part.guard) for part in near)
-        if signing >= needed and any(not part.node for part in near):
+        reached = hears.get(leader.replica, all_ids)
+        reachable = [part for part in parts if not part.away and (part is leader or part.replica in reached)]
+        signing = sum(not (part.trouble if shared else part.guard) for part in reachable)
+        if signing >= needed and any(not part.node for part in reachable):
             return True
     return False
 
 
-def _served(now: ChainView) -> int:
-    return sum(node.state == "served" for seen in now.nodes.values() for node in seen)
+def _served(view: ChainView) -> int:
+    return sum(node.state == "served" for seen in view.nodes.values() for node in seen)
 
 
-def _with_their_nodes(now: ChainView) -> tuple[ReplicaHealth, ...]:
+def _with_node_troubles(view: ChainView) -> tuple[ReplicaHealth, ...]:
     """Add a trouble to each replica that reaches no node, while another replica serves one."""
-    blind = {
+    isolated = {
         replica
-        for replica, seen in now.nodes.items()
+        for replica, seen in view.nodes.items()
         if seen and all(node.state == "away" and node.seconds >= ELSEWHERE_SECONDS for node in seen)
     }
-    if not blind or not _served(now):
-        return now.parts
-    return tuple(replace(part, node=_REACHES_NONE) if part.replica in blind else part for part in now.parts)
+    if not isolated or not _served(view):
+        return view.parts
+    return tuple(replace(part, node=_REACHES_NONE) if part.replica in isolated else part for part in view.parts)
 
 
-def _may_be_served(now: ChainView) -> bool:
+def _may_be_served(view: ChainView) -> bool:
     """Return whether disconnected replicas may serve the nodes: one that has just left, or enough to sign."""
-    return any(part.left for part in now.parts) or sum(part.away for part in now.parts) >= now.needed
+    return any(part.left for part in view.parts) or sum(part.away for part in view.parts) >= view.needed
 
 
-def _alarm(now: ChainView, address: str) -> _Cause | None:
-    proof = f"{now.rivals}, which does not belong to this cluster" if now.rivals else ""
-    if not proof and now.signed_elsewhere:
-        proof = f"the chain has its signature at height {now.signed_elsewhere}, which no replica has made"
+def _alarm(view: ChainView, address: str) -> _Trouble | None:
+    proof = f"{view.rivals}, which does not belong to this cluster" if view.rivals else ""
+    if not proof and view.signed_elsewhere:
+        proof = f"the chain has its signature at height {view.signed_elsewhere}, which no replica has made"
     if proof:
-        return _Cause(Code.ANOTHER_SIGNER, f"another signer uses this key: {proof}. Stop that signer permanently")
+        return _Trouble(Code.ANOTHER_SIGNER, f"another signer uses this key: {proof}. Stop that signer permanently")
     if not address:
         return None
-    if now.on_chain is not None and node_served_elsewhere(now.nodes, SEEN_ON_CHAIN_SECONDS):
-        return _Cause(
+    if view.on_chain is not None and node_served_elsewhere(view.nodes, SEEN_ON_CHAIN_SECONDS):
+        return _Trouble(
             Code.NODE_HANGS,
             f"the node at {address} does not respond: it asks no replica, and no other signer uses this key. Restart "
             f"the node",
         )
-    away = " or ".join(part.replica for part in now.parts if part.away)
-    unless = f", unless {away} serves it" if away else ""
-    return _Cause(
+    offline = " or ".join(part.replica for part in view.parts if part.away)
+    unless = f", unless {offline} serves it" if offline else ""
+    return _Trouble(
         Code.NODE_TAKEN,
         f"the node at {address} uses another signer, or does not respond{unless}. Stop that signer permanently, or "
         f"restart the node",
     )
 
 
-def _notice(now: ChainView) -> _Cause | None:
+def _notice(view: ChainView) -> _Trouble | None:
     """Return what is wrong outside cmkms."""
-    if now.is_outside:
-        return _Cause(Code.NO_VALIDATOR, NO_VALIDATOR)
-    if now.nil_heights >= NIL_HEIGHTS:
-        return _Cause(
+    if view.is_outside:
+        return _Trouble(Code.NO_VALIDATOR, NO_VALIDATOR)
+    if view.nil_heights >= NIL_HEIGHTS:
+        return _Trouble(
             Code.NODE_VOTES_NIL,
-            f"the node voted for no block (nil) at the last {now.nil_heights} heights: it is too slow, or has lost its "
-            f"peers. Check its log, CPU, disk and peers",
+            f"the node voted for no block (nil) at the last {view.nil_heights} heights: it is too slow, or has lost "
+            f"its peers. Check its log, CPU, disk and peers",
         )
-    connected = [node.seconds for seen in now.nodes.values() for node in seen if node.state == "served"]
-    if min(now.quiet, max(connected, default=0)) < QUIET_SECONDS:
+    connected = [node.seconds for seen in view.nodes.values() for node in seen if node.state == "served"]
+    if min(view.quiet, max(connected, default=0)) < QUIET_SECONDS:
         return None
-    return _Cause(
+    return _Trouble(
         Code.NODE_QUIET,
         f"its node is connected, and has asked for nothing for {QUIET_SECONDS / 60:.0f} minutes: the chain stands "
         f"still, the node hangs, or the validator is jailed",
     )
 
 
-def _why_unanswered(now: ChainView) -> _Cause | None:
+def _why_unanswered(view: ChainView) -> _Trouble | None:
     """Return the trouble if a node gets no signature, though no other reason is known."""
-    if now.in_vain < IN_VAIN_SECONDS:
+    if view.in_vain < UNANSWERED_SECONDS:
         return None
-    missing = "; ".join(_lacking(now.parts))
+    missing = "; ".join(_lacking(view.parts))
     # If guards accepted different votes of two nodes, only the missing guards decide which vote wins.
     hint = f"a missing replica may be needed for it ({missing})" if missing else "see the log of the leader"
-    return _Cause(Code.NO_ANSWER, f"a node has waited {now.in_vain:.0f} s for a signature: {hint}")
+    return _Trouble(Code.NO_ANSWER, f"a node has waited {view.in_vain:.0f} s for a signature: {hint}")
 
 
 def node_served_elsewhere(nodes: Mapping[str, tuple[NodeSeen, ...]], seconds: int = ELSEWHERE_SECONDS) -> str:
@@ -368,43 +366,43 @@ def node_served_elsewhere(nodes: Mapping[str, tuple[NodeSeen, ...]], seconds: in
     return min(set.intersection(*waited), default="") if waited else ""
 
 
-def _why_not(now: ChainView, count: int) -> _Cause | None:
+def _why_unable(view: ChainView, count: int) -> _Trouble | None:
     """Return why the replicas cannot sign; None if they can. `count`: how many take part, as seen from here."""
-    if now.is_able and not now.no_way:
+    if view.is_able and not view.no_way:
         return None
-    if now.first:
-        return _Cause(Code.NOT_READY, now.first)
-    if now.key:
-        leader = f"{now.holder} is the leader, and its key does not sign: " if now.holder else ""
-        return _Cause(Code.KEY_FAILS, leader + now.key)
-    if count < now.needed:
-        text = f"{now.needed} of {len(now.parts)} replicas must sign together; {'; '.join(_lacking(now.parts))}"
-        return _Cause(Code.TOO_FEW, text)
-    if now.no_way:
-        return _Cause(Code.NO_LEADER, now.no_way)
-    return _Cause(Code.LEADER_CUT_OFF, f"{now.holder} is the leader, and does not reach enough replicas")
+    if view.first:
+        return _Trouble(Code.NOT_READY, view.first)
+    if view.key:
+        leader = f"{view.holder} is the leader, and its key does not sign: " if view.holder else ""
+        return _Trouble(Code.KEY_FAILS, leader + view.key)
+    if count < view.needed:
+        text = f"{view.needed} of {len(view.parts)} replicas must sign together; {'; '.join(_lacking(view.parts))}"
+        return _Trouble(Code.TOO_FEW, text)
+    if view.no_way:
+        return _Trouble(Code.NO_LEADER, view.no_way)
+    return _Trouble(Code.LEADER_CUT_OFF, f"{view.holder} is the leader, and does not reach enough replicas")
 
 
-def _after(place: Place) -> Place:
+def _next_place(place: Place) -> Place:
     if place.round == _LAST_ROUND:
         return Place(place.height + 1, 0, 1)
     return Place(place.height, place.round + 1, 1) if place.step == _PRECOMMIT else replace(place, step=place.step + 1)
 
 
-def _why_height_refused(now: ChainView) -> _Cause | None:
+def _why_height_refused(view: ChainView) -> _Trouble | None:
     """Return why guards refuse the node's request, whichever replicas are online; None if they do not."""
-    asked, passed = now.refused, now.passed
-    if now.skipped:
-        return _Cause(
+    asked, passed = view.refused, view.passed
+    if view.skipped:
+        return _Trouble(
             Code.HEIGHT_SKIPPED,
-            f"height {now.skipped} is skipped, because this key may have signed it, before a restore or in another "
+            f"height {view.skipped} is skipped, because this key may have signed it, before a restore or in another "
             f"signer, and the chain seems to wait there. If it has signed nothing there: run `cmkms cluster begin`, "
             f"then restart the node",
         )
     if asked is None:
         return None
     if asked.reason == "ceiling":
-        return _Cause(
+        return _Trouble(
             Code.NODE_TOO_HIGH,
             f"the node asks for height {asked.height}, too far above {passed.height}, where the key signed last. If "
             f"the chain is really there, stop each replica in turn and run `cmkms chain allow-height {asked.chain_id} "
@@ -412,24 +410,24 @@ def _why_height_refused(now: ChainView) -> _Cause | None:
         )
     if passed.round == _LAST_ROUND and asked.height <= passed.height:
         text = f"signing starts at height {passed.height + 1}, as you set with `--above`; the node is at {asked.height}"
-        return _Cause(Code.STARTS_LATER, text)
+        return _Trouble(Code.STARTS_LATER, text)
     if asked.reason != "regression" or (asked.height, asked.round) >= (passed.height, passed.round):
         return None
     if asked.height == passed.height:
-        return _Cause(
+        return _Trouble(
             Code.ROUND_BEHIND,
             f"the node asks for round {asked.round} of height {asked.height}, and the key has signed up to round "
             f"{passed.round}. Nothing has to be done: signing continues in round {passed.round + 1}",
         )
     if asked.height == 1:
-        lower = "cmkms guard replace --lower --above 0" if len(now.parts) == 1 else "cmkms cluster lower --to 0"
-        on_each = "stop this replica, and run" if len(now.parts) == 1 else "run on every replica"
-        return _Cause(
+        lower = "cmkms guard replace --lower --above 0" if len(view.parts) == 1 else "cmkms cluster lower --to 0"
+        on_each = "stop this replica, and run" if len(view.parts) == 1 else "run on every replica"
+        return _Trouble(
             Code.CHAIN_RESET,
             f"the node asks for height 1, and the key has signed up to {passed.height}: the chain has begun again. "
             f"Only if this is a test network that was reset, {on_each} `{lower} {asked.chain_id}`",
         )
-    return _Cause(
+    return _Trouble(
         Code.NODE_BEHIND,
         f"the node asks for height {asked.height}, and the key has signed up to {passed.height}: the node is behind, "
         f"or was restored from a backup",

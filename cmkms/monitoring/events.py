@@ -46,6 +46,10 @@ class SignEvent(Struct, frozen=True):
     seconds: float = 0.0
 
     @property
+    def is_signed(self) -> bool:
+        return self.result in {"signed", "replayed"}
+
+    @property
     def label(self) -> str:
         """The reason, or `proposal` for a second proposal: each node of a validator makes its own proposal."""
         return "proposal" if self.kind == "proposal" and self.reason == "conflict" else self.reason

@@ -6,7 +6,7 @@ With many chains, the headline counts them, and shows a common trouble once.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from operator import attrgetter
 from typing import Final, Literal
 
@@ -15,20 +15,21 @@ from msgspec.structs import replace
 
 from cmkms.monitoring.can_sign import NOWHERE, Code
 from cmkms.monitoring.status import (
-    GUARD_STATES,
     ChainStatus,
     NodeStatus,
     PeerStatus,
     Tone,
+    describe_guard,
     duration,
     group_by_text,
     name_some,
     summarise_troubles,
+    to_minute,
     unix,
 )
 
-_SOFT: Final = frozenset({"unborn", "bound", "moved", "missing"})
-"""States of a guard that pass. `missing`: the replica does not sign for a chain, or not yet."""
+_TRANSIENT_STATES: Final = frozenset({"unborn", "bound", "moved", "missing"})
+"""States of a guard that need no repair. `missing`: the replica does not sign for a chain, or not yet."""
 
 Outcome = Literal["Danger", "Cannot sign", "No node is connected", "Can sign"]
 _WORST_FIRST: Final[tuple[Outcome, ...]] = ("Danger", "Cannot sign", "No node is connected", "Can sign")
@@ -63,11 +64,11 @@ class Headline(Struct, frozen=True):
 
 def headline(status: NodeStatus) -> Headline:
     if not status.chains:
-        shown = Headline("bad", "Cannot sign", "", tuple(status.obstacles()))
+        summary = Headline("bad", "Cannot sign", "", tuple(status.obstacles()))
     elif len(status.chains) == 1:
-        shown = _of_chain(status, status.chains[0])
+        summary = _chain_headline(status, status.chains[0])
     else:
-        shown = _of_many(status)
+        summary = _many_chains_headline(status)
     left = [
         chain.chain_id
         for chain in status.chains
@@ -76,35 +77,35 @@ def headline(status: NodeStatus) -> Headline:
     removed = f"{status.id} was removed from {name_some(left)} and does not sign for it: stop it, and remove its key"
     if first := status.troubles + (removed,) * bool(left):
         # Only a danger comes before what is wrong here.
-        lines = shown.lines + first if status.dangers else first + shown.lines
-        codes = shown.codes if status.dangers or not status.troubles else {Code.THIS_MACHINE: ""}
-        shown = replace(shown, tone=_at_best_doubtful(shown), lines=lines, codes=codes)
+        lines = summary.lines + first if status.dangers else first + summary.lines
+        codes = summary.codes if status.dangers or not status.troubles else {Code.THIS_MACHINE: ""}
+        summary = replace(summary, tone=_at_best_doubtful(summary), lines=lines, codes=codes)
     if status.advice:
-        shown = replace(shown, tone=_at_best_doubtful(shown), lines=(*shown.lines, status.advice))
+        summary = replace(summary, tone=_at_best_doubtful(summary), lines=(*summary.lines, status.advice))
     if not status.maintenance:
-        return shown
-    until = f"maintenance until {status.maintenance[:16].replace('T', ' ')} UTC"
-    return replace(shown, lines=(*shown.lines, until))
+        return summary
+    until = f"maintenance until {to_minute(status.maintenance)} UTC"
+    return replace(summary, lines=(*summary.lines, until))
 
 
-def _at_best_doubtful(shown: Headline) -> Tone:
-    return "doubt" if shown.tone == "good" else shown.tone
+def _at_best_doubtful(summary: Headline) -> Tone:
+    return "doubt" if summary.tone == "good" else summary.tone
 
 
-def _rank(shown: Headline) -> tuple[int, int, bool]:
-    return _WORST_FIRST.index(shown.verdict), _TONES.index(shown.tone), shown.code == Code.NO_SPARE
+def _rank(summary: Headline) -> tuple[int, int, bool]:
+    return _WORST_FIRST.index(summary.verdict), _TONES.index(summary.tone), summary.code == Code.NO_SPARE
 
 
-def _of_many(status: NodeStatus) -> Headline:
+def _many_chains_headline(status: NodeStatus) -> Headline:
     """Return the headline of several chains: it counts them, and names those with troubles."""
     all_headlines = chain_summaries(status)
-    each = {chain.chain_id: shown for chain, shown in all_headlines}
-    worst = next(iter(each.values()))
-    able = [chain for chain in status.chains if each[chain.chain_id].verdict == "Can sign"]
+    by_chain = {chain.chain_id: summary for chain, summary in all_headlines}
+    worst = next(iter(by_chain.values()))
+    able = [chain for chain in status.chains if by_chain[chain.chain_id].verdict == "Can sign"]
     verdict = worst.verdict if worst.verdict == "Danger" or not able else "Can sign"
-    reported = [(chain.chain_id, line) for chain, shown in all_headlines for line in _own_lines(chain, shown)]
-    of_all = len(each)
-    codes = group_by_text((shown.code, chain_id) for chain_id, shown in each.items() if shown.code)
+    troubles = [(chain.chain_id, line) for chain, summary in all_headlines for line in _own_lines(chain, summary)]
+    total = len(by_chain)
+    codes = group_by_text((summary.code, chain_id) for chain_id, summary in by_chain.items() if summary.code)
     prospects = worst.prospects
     if verdict == "Can sign":
         weakest = min(able, key=lambda chain: chain.spare or 0)
@@ -115,20 +116,18 @@ def _of_many(status: NodeStatus) -> Headline:
         worst.tone,
         verdict,
         prospects,
-        tuple(summarise_troubles(reported, of_all)),
-        max(shown.since for shown in each.values() if shown.verdict == verdict) if worst.verdict == verdict else "",
-        {code: "" if len(chains) == of_all else name_some(chains) for code, chains in codes.items()},
-        _COUNTS[verdict].format(len(able) if verdict == "Can sign" else _count(each.values(), verdict), of_all),
+        tuple(summarise_troubles(troubles, total)),
+        max(summary.since for summary in by_chain.values() if summary.verdict == verdict)
+        if worst.verdict == verdict
+        else "",
+        {code: "" if len(chains) == total else name_some(chains) for code, chains in codes.items()},
+        _COUNTS[verdict].format(sum(summary.verdict == verdict for summary in by_chain.values()), total),
     )
 
 
-def _count(shown: Iterable[Headline], verdict: Outcome) -> int:
-    return sum(one.verdict == verdict for one in shown)
-
-
-def _own_lines(chain: ChainStatus, shown: Headline) -> tuple[str, ...]:
-    lines = tuple(line.removeprefix(f"{chain.chain_id}: ") for line in shown.lines)
-    if shown.verdict != "No node is connected":
+def _own_lines(chain: ChainStatus, summary: Headline) -> tuple[str, ...]:
+    lines = tuple(line.removeprefix(f"{chain.chain_id}: ") for line in summary.lines)
+    if summary.verdict != "No node is connected":
         return lines
     # Chains with a node may have the same troubles of replicas.
     why = "; ".join(line for line in lines if line not in chain.lacking)
@@ -136,14 +135,14 @@ def _own_lines(chain: ChainStatus, shown: Headline) -> tuple[str, ...]:
 
 
 def chain_summaries(status: NodeStatus) -> list[tuple[ChainStatus, Headline]]:
-    found = [(chain, _of_chain(status, chain)) for chain in status.chains]
+    found = [(chain, _chain_headline(status, chain)) for chain in status.chains]
     return sorted(found, key=lambda one: _rank(one[1]))
 
 
-def _of_chain(status: NodeStatus, chain: ChainStatus) -> Headline:
+def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
     name, codes = chain.chain_id, {chain.code: ""} if chain.code else {}
-    unable = tuple(f"{name}: {why}" for why in (chain.waiting_for,) if not chain.can_sign)
-    alarms = tuple(f"{name}: {why}" for why in (chain.alarm,) if why)
+    unable = () if chain.can_sign else (f"{name}: {chain.waiting_for}",)
+    alarms = (f"{name}: {chain.alarm}",) if chain.alarm else ()
     rpc = chain.rpc_trouble and f"rpc: {chain.rpc_trouble}"
     notices = tuple(f"{name}: {why}" for why in (chain.notice, rpc) if why)
     if chain.is_danger:
@@ -154,10 +153,10 @@ def _of_chain(status: NodeStatus, chain: ChainStatus) -> Headline:
         return Headline("bad", "Cannot sign", "", (reason, *unable), chain.since, {code: ""})
     if not chain.can_sign:
         # The other replicas may sign without this one.
-        seen = sum(not part.away for part in chain.parts)
-        sees = f"as far as {status.id} can see: it reaches {seen} of {len(chain.parts)} replicas"
-        is_blind = bool(chain.parts) and len(chain.parts) - seen >= chain.needed
-        prospects = sees if is_blind else ""
+        reached = sum(not part.away for part in chain.parts)
+        sees = f"as far as {status.id} can see: it reaches {reached} of {len(chain.parts)} replicas"
+        is_cut_off = bool(chain.parts) and len(chain.parts) - reached >= chain.needed
+        prospects = sees if is_cut_off else ""
         return Headline("bad", "Cannot sign", prospects, unable, chain.since, codes)
     missing = (
         f"{status.id} has no connection to {peer.id}, but {peer.reported_by} has: {peer.detail}"
@@ -209,20 +208,20 @@ class ChainRow(Struct, frozen=True):
 
 def chain_rows(status: NodeStatus, now: float) -> list[ChainRow]:
     """Return a row for every chain, the worst first. `now`: Unix seconds."""
-    return [_chain_row(chain, shown, now) for chain, shown in chain_summaries(status)]
+    return [_chain_row(chain, summary, now) for chain, summary in chain_summaries(status)]
 
 
-def _chain_row(chain: ChainStatus, shown: Headline, now: float) -> ChainRow:
-    signed_at, reported = unix(chain.signed_at), chain.on_chain
+def _chain_row(chain: ChainStatus, summary: Headline, now: float) -> ChainRow:
+    signed_at, on_chain = unix(chain.signed_at), chain.on_chain
     missed = f"{chain.heights_missed}/{chain.heights_counted}" if chain.heights_missed else ""
-    if reported is not None and reported.missed:
-        missed = f"{reported.missed}/{reported.window}"
-    words = {"Can sign": "signs", "No node is connected": "NO NODE"}.get(shown.verdict, shown.verdict.upper())
-    code = shown.code if shown.code != Code.NO_NODE else ""
+    if on_chain is not None and on_chain.missed:
+        missed = f"{on_chain.missed}/{on_chain.window}"
+    state = {"Can sign": "signs", "No node is connected": "NO NODE"}.get(summary.verdict, summary.verdict.upper())
+    code = summary.code if summary.code != Code.NO_NODE else ""
     return ChainRow(
         chain.chain_id,
-        shown.tone,
-        f"{words}, {code}" if code else words,
+        summary.tone,
+        f"{state}, {code}" if code else state,
         str(chain.last_signed.height) if chain.last_signed else "nothing",
         "" if signed_at is None else f"{duration(max(0.0, now - signed_at))} ago",
         "?" if chain.served is None else str(chain.served),
@@ -251,10 +250,10 @@ class Row(Struct, frozen=True):
 
 def table(status: NodeStatus) -> tuple[Row, ...]:
     """Return a row for every replica of the cluster, in the order of their ids."""
-    blind = {part.replica for chain in status.chains for part in chain.parts if part.node}
+    isolated = {part.replica for chain in status.chains for part in chain.parts if part.node}
     shown = "\n".join(headline(status).lines)
     return tuple(
-        _row(status, replica, shown, reaches_node=replica.id not in blind)
+        _row(status, replica, shown, reaches_node=replica.id not in isolated)
         for replica in sorted(status.replicas, key=attrgetter("id"))
     )
 
@@ -279,26 +278,27 @@ def _row(status: NodeStatus, replica: PeerStatus, shown: str, *, reaches_node: b
     return Row(
         replica.id,
         is_leader,
-        _guards(states) + (f" at {height}" if len(states) == 1 and (height := replica.guards[0].height) else ""),
-        "bad" if troubles - _SOFT else "soft" if troubles else "",
-        _node_of(status, replica) if reaches_node else "reaches no node",
+        _describe_guards(states)
+        + (f" at {height}" if len(states) == 1 and (height := replica.guards[0].height) else ""),
+        "bad" if troubles - _TRANSIENT_STATES else "soft" if troubles else "",
+        _describe_nodes(status, replica) if reaches_node else "reaches no node",
         tuple(notes),
         replica.reported_by,
     )
 
 
-def _guards(states: list[str]) -> str:
-    words = Counter(GUARD_STATES.get(state, state) for state in states)
-    return ", ".join(f"{count} {word}" if len(words) > 1 else word for word, count in words.most_common())
+def _describe_guards(states: list[str]) -> str:
+    counts = Counter(describe_guard(state) for state in states)
+    return ", ".join(f"{count} {text}" if len(counts) > 1 else text for text, count in counts.most_common())
 
 
-def _node_of(status: NodeStatus, replica: PeerStatus) -> str:
+def _describe_nodes(status: NodeStatus, replica: PeerStatus) -> str:
     """Return how many nodes a replica serves. A relay is connected to all replicas, and asks one of them first."""
-    asked = {link.relay for chain in status.chains for link in chain.connections if link.relay}
-    if not asked or not replica.nodes:
+    preferred = {link.relay for chain in status.chains for link in chain.connections if link.relay}
+    if not preferred or not replica.nodes:
         return _serves(replica.nodes)
-    is_known = any(other.id in asked for other in status.replicas)
-    return f"{_serves(replica.nodes)} through a relay" if replica.id in asked or not is_known else _serves(0)
+    is_known = any(other.id in preferred for other in status.replicas)
+    return f"{_serves(replica.nodes)} through a relay" if replica.id in preferred or not is_known else _serves(0)
 
 
 def _serves(nodes: int) -> str:

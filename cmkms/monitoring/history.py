@@ -22,22 +22,23 @@ from cmkms.monitoring.events import Maintenance
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS, Request
 from cmkms.monitoring.status import (
-    GUARD_STATES,
     ChainStatus,
     NodeStatus,
+    describe_guard,
     duration,
     mask_chain_id,
     mask_variable_parts,
     name_some,
     rfc3339,
     short_duration,
+    to_minute,
     unix,
 )
 
 Kind = Literal["good", "note", "doubt", "bad"]
 """`bad`: something was not signed, or could not be. `doubt`: something is missing that may be needed."""
 
-_KEPT: Final = 1000
+_MAX_ENTRIES: Final = 1000
 """Entries in the file: years of a quiet cluster, days of one with troubles."""
 
 _SHOWN: Final = 12
@@ -46,9 +47,8 @@ _SHOWN: Final = 12
 _MAX_CHARS: Final = 1000
 """Characters of one entry, which may quote another replica."""
 
-MAX_FILE_BYTES: Final = 4 * _KEPT * _MAX_CHARS
+MAX_FILE_BYTES: Final = 4 * _MAX_ENTRIES * _MAX_CHARS
 
-_BAD: Final[Kind] = "bad"
 _KINDS: Final[dict[str, Kind]] = {"armed": "good", "bound": "note"}
 """The kind of an entry about a guard's new state; else `doubt`."""
 
@@ -61,7 +61,7 @@ _CLOCKS_DIFFER_SECONDS: Final = 60
 _LATE_SECONDS: Final = 1.0
 """CometBFT's default time to wait for votes."""
 
-_ONE_LAG_SECONDS: Final = 600.0
+_LAG_REPEAT_SECONDS: Final = 600.0
 """An entry about a node that is behind is repeated after this time without a refusal."""
 
 _MAX_MERGED: Final = 100
@@ -74,7 +74,7 @@ _UNABLE_CHECKS: Final = 2
 _NO_NODE_CHECKS: Final = 5
 """A node that changes its replica or restarts is back by then."""
 
-_REFUSED: Final = {
+_REFUSALS: Final = {
     "conflict": "cmkms has signed another block there. Do two nodes disagree?",
     "regression": "the key has signed later heights. Is that node behind, or restored from a backup?",
     "held": "cmkms has signed it with another time",
@@ -109,13 +109,13 @@ class History:
         self._before: NodeStatus | None = None
         self._requests: defaultdict[str, RepeatFilter] = defaultdict(RepeatFilter)
         self._merged: dict[tuple[Kind, str, str], _MergedEntry] = {}
-        self._entries: deque[Entry] = deque(maxlen=_KEPT)
+        self._entries: deque[Entry] = deque(maxlen=_MAX_ENTRIES)
         self._slow: set[str] = set()
         self._no_node: dict[str, int] = {}
         """For how many checks in a row no node was connected, by chain."""
         self._unable: dict[str, int] = {}
         """For how many checks in a row nothing could be signed, by chain."""
-        self._lagged: dict[str, float] = {}
+        self._last_regression: dict[str, float] = {}
         """When a node that is behind was last refused, by chain."""
         self.is_written = True
         """Whether all entries are in the file."""
@@ -124,10 +124,10 @@ class History:
     @property
     def maintenance(self) -> Maintenance:
         """The last announcement at any replica. One from the future does not count, because a clock was wrong."""
-        return Maintenance() if self._is_early(self._announced) else self._announced
+        return Maintenance() if self._is_future(self._announced) else self._announced
 
-    def _is_early(self, work: Maintenance) -> bool:
-        return work.said > self._clock() + _CLOCKS_DIFFER_SECONDS
+    def _is_future(self, window: Maintenance) -> bool:
+        return window.said > self._clock() + _CLOCKS_DIFFER_SECONDS
 
     @property
     def latest(self) -> tuple[Entry, ...]:
@@ -137,7 +137,7 @@ class History:
         self._entries.append(Entry(rfc3339(self._clock() if when is None else when), kind, text[:_MAX_CHARS], until))
         self.is_written = False
 
-    def note_of(self, chain_id: str, kind: Kind, before: str, after: str = "", *, what: str = "") -> None:
+    def _note_chain(self, chain_id: str, kind: Kind, before: str, after: str = "", *, what: str = "") -> None:
         """Add an entry about one chain, or add the chain to a recent entry with the same event."""
         what, now = what or chain_id, self._clock()
         of_any_chain = mask_chain_id(chain_id, after)
@@ -155,27 +155,27 @@ class History:
         if merged.after != of_any_chain:
             merged.after = mask_variable_parts(of_any_chain)
         text = f"{before}{name_some([*merged.subjects.values()])}{merged.after}"
-        place = self._entries.index(merged.entry)
-        merged.entry = self._entries[place] = replace(merged.entry, text=text[:_MAX_CHARS])
+        index = self._entries.index(merged.entry)
+        merged.entry = self._entries[index] = replace(merged.entry, text=text[:_MAX_CHARS])
         self.is_written = False
 
     def announce(self, seconds: int) -> None:
         """Announce a maintenance from now on, or its end with 0 `seconds`."""
-        said = max(int(self._clock()), self.maintenance.said + 1)
-        self.maintain(Maintenance(said, said + seconds))
+        announced_at = max(int(self._clock()), self.maintenance.said + 1)
+        self.maintain(Maintenance(announced_at, announced_at + seconds))
 
-    def maintain(self, work: Maintenance) -> None:
+    def maintain(self, window: Maintenance) -> None:
         """Apply an announcement of this or another replica, if it is the newest."""
-        if work <= self.maintenance or self._is_early(work) or work.until > work.said + MAINTENANCE_SECONDS:
+        if window <= self.maintenance or self._is_future(window) or window.until > window.said + MAINTENANCE_SECONDS:
             return
-        self._announced = work
-        ends = f"until {rfc3339(work.until)[:16].replace('T', ' ')} UTC" if work.until > work.said else "is over"
-        self.note("note", f"Maintenance {ends}", work.said, work.until)
+        self._announced = window
+        ends = f"until {to_minute(rfc3339(window.until))} UTC" if window.until > window.said else "is over"
+        self.note("note", f"Maintenance {ends}", window.said, window.until)
 
     @property
     def maintained_until(self) -> str:
-        work = self.maintenance
-        return rfc3339(work.until) if work.until > max(work.said, self._clock()) else ""
+        window = self.maintenance
+        return rfc3339(window.until) if window.until > max(window.said, self._clock()) else ""
 
     def record_changes(self, status: NodeStatus, disks: Mapping[str, float]) -> None:
         """Compare a status with the last one. `disks`: the time of a write at each replica (s)."""
@@ -202,16 +202,16 @@ class History:
         name = chain.chain_id
         checks = 0 if chain.can_sign else self._unable.get(name, 0) + 1
         if checks == _UNABLE_CHECKS:
-            self.note_of(name, "bad", "Nothing can be signed for ", f": {chain.waiting_for}")
+            self._note_chain(name, "bad", "Nothing can be signed for ", f": {chain.waiting_for}")
         elif not checks and self._unable.get(name, 0) >= _UNABLE_CHECKS:
-            self.note_of(name, "good", "Signing works again for ")
+            self._note_chain(name, "good", "Signing works again for ")
         self._unable[name] = checks
         # A replica that is cut off cannot sign, and does not see the nodes of the others.
         without_node = 0 if served or not chain.can_sign else self._no_node.get(name, 0) + 1
         if without_node == _NO_NODE_CHECKS:
-            self.note_of(name, "doubt", "No node is connected, so nothing is signed for ")
+            self._note_chain(name, "doubt", "No node is connected, so nothing is signed for ")
         elif served and self._no_node.get(name, 0) >= _NO_NODE_CHECKS:
-            self.note_of(name, "good", "A node is connected for ")
+            self._note_chain(name, "good", "A node is connected for ")
         self._no_node[name] = without_node
 
     def _compare_chains(self, before: NodeStatus, after: NodeStatus) -> None:
@@ -221,9 +221,9 @@ class History:
             for guard in replica.guards if replica.connected else ():
                 if guard.state != states.get(guard.chain_id, guard.state):
                     why = f": {guard.reason}" if guard.reason else ""
-                    state = GUARD_STATES.get(guard.state, guard.state)
+                    state = describe_guard(guard.state)
                     kind = _KINDS.get(guard.state, "doubt")
-                    self.note_of(guard.chain_id, kind, f"The guard of {replica.id} for ", f": {state}{why}")
+                    self._note_chain(guard.chain_id, kind, f"The guard of {replica.id} for ", f": {state}{why}")
         chains = {chain.chain_id: chain for chain in before.chains}
         for chain in after.chains:
             self._compare_chain(chains.get(chain.chain_id, chain), chain)
@@ -231,28 +231,29 @@ class History:
     def _compare_chain(self, before: ChainStatus, after: ChainStatus) -> None:
         name = after.chain_id
         if after.notice and not before.notice:
-            self.note_of(name, "doubt", "", f": {after.notice}")
+            self._note_chain(name, "doubt", "", f": {after.notice}")
         elif before.notice and not after.notice:
-            self.note_of(name, "good", "", f": this is over: {before.notice}")
+            self._note_chain(name, "good", "", f": this is over: {before.notice}")
         if after.guard.generation > before.guard.generation:
             signers = f"{', '.join(after.guard.members)} (member list {after.guard.generation})"
-            self.note_of(name, "note", "", f": now signed by {signers}")
+            self._note_chain(name, "note", "", f": now signed by {signers}")
 
     def request(self, request: Request) -> None:
         """Add an entry for a request that was answered late or not, here or at another replica."""
         event = request.event
-        if event.label == "proposal" or (event.result in {"signed", "replayed"} and request.waited < _LATE_SECONDS):
+        if event.label == "proposal" or (event.is_signed and request.waited < _LATE_SECONDS):
             return
-        name, kind, what = event.chain_id, _BAD, f"{event.kind} {event.height}/{event.round} of {event.chain_id}"
+        name, what = event.chain_id, f"{event.kind} {event.height}/{event.round} of {event.chain_id}"
+        kind: Kind = "bad"
         if event.result == "refused" and event.reason == "sealed":
             # The operator has blocked these heights.
             kind, what, before, after = "note", name, "Refused for ", f": {event.detail}"
         elif event.result == "refused":
-            before, after = "Refused: ", f": {_REFUSED.get(event.reason, event.detail or event.reason)}"
+            before, after = "Refused: ", f": {_REFUSALS.get(event.reason, event.detail or event.reason)}"
             if event.reason == "regression":
                 # One of two nodes may always be behind, and does no harm.
-                last, self._lagged[name] = self._lagged.get(name, 0.0), request.when
-                if request.when - last < _ONE_LAG_SECONDS:
+                last, self._last_regression[name] = self._last_regression.get(name, 0.0), request.when
+                if request.when - last < _LAG_REPEAT_SECONDS:
                     return
                 kind = "doubt"
         elif event.result == "gone":
@@ -264,7 +265,7 @@ class History:
         # A node repeats a request that was not answered.
         place = None if event.reason == "sealed" else (event.kind, event.height, event.round)
         if self._requests[name].should_log((event.result, event.reason, place), request.when) == 1:
-            self.note_of(name, kind, before, after, what=what)
+            self._note_chain(name, kind, before, after, what=what)
 
     def load(self) -> None:
         """Read the file. Blocks."""
@@ -272,17 +273,17 @@ class History:
         kept: list[Entry] = []
         with suppress(OperatorError):
             kept = read_history(self._path)
-        self._entries = deque([*kept, *self._entries], maxlen=_KEPT)
-        announcements = (Maintenance(int(unix(entry.time) or 0), entry.until) for entry in kept if entry.until)
-        self._announced = max([self.maintenance, *(work for work in announcements if not self._is_early(work))])
+        self._entries = deque([*kept, *self._entries], maxlen=_MAX_ENTRIES)
+        windows = (Maintenance(int(unix(entry.time) or 0), entry.until) for entry in kept if entry.until)
+        self._announced = max([self.maintenance, *(window for window in windows if not self._is_future(window))])
 
     def write(self) -> None:
         """Write the file. Blocks. Raises OSError."""
         self.is_written = True
-        beside = self._path.with_name(f"{self._path.name}.new")
-        beside.write_bytes(b"".join(json.encode(entry) + b"\n" for entry in tuple(self._entries)))
-        beside.chmod(PRIVATE_FILE_MODE)
-        beside.replace(self._path)
+        temporary = self._path.with_name(f"{self._path.name}.new")
+        temporary.write_bytes(b"".join(json.encode(entry) + b"\n" for entry in tuple(self._entries)))
+        temporary.chmod(PRIVATE_FILE_MODE)
+        temporary.replace(self._path)
 
 
 def read_history(path: Path) -> list[Entry]:
@@ -304,7 +305,7 @@ def read_history(path: Path) -> list[Entry]:
 
 
 def _changes(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str]]:
-    yield from _lease(before, after)
+    yield from _leader_change(before, after)
     replicas = {replica.id: replica for replica in before.replicas}
     for replica in after.replicas:
         was_connected = replicas.get(replica.id, replica).connected
@@ -314,7 +315,7 @@ def _changes(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str]
             yield "good", f"{replica.id} is connected"
 
 
-def _lease(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str]]:
+def _leader_change(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str]]:
     old, new = before.leader_id, after.leader_id
     if not after.peers or not new or (old, before.term) == (new, after.term):
         return
@@ -323,16 +324,16 @@ def _lease(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str]]:
     elif old == new:
         yield "note", f"{new} is the leader again (term {after.term}, before {before.term})"
     else:
-        yield "note", f"{new} is the leader (term {after.term}), {_why_moved(old, new, after)}"
+        yield "note", f"{new} is the leader (term {after.term}), {_why_leader_changed(old, new, after)}"
 
 
-def _why_moved(old: str, new: str, after: NodeStatus) -> str:
+def _why_leader_changed(old: str, new: str, after: NodeStatus) -> str:
     replicas = {replica.id: replica for replica in after.replicas}
-    left, taker = replicas.get(old), replicas.get(new)
-    if left is not None and not left.connected:
-        return f"because {old} is offline: {left.detail or 'the connection ended'}"
-    if left is not None and any(guard.state != "armed" for guard in left.guards):
+    former, leader = replicas.get(old), replicas.get(new)
+    if former is not None and not former.connected:
+        return f"because {old} is offline: {former.detail or 'the connection ended'}"
+    if former is not None and any(guard.state != "armed" for guard in former.guards):
         return f"because the guard of {old} is not ready"
-    if left is not None and taker is not None and taker.nodes > left.nodes:
+    if former is not None and leader is not None and leader.nodes > former.nodes:
         return f"because the node uses {new}. Before, {old} was the leader"
     return f"because {old} did not answer in time, or handed over"

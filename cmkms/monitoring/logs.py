@@ -31,14 +31,13 @@ _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 
 _CONTROL_IN_TRACEBACK: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029]")
 
-_PLACE: Final = frozenset({"type", "hrs", "height", "round", "step"})
+_VOTE_FIELDS: Final = frozenset({"type", "hrs", "height", "round", "step"})
 """Fields for programs. People see them as one: `signed prevote 1234567/0`."""
 
 # json.dumps with options builds an encoder at each call; this one is built once (hot path).
 _as_json: Final = json.JSONEncoder(separators=(",", ":"), default=str).encode
 
-
-_TELLING: Final = re.compile("private|secret|seed|priv_?key|passw|passphrase|mnemonic|token", re.IGNORECASE)
+_SECRET_NAME: Final = re.compile("private|secret|seed|priv_?key|passw|passphrase|mnemonic|token", re.IGNORECASE)
 
 _SHOWN_BYTES: Final = 4
 """Bytes of a value that are shown: enough to compare two hashes, and useless for an attack on a 32-byte key."""
@@ -46,7 +45,7 @@ _SHOWN_BYTES: Final = 4
 _PIECE_BYTES: Final = 4096
 """The largest write. After poll(), Linux accepts PIPE_BUF (4096) bytes in a pipe or stream socket without blocking."""
 
-_MAX_WAITING_BYTES: Final = 128 * 1024
+_MAX_BUFFER_BYTES: Final = 128 * 1024
 """Bytes that are kept for a slow reader."""
 
 _MAX_LINE_CHARS: Final = 16 * 1024
@@ -66,14 +65,14 @@ class _Sink:
             log_format = "console" if os.isatty(fd) else "json"
         self._json, self._colours = log_format == "json", log_format == "console"
         self._fd = fd
-        self._waiting = b""
+        self._buffer = b""
         self._lost = 0
         # Re-entrant: a signal handler that logs may interrupt a write of its own thread.
         self._lock = threading.RLock()
         self._poll = select.poll()
         self._poll.register(fd, select.POLLOUT)
         self._second = -1
-        self._until_second = ""
+        self._time_prefix = ""
 
     def write(self, level: str, event: str, fields: dict[str, object]) -> None:
         """Write one line. Never raises."""
@@ -86,10 +85,10 @@ class _Sink:
             if self._lost:
                 line = f"{self._line('warning', 'log lines were lost', {'lost': self._lost})}\n{line}"
             data = line[:_MAX_LINE_CHARS].encode("utf-8", "backslashreplace") + b"\n"
-            if len(self._waiting) + len(data) > _MAX_WAITING_BYTES:
+            if len(self._buffer) + len(data) > _MAX_BUFFER_BYTES:
                 self._lost += 1
             else:
-                self._waiting, self._lost = self._waiting + data, 0
+                self._buffer, self._lost = self._buffer + data, 0
             self._flush()
 
     def render(self, level: str, event: str, fields: dict[str, object]) -> str:
@@ -99,27 +98,27 @@ class _Sink:
     def _flush(self) -> None:
         """Write as much as the reader accepts without blocking."""
         try:
-            while self._waiting and self._poll.poll(0):
-                self._waiting = self._waiting[os.write(self._fd, self._waiting[:_PIECE_BYTES]) :]
+            while self._buffer and self._poll.poll(0):
+                self._buffer = self._buffer[os.write(self._fd, self._buffer[:_PIECE_BYTES]) :]
         except (OSError, RuntimeError):
             # The reader is gone, the disk is full, the descriptor is closed, or a signal handler polls, too
             # (RuntimeError).
-            self._lost += self._waiting.count(b"\n")
-            self._waiting = b""
+            self._lost += self._buffer.count(b"\n")
+            self._buffer = b""
 
     def _line(self, level: str, event: str, fields: dict[str, object]) -> str:
         cause = fields.pop("exc_info", None)
-        reported = {name: _redact(name, value) for name, value in fields.items()}
+        redacted = {name: _redact(name, value) for name, value in fields.items()}
         if isinstance(cause, BaseException):
             # Without local variables, which may contain a key.
-            reported["exception"] = "".join(traceback.format_exception(cause)).rstrip()
+            redacted["exception"] = "".join(traceback.format_exception(cause)).rstrip()
         if self._json:
-            return _as_json({"ts": self._now(), "level": level, "event": event} | reported)
-        return self._for_eyes(level, event, reported)
+            return _as_json({"ts": self._now(), "level": level, "event": event} | redacted)
+        return self._as_text(level, event, redacted)
 
-    def _for_eyes(self, level: str, event: str, fields: dict[str, object]) -> str:
+    def _as_text(self, level: str, event: str, fields: dict[str, object]) -> str:
         stack = fields.pop("exception", None)
-        hidden = _PLACE if fields.keys() >= _PLACE else ()
+        hidden = _VOTE_FIELDS if fields.keys() >= _VOTE_FIELDS else ()
         if hidden:
             event = f"{event} {fields['type']} {fields['height']}/{fields['round']}"
         shown = [f"{key}={_quoted(_escape(str(value)))}" for key, value in fields.items() if key not in hidden]
@@ -133,19 +132,19 @@ class _Sink:
         """Return the time, RFC 3339 in UTC. The part up to the second is made once a second (hot path)."""
         second, ns = divmod(time.time_ns(), 1_000_000_000)
         if second != self._second:
-            self._until_second = time.strftime("%Y-%m-%dT%H:%M:%S.", time.gmtime(second))
+            self._time_prefix = time.strftime("%Y-%m-%dT%H:%M:%S.", time.gmtime(second))
             self._second = second
-        return f"{self._until_second}{ns // 1_000_000:03d}Z"
+        return f"{self._time_prefix}{ns // 1_000_000:03d}Z"
 
 
 @lru_cache(maxsize=1024)
-def _is_telling(name: str) -> bool:
-    return _TELLING.search(name) is not None
+def _is_secret_name(name: str) -> bool:
+    return _SECRET_NAME.search(name) is not None
 
 
 def _redact(name: str, value: Any) -> Any:
     """Remove secrets that should never have been logged. It does not recognise a text under a harmless name."""
-    if _is_telling(name):
+    if _is_secret_name(name):
         return "[redacted]"
     match value:
         case str() | int() | float() | None:
@@ -221,8 +220,8 @@ class ChainsLog(Log):
         self._events.setdefault((level, event, repr(others)), ([], fields))[0].append(chain)
 
     def _write(self) -> None:
-        reported, self._events = self._events, {}
-        for (level, event, _), (chains, fields) in reported.items():
+        events, self._events = self._events, {}
+        for (level, event, _), (chains, fields) in events.items():
             super()._log(level, event, fields | {"chain": ", ".join(chains)})
 
 
@@ -239,13 +238,13 @@ def configure_logging(level: str, log_format: str, *, fd: int = _STDERR_FD) -> N
     global _sink  # noqa: PLW0603 - a process has one log
     _sink = _Sink(level, log_format, fd)
     root = logging.getLogger()
-    if not any(isinstance(handler, _FromLibraries) for handler in root.handlers):
-        root.addHandler(_FromLibraries())
+    if not any(isinstance(handler, _LibraryHandler) for handler in root.handlers):
+        root.addHandler(_LibraryHandler())
     root.setLevel(logging.WARNING)
     logging.captureWarnings(capture=True)
 
 
-class _FromLibraries(logging.Handler):
+class _LibraryHandler(logging.Handler):
     """Receives records of the standard library's logging (asyncio, warnings)."""
 
     def emit(self, record: logging.LogRecord) -> None:

@@ -33,7 +33,7 @@ ForwardResult = Literal["signed", "refused", "not_holder", "lost"]
 """The answer to a request that was forwarded to the leader: a signature, a refusal, that the replica is not the leader,
 or none in time."""
 
-_Counted = TypeVar("_Counted", Counter, Histogram)
+_Family = TypeVar("_Family", Counter, Histogram)
 
 _SIGN_BUCKETS: Final = (
     *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05),
@@ -60,8 +60,8 @@ class Metrics:
     def __init__(self, chains: Iterable[str]) -> None:
         """`chains`: the ids of the configured chains."""
         self._leader = ""
-        self._counted = new_registry()
-        counter, histogram = partial(Counter, registry=self._counted), partial(Histogram, registry=self._counted)
+        self._registry = new_registry()
+        counter, histogram = partial(Counter, registry=self._registry), partial(Histogram, registry=self._registry)
         self._requests = counter(
             "cmkms_sign_requests", "Sign requests by how they ended.", ["chain_id", "type", "result"]
         )
@@ -102,7 +102,7 @@ class Metrics:
     def begin_at_zero(self, *chains: str) -> None:
         """Create all known series with 0, because Prometheus' `increase` misses a first value of 1."""
         kinds = get_args(SignKind)
-        known: Mapping[Counter | Histogram, Iterable[tuple[str, ...]]] = {
+        initial: Mapping[Counter | Histogram, Iterable[tuple[str, ...]]] = {
             self._requests: product(chains, kinds, get_args(SignResult)),
             self._prevented: product(chains, DOUBLE_SIGN_REASONS),
             self._forwarded: product(chains, get_args(ForwardResult)),
@@ -110,13 +110,13 @@ class Metrics:
             self._fsync_seconds: product(chains),
             self._quorum_seconds: product(chains),
         }
-        for metric, series in known.items():
+        for metric, series in initial.items():
             for labels in series:
                 metric.labels(*labels)
 
     def sign_request(self, event: SignEvent) -> None:
         _series(self._requests, event.chain_id, event.kind, event.result).inc()
-        if event.result in {"signed", "replayed"}:
+        if event.is_signed:
             _series(self._sign_seconds, event.kind).observe(event.seconds)
         elif event.result == "refused" and event.label in DOUBLE_SIGN_REASONS:
             _series(self._prevented, event.chain_id, event.label).inc()
@@ -149,11 +149,11 @@ class Metrics:
 
     def expose(self, status: NodeStatus) -> bytes:
         """Return the page that Prometheus scrapes, in its text form 0.0.4."""
-        return generate_latest(_Scrape(self._counted, status))
+        return generate_latest(_Scrape(self._registry, status))
 
 
 @lru_cache(maxsize=1024)
-def _series(metric: _Counted, *labels: str) -> _Counted:
+def _series(metric: _Family, *labels: str) -> _Family:
     """Return the series with these labels. It is cached, because prometheus_client finds it under a lock (hot path)."""
     return metric.labels(*labels)
 
@@ -161,11 +161,11 @@ def _series(metric: _Counted, *labels: str) -> _Counted:
 class _Scrape(Collector):
     """The counters, and gauges from the present status."""
 
-    def __init__(self, counted: CollectorRegistry, status: NodeStatus) -> None:
-        self._counted, self._status = counted, status
+    def __init__(self, registry: CollectorRegistry, status: NodeStatus) -> None:
+        self._registry, self._status = registry, status
 
     def collect(self) -> Iterator[Metric]:
-        yield from self._counted.collect()
+        yield from self._registry.collect()
         gauges = {name: Metric(name, meaning, "gauge") for name, meaning in _GAUGES.items()}
         for name, labels, value in _gauges(self._status):
             gauges[name].add_sample(name, labels, value)
@@ -197,7 +197,7 @@ _GAUGES: Final = {
     "cmkms_spare_replicas": "How many more replicas can fail, whichever they are, before signing stops.",
     "cmkms_guards_answering": "Guards that are ready, as far as this replica can see.",
     "cmkms_guards_needed": "Guards that a signature needs.",
-    "cmkms_privval_connected": ("1 while this replica serves the node at this address."),
+    "cmkms_privval_connected": "1 while this replica serves the node at this address.",
     "cmkms_privval_relay_asks": "1 if the node's relay asks this replica first; absent where there is no relay.",
     "cmkms_peer_connected": "1 while connected to this replica.",
     "cmkms_peer_guard_armed": "1 while that replica is connected and its guard is ready.",
@@ -216,34 +216,34 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float]]:
     for peer in status.peers:
         yield "cmkms_peer_connected", {"peer": peer.id}, peer.connected
     for chain in status.chains:
-        of, last = {"chain_id": chain.chain_id}, chain.last_signed
-        yield "cmkms_last_signed_height", of, last.height if last else 0
-        yield "cmkms_last_signed_round", of, last.round if last else 0
-        yield "cmkms_last_signed_step", of, last.step if last else 0
-        yield "cmkms_heights_missed", of, chain.heights_missed
-        yield "cmkms_heights_voted_nil", of, chain.nil_heights
+        labels, last = {"chain_id": chain.chain_id}, chain.last_signed
+        yield "cmkms_last_signed_height", labels, last.height if last else 0
+        yield "cmkms_last_signed_round", labels, last.round if last else 0
+        yield "cmkms_last_signed_step", labels, last.step if last else 0
+        yield "cmkms_heights_missed", labels, chain.heights_missed
+        yield "cmkms_heights_voted_nil", labels, chain.nil_heights
         if chain.on_chain and chain.on_chain.window:
-            yield "cmkms_slashing_missed", of, chain.on_chain.missed
-            yield "cmkms_slashing_may_miss", of, chain.on_chain.may_miss
+            yield "cmkms_slashing_missed", labels, chain.on_chain.missed
+            yield "cmkms_slashing_may_miss", labels, chain.on_chain.may_miss
         if chain.on_chain and not chain.on_chain.trouble:
-            yield "cmkms_in_validator_set", of, not chain.on_chain.is_outside
-        yield "cmkms_activated", of, chain.guard.state not in {"unborn", "bound"}
-        yield "cmkms_guard_armed", of, chain.guard.state == "armed"
-        yield "cmkms_fuse_tripped", of, chain.guard.fuse is not None
-        yield "cmkms_key_sound", of, not chain.key_notice
-        yield "cmkms_can_sign", of, chain.can_sign
-        yield "cmkms_another_signer", of, chain.is_danger
-        yield "cmkms_spare_replicas", of, chain.spare or 0
-        yield "cmkms_guards_answering", of, sum(not part.guard for part in chain.parts)
-        yield "cmkms_guards_needed", of, chain.needed
+            yield "cmkms_in_validator_set", labels, not chain.on_chain.is_outside
+        yield "cmkms_activated", labels, chain.guard.state not in {"unborn", "bound"}
+        yield "cmkms_guard_armed", labels, chain.guard.state == "armed"
+        yield "cmkms_fuse_tripped", labels, chain.guard.fuse is not None
+        yield "cmkms_key_sound", labels, not chain.key_notice
+        yield "cmkms_can_sign", labels, chain.can_sign
+        yield "cmkms_another_signer", labels, chain.is_danger
+        yield "cmkms_spare_replicas", labels, chain.spare or 0
+        yield "cmkms_guards_answering", labels, sum(not part.guard for part in chain.parts)
+        yield "cmkms_guards_needed", labels, chain.needed
         for node in chain.connections:
-            yield "cmkms_privval_connected", of | {"addr": node.address}, node.state == "connected"
+            yield "cmkms_privval_connected", labels | {"addr": node.address}, node.state == "connected"
             if node.relay:
                 for replica in status.replicas:
-                    asked = of | {"addr": node.address, "replica": replica.id}
-                    yield "cmkms_privval_relay_asks", asked, replica.id == node.relay
+                    per_replica = labels | {"addr": node.address, "replica": replica.id}
+                    yield "cmkms_privval_relay_asks", per_replica, replica.id == node.relay
         for peer in status.peers:
             guard = next((guard for guard in peer.guards if guard.chain_id == chain.chain_id), None)
             armed = peer.connected and guard is not None and guard.state == "armed"
-            yield "cmkms_peer_guard_armed", of | {"peer": peer.id}, armed
-            yield "cmkms_peer_guard_height", of | {"peer": peer.id}, guard.height if guard else 0
+            yield "cmkms_peer_guard_armed", labels | {"peer": peer.id}, armed
+            yield "cmkms_peer_guard_height", labels | {"peer": peer.id}, guard.height if guard else 0

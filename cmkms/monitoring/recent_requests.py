@@ -15,29 +15,25 @@ from cmkms.monitoring.events import MAX_TOLD, SignEvent
 SLOW_SYNC_SECONDS: Final = 0.05
 """Each signature waits for a write. The disk of a busy machine takes half this time."""
 
-_KEPT: Final = 60
+_MAX_REQUESTS: Final = 60
 """Requests of one chain: about twenty blocks. A phone can show this many bars."""
 
-_SYNCS: Final = 15
+_MAX_SYNCS: Final = 15
 """The median of this many writes is shown: about five blocks."""
 
-
-_ENOUGH: Final = 5
+_MIN_SYNCS: Final = 5
 """Fewer writes may all be exceptions, such as at a start."""
 
-
-_ASKS_AGAIN_SECONDS: Final = 10.0
+_NODE_RETRY_SECONDS: Final = 10.0
 """A node disconnects after 5 s without an answer, and asks again."""
 
-_LATELY_SECONDS: Final = 20.0
+_RECENT_SECONDS: Final = 20.0
 """A few blocks, because one of two nodes may be behind."""
 _REFUSED_SECONDS: Final = 3.0
 """A node that restarts requests a few old votes, which are refused."""
 
-
 _SILENT_SECONDS: Final = 3.0
 """The other replicas report every second. After a longer silence of all, they may have signed without a report."""
-
 
 HEIGHTS: Final = 100
 """Heights that are counted: ten minutes of most chains."""
@@ -55,13 +51,13 @@ class MissedVotes:
     """
 
     def __init__(self) -> None:
-        self._begin()
+        self._reset()
 
-    def _begin(self) -> None:
+    def _reset(self) -> None:
         self._in_time: dict[int, bool] = {}
         """Whether each of the last heights has a precommit in time. Heights that were not observed are missing."""
         self._newest = 0
-        self._saw_the_last = False
+        self._has_no_gap = False
         self._nil_height = 0
         self.nil_heights = 0
         """For how many of the last heights in a row every precommit was nil."""
@@ -79,25 +75,25 @@ class MissedVotes:
         """Other replicas may have signed without a report. Continue with the next height that is requested."""
         if not self._in_time.get(self._newest, True):
             del self._in_time[self._newest]
-        self._saw_the_last, self._nil_height, self.nil_heights = False, 0, 0
+        self._has_no_gap, self._nil_height, self.nil_heights = False, 0, 0
 
-    def asked(self, height: int) -> None:
+    def requested(self, height: int) -> None:
         if height <= self._newest:
             return
-        if self._saw_the_last:
+        if self._has_no_gap:
             self._in_time |= dict.fromkeys(range(max(self._newest + 1, height - HEIGHTS), height), False)
         if self._newest:
             self._in_time[height] = False
         for old in [*self._in_time][: -HEIGHTS - 1]:
             del self._in_time[old]
-        self._newest, self._saw_the_last = height, True
+        self._newest, self._has_no_gap = height, True
 
     def signed(self, event: SignEvent, waited: float) -> None:
         """Record a signature, for which a node `waited` (s)."""
         if event.height < self._newest - HEIGHTS:
             # A test network was reset with its old chain id.
-            self._begin()
-        self.asked(event.height)
+            self._reset()
+        self.requested(event.height)
         if event.kind != "precommit":
             return
         if event.height in self._in_time:
@@ -129,40 +125,40 @@ class RecentRequests:
         """`chains`: the configured chains. Requests for others are not kept. `clock`: Unix seconds."""
         self._me = me
         self._clock = clock
-        self._requests = {chain_id: deque[Request](maxlen=_KEPT) for chain_id in chains}
+        self._requests = {chain_id: deque[Request](maxlen=_MAX_REQUESTS) for chain_id in chains}
         self.votes: Final = {chain_id: MissedVotes() for chain_id in self._requests}
         """By chain."""
         self._unsent: deque[SignEvent] = deque(maxlen=MAX_TOLD)
-        self._syncs: deque[float] = deque(maxlen=_SYNCS)
-        self._others: dict[str, float] = {}
-        self._heard = clock()
-        self._in_vain: dict[str, tuple[float, float]] = {}
+        self._syncs: deque[float] = deque(maxlen=_MAX_SYNCS)
+        self._peer_sync_seconds: dict[str, float] = {}
+        self._reported_at = clock()
+        self._unanswered: dict[str, tuple[float, float]] = {}
         """The first and the last request without an answer since the last signature, by chain."""
         self.noticed: Callable[[Request], None] = lambda _request: None
         """Called with every request that is kept."""
 
     def begin_chain(self, chain_id: str) -> None:
-        self._requests.setdefault(chain_id, deque(maxlen=_KEPT))
+        self._requests.setdefault(chain_id, deque(maxlen=_MAX_REQUESTS))
         self.votes.setdefault(chain_id, MissedVotes())
 
     def signed(self, event: SignEvent) -> None:
         """Record a request that was answered here, or whose node disconnected."""
         self._unsent.append(event)
-        self._keep(self._me, event)
+        self._record(self._me, event)
 
     def synced(self, seconds: float) -> None:
         self._syncs.append(seconds)
 
     def heard(self, member: str, sync_seconds: float, events: tuple[SignEvent, ...]) -> None:
-        self._others[member] = sync_seconds
-        before, self._heard = self._heard, self._clock()
-        if self._heard - before > _SILENT_SECONDS:
+        self._peer_sync_seconds[member] = sync_seconds
+        before, self._reported_at = self._reported_at, self._clock()
+        if self._reported_at - before > _SILENT_SECONDS:
             for chain_id, votes in self.votes.items():
                 # A node that asked here during the silence got no votes elsewhere.
-                if self._in_vain.get(chain_id, (self._heard,))[0] > (before + self._heard) / 2:
+                if self._unanswered.get(chain_id, (self._reported_at,))[0] > (before + self._reported_at) / 2:
                     votes.skip_unseen()
         for event in events:
-            self._keep(member, event)
+            self._record(member, event)
 
     def lost(self, member: str) -> None:
         """Another replica disconnected. Its signatures since its last report are not known."""
@@ -180,19 +176,19 @@ class RecentRequests:
 
     def refused(self, chain_id: str) -> SignEvent | None:
         """Return the last refused request, if nothing was signed recently, or if every node is always refused."""
-        lately = [request for request in self.requests(chain_id) if self._clock() - request.when <= _LATELY_SECONDS]
-        if not lately or lately[-1].event.result != "refused":
+        recent = [request for request in self.requests(chain_id) if self._clock() - request.when <= _RECENT_SECONDS]
+        if not recent or recent[-1].event.result != "refused":
             return None
         since: dict[str, float | None] = {}
         """Since when each node is refused; None if its last vote was signed."""
-        for request in lately:
-            if request.event.result in {"signed", "replayed"}:
+        for request in recent:
+            if request.event.is_signed:
                 since[request.event.who] = None
             elif request.event.result == "refused" and since.get(request.event.who) is None:
                 since[request.event.who] = request.when
-        is_signed = any(request.event.result in {"signed", "replayed"} for request in lately)
-        are_refused = all(begun is not None and lately[-1].when - begun >= _REFUSED_SECONDS for begun in since.values())
-        return lately[-1].event if are_refused or not is_signed else None
+        is_signed = any(request.event.is_signed for request in recent)
+        are_refused = all(begun is not None and recent[-1].when - begun >= _REFUSED_SECONDS for begun in since.values())
+        return recent[-1].event if are_refused or not is_signed else None
 
     def quiet(self, chain_id: str) -> float:
         """Return how long ago a node sent the last request (s)."""
@@ -201,31 +197,31 @@ class RecentRequests:
 
     def signed_at(self, chain_id: str) -> float | None:
         """Return the time of the last signature, in Unix seconds; None if it is not known."""
-        signed = (one.when for one in reversed(self.requests(chain_id)) if one.event.result in {"signed", "replayed"})
+        signed = (one.when for one in reversed(self.requests(chain_id)) if one.event.is_signed)
         return next(signed, None)
 
     def in_vain(self, chain_id: str) -> float:
         """Return how long nodes have waited for a signature (s)."""
-        since, last = self._in_vain.get(chain_id, (0.0, 0.0))
-        return last - since if self._clock() - last <= _ASKS_AGAIN_SECONDS else 0.0
+        since, last = self._unanswered.get(chain_id, (0.0, 0.0))
+        return last - since if self._clock() - last <= _NODE_RETRY_SECONDS else 0.0
 
     @property
     def sync_seconds(self) -> Mapping[str, float]:
         """How long a guard's write takes at each replica (s); 0 if it is not known."""
         own = sorted(self._syncs)
-        return self._others | {self._me: own[len(own) // 2] if len(own) >= _ENOUGH else 0.0}
+        return self._peer_sync_seconds | {self._me: own[len(own) // 2] if len(own) >= _MIN_SYNCS else 0.0}
 
-    def _keep(self, member: str, event: SignEvent) -> None:
-        if event.chain_id in self._requests:
-            now = self._clock()
-            since = min(now - event.seconds, self._in_vain.get(event.chain_id, (now, now))[0])
-            if event.result == "gone":
-                self._in_vain[event.chain_id] = since, now
-                self.votes[event.chain_id].asked(event.height)
-            elif event.result != "refused":
-                self._in_vain.pop(event.chain_id, None)
-            if event.result in {"signed", "replayed"}:
-                self.votes[event.chain_id].signed(event, now - since)
-            request = Request(now, member, event, now - since)
-            self._requests[event.chain_id].append(request)
-            self.noticed(request)
+    def _record(self, member: str, event: SignEvent) -> None:
+        if event.chain_id not in self._requests:
+            return
+        now = self._clock()
+        since = min(now - event.seconds, self._unanswered.get(event.chain_id, (now, now))[0])
+        if event.result == "gone":
+            self._unanswered[event.chain_id] = since, now
+            self.votes[event.chain_id].requested(event.height)
+        elif event.is_signed:
+            self._unanswered.pop(event.chain_id, None)
+            self.votes[event.chain_id].signed(event, now - since)
+        request = Request(now, member, event, now - since)
+        self._requests[event.chain_id].append(request)
+        self.noticed(request)

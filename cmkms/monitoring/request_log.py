@@ -32,10 +32,10 @@ class _Node:
     """The repeated events of one node, by kind."""
 
     def __init__(self) -> None:
-        self.requests, self.outages, self.complaints = RepeatFilter(), RepeatFilter(), RepeatFilter()
+        self.requests, self.outages, self.errors = RepeatFilter(), RepeatFilter(), RepeatFilter()
         self.raw_bytes = RepeatFilter()
         self.was_connected = False
-        self.asks_in_vain = False
+        self.is_unanswered = False
         """Whether it disconnected without an answer. In an outage it does so every 5 s, and gets one line."""
 
 
@@ -54,9 +54,9 @@ class Journal:
         self._metrics.sign_request(event)
         node = self._nodes[event.chain_id, event.who]
         if event.result == "gone":
-            node.asks_in_vain = True
-        elif node.asks_in_vain:
-            node.asks_in_vain = False
+            node.is_unanswered = True
+        elif node.is_unanswered:
+            node.is_unanswered = False
             self._log.info("validator connected: its requests are answered again", chain=event.chain_id, addr=event.who)
         times, held_back = 1, 0
         if event.result != "signed":
@@ -67,7 +67,7 @@ class Journal:
                 return
             held_back = node.requests.take_held_back()
         write = self._log.warning
-        if event.label == "proposal" or (event.result in {"signed", "replayed"} and event.seconds < LATE_SECONDS):
+        if event.label == "proposal" or (event.is_signed and event.seconds < LATE_SECONDS):
             write = self._log.info
         elif event.reason in _ALARMS:
             write = self._log.error
@@ -114,13 +114,13 @@ class Journal:
         if event.remote_id:
             fields["remote_id"] = event.remote_id
         if event.reason:
-            repeats = node.complaints if event.state == "connected" else node.outages
-            if times := repeats.should_log("in vain" if node.asks_in_vain else event.reason, self._clock()):
-                reported = fields | _detail(event)
-                self._log.warning(f"validator connection: {event.reason}", reason=event.reason, times=times, **reported)
+            repeats = node.errors if event.state == "connected" else node.outages
+            if times := repeats.should_log("in vain" if node.is_unanswered else event.reason, self._clock()):
+                details = fields | _detail(event)
+                self._log.warning(f"validator connection: {event.reason}", reason=event.reason, times=times, **details)
         elif event.state != "connected":
             self._log.debug("validator connection", state=event.state, **fields)
-        elif not node.asks_in_vain and (node.outages.resolve() or not node.was_connected):
+        elif not node.is_unanswered and (node.outages.resolve() or not node.was_connected):
             node.was_connected = True
             self._log.info("validator connected", **fields)
 

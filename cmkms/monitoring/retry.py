@@ -1,4 +1,4 @@
-"""Repeats what fails because of this machine: an address that comes up later, a port in use, a full disk."""
+"""Retries what fails because of this machine: an address that comes up later, a port in use, a full disk."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ async def retry(
 
     `failed(reason, times)` is called after each other one. `times`: how often, if that should be logged now; else 0.
     """
-    reported = RepeatFilter()
+    repeats = RepeatFilter()
     while True:
         try:
             return await attempt()
         except (OSError, UnavailableError) as error:
             reason = getattr(error, "strerror", None) or str(error)
-            failed(reason, reported.should_log(reason, time.monotonic()))
+            failed(reason, repeats.should_log(reason, time.monotonic()))
         await asyncio.sleep(seconds)

@@ -21,14 +21,23 @@ _EARLIEST = -62_135_596_800.0
 _LATEST = 253_402_300_799.0
 """The years 1 to 9999, in Unix seconds. A damaged file may contain any other number."""
 
-_NAMED: Final = 4
+_MAX_NAMED: Final = 4
 
-_VARIES: Final = re.compile(r"\w+://\S+|\S+:\d+|\b[0-9A-F]{40}\b|(?<![\w-])\d[\d.]*")
+_VARIABLE_PARTS: Final = re.compile(r"\w+://\S+|\S+:\d+|\b[0-9A-F]{40}\b|(?<![\w-])\d[\d.]*")
 
 
 def rfc3339(unix: float) -> str:
     within = min(max(unix, _EARLIEST), _LATEST)
     return datetime.fromtimestamp(within, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def to_minute(rfc3339: str) -> str:
+    """Shorten a time for people: `2026-12-21 07:00`."""
+    return rfc3339[:16].replace("T", " ")
+
+
+def to_second(rfc3339: str) -> str:
+    return f"{rfc3339[:10]} {rfc3339[11:19]}"
 
 
 def unix(rfc3339: str) -> float | None:
@@ -63,7 +72,7 @@ def group_by_text(pairs: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
 
 def name_some(names: Sequence[str]) -> str:
     """Name the first few, and count the others."""
-    few = names if len(names) <= _NAMED else names[: _NAMED - 1]
+    few = names if len(names) <= _MAX_NAMED else names[: _MAX_NAMED - 1]
     more = len(names) - len(few)
     return ", ".join(few) + (f" and {more} more" if more else "")
 
@@ -79,22 +88,22 @@ def mask_chain_id(chain: str, text: str) -> str:
 
 def mask_variable_parts(text: str) -> str:
     """Remove addresses, heights and times, which differ in the same trouble of many chains."""
-    return _VARIES.sub("\u2026", text)
+    return _VARIABLE_PARTS.sub("\u2026", text)
 
 
-def summarise_troubles(troubles: Iterable[tuple[str, str]], of_all: int = 0) -> Iterator[str]:
-    """Return the troubles with their chains, and a common one only once. It names no chain if there are `of_all`."""
+def summarise_troubles(troubles: Iterable[tuple[str, str]], total: int = 0) -> Iterator[str]:
+    """Return each trouble once, with its chains. A trouble that all `total` chains have names no chain."""
     kinds: dict[str, list[tuple[str, list[str]]]] = {}
     for text, chains in group_by_message(troubles).items():
         kinds.setdefault(mask_variable_parts(text), []).append((text, chains))
-    for reported in kinds.values():
-        if len(reported) < _NAMED:
-            for text, chains in reported:
-                about = "" if len(chains) == of_all else f"{name_some(chains)}: "
+    for similar in kinds.values():
+        if len(similar) < _MAX_NAMED:
+            for text, chains in similar:
+                about = "" if len(chains) == total else f"{name_some(chains)}: "
                 yield about + (text if len(chains) > 1 else text.replace("CHAIN", chains[0]))
         else:
-            first, *others = (chain for _, chains in reported for chain in chains)
-            yield f"{first}: {reported[0][0].replace('CHAIN', first)}. Similar: {name_some(others)}"
+            first, *others = (chain for _, chains in similar for chain in chains)
+            yield f"{first}: {similar[0][0].replace('CHAIN', first)}. Similar: {name_some(others)}"
 
 
 Tone = Literal["good", "doubt", "bad"]
@@ -203,9 +212,9 @@ class RosterStatus(Struct, frozen=True):
     approved_by: tuple[str, ...] = ()
 
     @property
-    def words(self) -> str:
+    def summary(self) -> str:
         together = f"{self.together} sign together, " if len(self.members) > 1 else ""
-        since = f"since {self.since[:10]} {self.since[11:19]} UTC" if self.since else ""
+        since = f"since {to_second(self.since)} UTC" if self.since else ""
         approved = f"approved on {', '.join(self.approved_by)}" if self.approved_by else ""
         return ", ".join(
             filter(None, (f"{', '.join(self.members)}; {together}member list {self.number}", since, approved))
@@ -301,7 +310,7 @@ class PeerStatus(Struct, frozen=True):
         return f"not connected: {self.detail}" if self.detail else "not connected"
 
 
-GUARD_STATES: Final = {
+_GUARD_STATES: Final = {
     "armed": "ready",
     "unborn": "not activated",
     "bound": "activating",
@@ -309,7 +318,11 @@ GUARD_STATES: Final = {
     "fused": "disabled",
     "refused": "cannot be used",
 }
-"""The states of a guard, for people."""
+
+
+def describe_guard(state: str) -> str:
+    """Return the state of a guard for people."""
+    return _GUARD_STATES.get(state, state)
 
 
 class NodeStatus(Struct, frozen=True):
@@ -369,16 +382,16 @@ class NodeStatus(Struct, frozen=True):
                 )
                 for chain_id, guard in guards
             ),
-            nodes=sum(guard.state == "connected" for chain in self.chains for guard in chain.connections),
+            nodes=sum(link.state == "connected" for chain in self.chains for link in chain.connections),
         )
         return (own, *self.peers)
 
     @property
     def nodes(self) -> int:
         """How many connections to nodes are in use, at all connected replicas."""
-        known = [chain.served for chain in self.chains if chain.served is not None]
-        if known and len(known) == len(self.chains):
-            return sum(known)
+        counts = [chain.served for chain in self.chains if chain.served is not None]
+        if counts and len(counts) == len(self.chains):
+            return sum(counts)
         return sum(replica.nodes for replica in self.replicas if replica.connected or replica.reported_by)
 
     def served(self, chain: ChainStatus) -> int:
@@ -405,7 +418,7 @@ class NodeStatus(Struct, frozen=True):
 
     def missing(self) -> list[str]:
         """Return which replicas are not connected or not ready for a chain, and what operators must do."""
-        away = [f"{peer.id}: {peer.absence}" for peer in self.peers if not peer.connected]
+        offline = [f"{peer.id}: {peer.absence}" for peer in self.peers if not peer.connected]
         unarmed: list[str] = []
         for replica in filter(lambda replica: replica.connected, self.replicas):
             states = {chain.chain_id: "not known" for chain in self.chains}
@@ -415,7 +428,7 @@ class NodeStatus(Struct, frozen=True):
                 for state, chains in group_by_text((state, chain_id) for chain_id, state in states.items()).items()
                 if state != "armed"
             ]
-        return away + unarmed + self.left_to_do()
+        return offline + unarmed + self.left_to_do()
 
     def unserved(self) -> list[str]:
         """Return which chains have no node, if they signed before, or if the node is of another chain."""
@@ -458,5 +471,5 @@ def status_json(status: NodeStatus) -> str:
     }
     fuses = [chain["guard"]["fuse"] | {"chain_id": chain["chain_id"]} for chain in chains if chain["guard"]["fuse"]]
     body |= {"can_sign": status.can_sign, "fuse": fuses[0] if fuses else None}
-    reported = {key: value for key, value in head.items() if value is not None}
-    return json.encode(reported | body).decode()
+    present = {key: value for key, value in head.items() if value is not None}
+    return json.encode(present | body).decode()

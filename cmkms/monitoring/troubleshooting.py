@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec import Struct
 
-_PAGES: Final = [Path(__file__).parents[1] / room / "troubleshooting.md" for room in ("monitoring", "secrets")]
+_PAGES: Final = [Path(__file__).parents[1] / package / "troubleshooting.md" for package in ("monitoring", "secrets")]
 _FORMERLY: Final = {"roster": "member list", "pins": "fingerprints"}
 """Words of older releases, which may be in a log."""
 

@@ -41,7 +41,7 @@ from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.identity import load_identity
 from cmkms.keys.state_file import SignState
-from cmkms.monitoring.status import GUARD_STATES, rfc3339
+from cmkms.monitoring.status import describe_guard, rfc3339
 from cmkms.nodes.rpc import NodeRpc
 from cmkms.replica import guard_recovery
 from cmkms.replica.chain_loading import LoadedChain, load_chain
@@ -114,7 +114,7 @@ def _in_words(report: GuardReport) -> Iterator[tuple[str, object]]:
     record, fuse = report.record, report.disabled
     yield "chain", report.chain_id
     yield "file", report.path
-    yield "state", GUARD_STATES.get(report.state, report.state)
+    yield "state", describe_guard(report.state)
     if record is not None:
         yield "approved", f"{record.hrs} (height/round/step){_BLOCKED if _is_blocked(report) else ''}"
         # 0: the time was not known when the guard was made.
@@ -278,7 +278,7 @@ def _print_new_guard(files: GuardFiles, report: GuardReport) -> None:
     typer.echo(
         f"chain     {files.chain_id}\n"
         f"replica   {files.member_id}, of {', '.join(files.members)}\n"
-        f"guard     {GUARD_STATES.get(report.state, report.state)}{last}: {report.path}",
+        f"guard     {describe_guard(report.state)}{last}: {report.path}",
         err=True,
     )
     for problem in report.problems:
@@ -302,7 +302,7 @@ def birth(
     files = load_one(home, chain).files
     report = inspect_guard(files)
     if not restart:
-        for line in (GUARD_STATES.get(report.state, report.state), *report.problems):
+        for line in (describe_guard(report.state), *report.problems):
             typer.echo(f"{files.chain_id}: {printable(line)}")
         return
     _print_new_guard(files, report)

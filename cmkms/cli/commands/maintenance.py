@@ -10,6 +10,7 @@ from cmkms.cli.options import HomeDir, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.config.syntax import parse_duration
 from cmkms.core.errors import OperatorError
+from cmkms.monitoring.status import to_minute
 
 app = typer.Typer()
 
@@ -27,7 +28,7 @@ def on(
     if not lasts:
         raise OperatorError("--for: expected at least 1s. `cmkms maintenance off` ends a maintenance")
     until = ReplicaClient(home, None).ask("maintenance", seconds=lasts)["until"]
-    typer.echo(f"maintenance until {until[:16].replace('T', ' ')} UTC")
+    typer.echo(f"maintenance until {to_minute(until)} UTC")
 
 
 @app.command()

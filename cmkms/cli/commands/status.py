@@ -22,13 +22,14 @@ from cmkms.monitoring.advice import advice
 from cmkms.monitoring.headline import chain_rows, headline, table
 from cmkms.monitoring.history import read_history
 from cmkms.monitoring.status import (
-    GUARD_STATES,
     ChainStatus,
     NodeStatus,
+    describe_guard,
     duration,
     name_some,
     status_json,
     summarise_troubles,
+    to_second,
     unix,
 )
 from cmkms.monitoring.troubleshooting import rows as manual_rows
@@ -153,8 +154,8 @@ def history(
     if not entries:
         typer.echo("There is no history yet: this replica has not run.", err=True)
     for entry in entries:
-        when = f"{entry.time[:10]} {entry.time[11:19]}"
-        typer.echo(f"{printable(when)}  {typer.style(printable(entry.text), fg=_COLOURS.get(entry.kind))}")
+        when = printable(to_second(entry.time))
+        typer.echo(f"{when}  {typer.style(printable(entry.text), fg=_COLOURS.get(entry.kind))}")
 
 
 def explain(words: Annotated[list[str], argument("MESSAGE...", "A message, an alert, or a word of either.")]) -> None:
@@ -223,7 +224,7 @@ def _headline(body: NodeStatus) -> Iterator[tuple[str, str, str | None]]:
     for chains, run in advice(body, shown):
         yield f"What to do{' for ' * bool(chains)}{chains}: {run}", "", None
     if (since := unix(shown.since)) is not None:
-        yield f"since {shown.since[:10]} {shown.since[11:19]} UTC, {duration(max(0.0, time.time() - since))}", "", None
+        yield f"since {to_second(shown.since)} UTC, {duration(max(0.0, time.time() - since))}", "", None
 
 
 def _chains(body: NodeStatus, most: int) -> Iterator[tuple[str, str, str | None]]:
@@ -267,7 +268,7 @@ def _chain(chain: ChainStatus) -> Iterator[tuple[str, str, str | None]]:
     last = chain.last_signed
     yield "last signed", f"{last.height}/{last.round} {last.kind}" if last else "nothing", None
     if chain.roster is not None:
-        yield "members", chain.roster.words, None
+        yield "members", chain.roster.summary, None
     if chain.heights_missed:
         yield "missed", f"{chain.heights_missed} of the last {chain.heights_counted} heights", _DOUBTFUL
     if (reported := chain.on_chain) is not None:
@@ -291,7 +292,7 @@ def _own_part(body: NodeStatus, chain: ChainStatus) -> Iterator[tuple[str, str, 
     # Every new guard is blocked at 0/0/0, where nothing can be signed anyway.
     blocked = f", blocked up to {guard.height}" if guard.sealed and guard.height else ""
     of = f": {', '.join(guard.members)}" if len(guard.members) > 1 else ""
-    state = GUARD_STATES.get(guard.state, guard.state)
+    state = describe_guard(guard.state)
     at = f"{state} at {guard.height}/{guard.round}/{guard.step}{blocked}; member list {guard.generation}{of}"
     yield "guard", at, None if guard.state == "armed" else _BAD
     if guard.fuse:

@@ -26,8 +26,7 @@ REST_RATIO: Final = 4.0
 """After a page that took 1 ms, the next one waits 4 ms, so pages use a fifth of the event loop at most. Without this,
 thirty clients that request `/metrics` without a pause would delay every signature by 0.2 s."""
 
-
-Make = Callable[[Request], Response]
+Handler = Callable[[Request], Response]
 """Makes a page, without blocking."""
 
 
@@ -46,8 +45,8 @@ def create_app(
 
     def readyz(request: Request) -> Response:
         # For load balancers, and with `?all` for rolling restarts. It must never cause a restart.
-        now = status_of(request)
-        obstacles = now.obstacles() + (now.missing() if "all" in request.query_params else [])
+        status = status_of(request)
+        obstacles = status.obstacles() + (status.missing() if "all" in request.query_params else [])
         return PlainTextResponse("\n".join(obstacles) or "ok", 503 if obstacles else 200)
 
     return serve_pages(
@@ -61,11 +60,11 @@ def create_app(
     )
 
 
-def serve_pages(address: HostPort, pages: Mapping[str, Make]) -> FastAPI:
+def serve_pages(address: HostPort, pages: Mapping[str, Handler]) -> FastAPI:
     """Make an application with `/healthz` and these pages. The event loop makes one page after the other."""
     app = FastAPI(openapi_url=None, redirect_slashes=False, dependencies=[Depends(_host_check(address))])
     get = partial(app.api_route, methods=["GET", "HEAD"])
-    in_turn = _Throttle()
+    throttle = _Throttle()
 
     @get("/healthz")
     @get("/livez")
@@ -73,17 +72,17 @@ def serve_pages(address: HostPort, pages: Mapping[str, Make]) -> FastAPI:
         # The answer shows that the event loop works, which also signs. It does not wait for other pages.
         return PlainTextResponse("ok")
 
-    def add(path: str, make: Make) -> None:
+    def add(path: str, handler: Handler) -> None:
         @get(path)
         async def page(request: Request) -> Response:
-            return await in_turn(request, make)
+            return await throttle(request, handler)
 
-    for path, make in pages.items():
-        add(path, make)
+    for path, handler in pages.items():
+        add(path, handler)
     *others, last = sorted(["/healthz", "/livez", *pages])
 
     @app.exception_handler(404)
-    async def find(request: Request, error: HTTPException) -> Response:
+    async def not_found(request: Request, error: HTTPException) -> Response:
         if request.scope["path"] in pages:
             return JSONResponse({"error": error.detail}, 404)
         return JSONResponse({"error": f"no such path; there are {', '.join(others)} and {last}"}, 404)
@@ -99,17 +98,17 @@ class _Throttle:
     """Limits the share of the event loop that pages use."""
 
     def __init__(self) -> None:
-        self._free = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
-    async def __call__(self, request: Request, make: Make) -> Response:
+    async def __call__(self, request: Request, handler: Handler) -> Response:
         """Make the page in turn, unless the client has disconnected."""
-        await self._free.acquire()
+        await self._lock.acquire()
         begun = time.perf_counter()
         try:
-            return Response() if await request.is_disconnected() else make(request)
+            return Response() if await request.is_disconnected() else handler(request)
         finally:
             rest = REST_RATIO * (time.perf_counter() - begun)
-            asyncio.get_running_loop().call_later(rest, self._free.release)
+            asyncio.get_running_loop().call_later(rest, self._lock.release)
 
 
 def _host_check(address: HostPort) -> Callable[[Request], Awaitable[None]]:

@@ -23,7 +23,7 @@ from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS, RecentRequests, 
 from cmkms.monitoring.status import ChainStatus, NodeStatus, duration, rfc3339, short_duration, unix
 from cmkms.monitoring.troubleshooting import rows
 
-_NONE: Final = "\u2013"
+_DASH: Final = "\u2013"
 
 _FRESH_SECONDS: Final = 900
 
@@ -75,20 +75,20 @@ class Page:
 
     def _replica(self, row: Row, page: str) -> dict[str, Any]:
         sync = self._recent.sync_seconds.get(row.id, 0.0) if row.node else 0.0
-        disk = short_duration(sync) if sync else _NONE
+        disk = short_duration(sync) if sync else _DASH
         return {"row": row, "page": page, "disk": disk, "slow": sync >= SLOW_SYNC_SECONDS}
 
     def _chain(self, chain: ChainStatus, status: NodeStatus) -> dict[str, Any]:
         requests = self._recent.requests(chain.chain_id)[-_BARS:]
-        signed = [request for request in requests if request.event.result in {"signed", "replayed"}]
+        signed = [request for request in requests if request.event.is_signed]
         last, times = chain.last_signed, [request.event.seconds for request in signed]
         ago = f", {duration(max(0.0, time() - signed[-1].when))} ago" if signed else ""
         return {
             "id": chain.chain_id,
-            "height": _height(last.height) if last else _NONE,
+            "height": _height(last.height) if last else _DASH,
             "last": f"{last.kind}, round {last.round}{ago}" if last else "nothing signed yet",
             "missed": _missed(chain),
-            "roster": "" if chain.roster is None else f"members: {chain.roster.words}",
+            "roster": "" if chain.roster is None else f"members: {chain.roster.summary}",
             "latency": f"signed in {short_duration(median(times))}, at most {short_duration(max(times))}"
             if times
             else "",
@@ -100,9 +100,9 @@ class Page:
 
 def _missed(chain: ChainStatus) -> str:
     """Return the missed blocks by the chain's count, or else the missed heights by our count."""
-    reported = chain.on_chain
-    if reported is not None and reported.missed:
-        return f"the chain counts {reported.missed} missed blocks; {reported.may_miss} of {reported.window} are allowed"
+    on_chain = chain.on_chain
+    if on_chain is not None and on_chain.missed:
+        return f"the chain counts {on_chain.missed} missed blocks; {on_chain.may_miss} of {on_chain.window} are allowed"
     return f"{chain.heights_missed} of the last {chain.heights_counted} heights missed" if chain.heights_missed else ""
 
 

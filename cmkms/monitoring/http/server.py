@@ -47,11 +47,11 @@ class HttpServer:
         """`exchange_seconds`: the longest life of a connection."""
         # uvicorn logs a warning for each connection of a port scanner. Only errors in answers matter.
         logging.getLogger("uvicorn").setLevel(logging.ERROR)
-        bounds = {"most": max_connections, "seconds": exchange_seconds or EXCHANGE_SECONDS}
+        limits = {"max_connections": max_connections, "seconds": exchange_seconds or EXCHANGE_SECONDS}
         self._server = _Server(
             uvicorn.Config(
                 app,
-                http=type("_Connection", (_Connection,), bounds),
+                http=type("_Connection", (_Connection,), limits),
                 ws="none",
                 lifespan="off",
                 log_config=None,
@@ -74,7 +74,7 @@ class HttpServer:
         """Stop listening, and close every connection within 0.6 s."""
         if self._task is None:
             return
-        self._server.ends.set()
+        self._server.stopping.set()
         await asyncio.wait({self._task}, timeout=STOP_GRACE_SECONDS)
         self._server.force_exit = True
         for connection in list(self._server.server_state.connections):
@@ -85,11 +85,11 @@ class HttpServer:
 class _Server(uvicorn.Server):
     def __init__(self, config: uvicorn.Config) -> None:
         super().__init__(config)
-        self.ends = asyncio.Event()
+        self.stopping = asyncio.Event()
 
     async def main_loop(self) -> None:
         """Wait until `stop`. uvicorn's loop wakes ten times a second for a clock that is not used here."""
-        await self.ends.wait()
+        await self.stopping.wait()
 
     @contextlib.contextmanager
     def capture_signals(self) -> Generator[None]:
@@ -100,23 +100,23 @@ class _Server(uvicorn.Server):
 class _Connection(H11Protocol):
     """A connection with a limited life. A new connection can close it."""
 
-    most: int
+    max_connections: int
     seconds: float
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override] # as H11Protocol does
         super().connection_made(transport)
         date = formatdate(usegmt=True).encode()
         self.server_state.default_headers = [(b"date", date), *self.config.encoded_headers]
-        self.ends = self.loop.call_later(self.seconds, transport.abort)
+        self.deadline = self.loop.call_later(self.seconds, transport.abort)
         self.app_state = {"since": time.monotonic()}  # `request.state.since`, to refuse old requests under load
         connections = cast("set[_Connection]", self.connections)
-        if len(connections) > self.most:
-            oldest = min(connections, key=lambda connection: connection.ends.when())
+        if len(connections) > self.max_connections:
+            oldest = min(connections, key=lambda connection: connection.deadline.when())
             connections.discard(oldest)
             oldest.transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.ends.cancel()
+        self.deadline.cancel()
         super().connection_lost(exc)
 
     def send_400_response(self, msg: str) -> None:

@@ -366,7 +366,7 @@ def _activate(
         return ""
 
     chains.wait(activate)
-    for line in summarise_troubles(raised.items(), of_all=len(chains.known)):
+    for line in summarise_troubles(raised.items(), total=len(chains.known)):
         typer.echo(printable(line))
     chains.wait(lambda known: known.why or ("" if known.begun else "its guards are not ready yet"))
     signing = ((", ".join(chains.known[chain].signing), chain) for chain in chains.ready)

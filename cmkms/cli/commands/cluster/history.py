@@ -18,7 +18,7 @@ from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.membership.files import read_rosters, roster_of
 from cmkms.keys.guard_files import GuardFiles
-from cmkms.monitoring.status import rfc3339
+from cmkms.monitoring.status import rfc3339, to_second
 from cmkms.replica.membership.history import KeptRoster, check_history, roster_history
 from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.store import read_key_marker
@@ -91,7 +91,7 @@ def _show(kept: KeptRoster, why: str | None) -> None:
     together = (
         f"; {roster.needed} of {len(roster.members)} sign together" if len(roster.members) > 1 else " signs alone"
     )
-    since = "" if kept.since is None else f"since {rfc3339(kept.since)[:19].replace('T', ' ')} UTC, "
+    since = "" if kept.since is None else f"since {to_second(rfc3339(kept.since))} UTC, "
     typer.echo(f"\nmember list {roster.number}  {printable(members)}{together}")
     typer.echo(f"  {printable(since + kept.origin)}")
     if roster.lowered and roster.begins is not None:
