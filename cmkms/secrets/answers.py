@@ -21,7 +21,7 @@ from cmkms.secrets.encoding import decoded, from_base64, from_hex
 from cmkms.secrets.encryption import decrypt
 from cmkms.signing.shares.shamir import usual_threshold
 
-_FEWEST: Final = 2
+_MIN_AGREEING: Final = 2
 
 
 class Holder(Struct, frozen=True):
@@ -34,7 +34,7 @@ class Holder(Struct, frozen=True):
 _Holders = Annotated[dict[str, Holder], Meta(max_length=64)]
 
 
-class Place(Struct, frozen=True):
+class ServerAddress(Struct, frozen=True):
     """The address of a key server, and the Ed25519 key that signs its answers, in base64."""
 
     url: str
@@ -52,7 +52,7 @@ class KeyAnswer(Struct, frozen=True):
     version: int
     threshold: int
     holders: _Holders
-    servers: Annotated[dict[str, Place], Meta(max_length=64)] = {}
+    servers: Annotated[dict[str, ServerAddress], Meta(max_length=64)] = {}
 
     @property
     def common(self) -> object:
@@ -85,9 +85,9 @@ class Part(Struct, frozen=True):
         """What all servers report alike."""
         return self.about_key, self.encrypted_env, self.public_env, self.image_digest
 
-    def with_key(self, reported: KeyAnswer) -> Part:
-        """Return it with the server's report about the master key."""
-        key, threshold, holders = reported.master_public_key, reported.threshold, reported.holders
+    def with_key(self, answer: KeyAnswer) -> Part:
+        """Return this part with the server's report about the master key."""
+        key, threshold, holders = answer.master_public_key, answer.threshold, answer.holders
         return replace(self, master_public_key=key, threshold=threshold, holders=holders)
 
 
@@ -155,7 +155,7 @@ def needed_answers(listed: int, without_share: int) -> int:
     """Return how many key servers must report the same: two thirds of those with a share, and at least two if there are
     more, because after a loss only one may have a share.
     """
-    return max(usual_threshold(listed - without_share), min(listed, _FEWEST))
+    return max(usual_threshold(listed - without_share), min(listed, _MIN_AGREEING))
 
 
 class Joining:
@@ -175,46 +175,46 @@ class Joining:
         """Return the key and the environment, if `needed` servers report the same and their parts fit; else None."""
         self.wrong, self._needed = {}, needed
         if self._master_key:
-            known = self._master_key.hex()
-            others = {url: part for url, part in answers.items() if part.master_public_key.lower() != known}
-            self._accuse(others, "gave a part that is wrong: of another master key")
+            expected = self._master_key.hex()
+            others = {url: part for url, part in answers.items() if part.master_public_key.lower() != expected}
+            self._blame(others, "gave a part that is wrong: of another master key")
             answers = {url: part for url, part in answers.items() if url not in others}
         same = most_common_answer(answers, lambda part: part.about_key)
-        if not self._suffice(same, "about the master key"):
+        if not self._is_enough(same, "about the master key"):
             return None
-        reported = next(iter(same.values()))
-        self.holders = reported.holders
-        self._accuse(
-            {url: part for url, part in answers.items() if url not in same and part.version == reported.version},
+        agreed = next(iter(same.values()))
+        self.holders = agreed.holders
+        self._blame(
+            {url: part for url, part in answers.items() if url not in same and part.version == agreed.version},
             "reports another master key than the others",
         )
-        parts = {url: self._part(part) for url, part in same.items()}
-        self._accuse({url: part for url, part in same.items() if not parts[url]}, "gave a part that is wrong")
-        good = {reported.holders[same[url].operator].index: part for url, part in parts.items() if part}
-        self.why = f"{len(good)} key servers gave a part that fits, and {reported.threshold} are needed"
-        if len(good) < max(1, reported.threshold):
+        parts = {url: self._checked_part(part) for url, part in same.items()}
+        self._blame({url: part for url, part in same.items() if not parts[url]}, "gave a part that is wrong")
+        good = {agreed.holders[same[url].operator].index: part for url, part in parts.items() if part}
+        self.why = f"{len(good)} key servers gave a part that fits, and {agreed.threshold} are needed"
+        if len(good) < max(1, agreed.threshold):
             return None
         key = combine(good)
-        if not self._fits(key, self._app_id, decoded(from_hex, reported.master_public_key)):
+        if not self._fits(key, self._app_id, decoded(from_hex, agreed.master_public_key)):
             self.why = "the parts of the key servers do not give the key"
             return None
-        released = most_common_answer(
-            same, lambda part: (part.image_digest, part.public_env, self._opened(key, part.encrypted_env))
+        same_release = most_common_answer(
+            same, lambda part: (part.image_digest, part.public_env, self._decrypted(key, part.encrypted_env))
         )
-        if not self._suffice(released, f"about the release of {self._app_id} (do their files differ?)"):
+        if not self._is_enough(same_release, f"about the release of {self._app_id} (do their files differ?)"):
             return None
-        self._accuse({url: part for url, part in same.items() if url not in released}, "has another release")
-        release = next(iter(released.values()))
+        self._blame({url: part for url, part in same.items() if url not in same_release}, "has another release")
+        release = next(iter(same_release.values()))
         return Joined(key, release.encrypted_env, release.public_env, release.image_digest)
 
-    def _suffice(self, same: Mapping[str, Part], about: str) -> bool:
+    def _is_enough(self, same: Mapping[str, Part], about: str) -> bool:
         self.why = f"only {(count := servers(same))} of the key servers agree {about}; {self._needed} are needed"
         return count >= self._needed
 
-    def _accuse(self, answers: Mapping[str, Part], why: str) -> None:
+    def _blame(self, answers: Mapping[str, Part], why: str) -> None:
         self.wrong |= {url: f"key server {answer.operator} at {url} {why}" for url, answer in answers.items()}
 
-    def _part(self, answer: Part) -> bytes:
+    def _checked_part(self, answer: Part) -> bytes:
         """Return a server's part of the key if it fits the server's share; else nothing."""
         holder = answer.holders.get(answer.operator)
         try:
@@ -223,7 +223,7 @@ class Joining:
             return b""
         return part if holder and self._fits(part, self._app_id, decoded(from_hex, holder.public_share)) else b""
 
-    def _opened(self, key: bytes, encrypted: str) -> bytes | str:
+    def _decrypted(self, key: bytes, encrypted: str) -> bytes | str:
         """Decrypt an environment for the comparison, because each encryption gives other bytes."""
         try:
             return self._decrypt(self._app_id, key, from_base64(encrypted))

@@ -19,8 +19,7 @@ from urllib.parse import quote
 
 import httpx
 import msgspec
-from cryptography.hazmat.primitives.asymmetric import padding, rsa
-from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from msgspec.structs import replace
 from nacl.signing import SigningKey
@@ -38,14 +37,14 @@ from cmkms.secrets.answers import (
     needed_answers,
     servers,
 )
-from cmkms.secrets.config import TRIAL_CHAIN, Operator, http_address, is_here, read_service
+from cmkms.secrets.config import TRIAL_CHAIN, Operator, http_address, is_local, read_service
 from cmkms.secrets.curve import G2, MASTER_KEY_BYTES
 from cmkms.secrets.encoding import SIGNATURE_HEADER, decoded, from_base64, from_hex, signed_reply, statement, to_base64
 from cmkms.secrets.encoding import image_digest as as_digest
-from cmkms.secrets.encryption import decrypt, encrypt
-from cmkms.secrets.http_client import Fetched, fetch, new_http
+from cmkms.secrets.encryption import RSA_PADDING, decrypt, encrypt
+from cmkms.secrets.http_client import HttpAnswer, fetch, new_http
 from cmkms.secrets.polling import Polling
-from cmkms.secrets.publications import Change, History, Taken, publish
+from cmkms.secrets.publications import Accepted, Change, History, publish
 from cmkms.secrets.registry import read_registry
 from cmkms.secrets.releases import MAX_NAME
 from cmkms.signing.shares.shamir import usual_threshold
@@ -54,11 +53,10 @@ _ATTEST_SECONDS: Final = 10.0
 _MAX_ANSWER_BYTES: Final = 8 * 1024 * 1024
 """The file of a key server has at most 4 MiB, and may be a single environment."""
 _RSA_BITS: Final = 2048
-_OAEP: Final = padding.OAEP(padding.MGF1(SHA256()), SHA256(), None)
 _LAUNCHER: Final = "/run/container_launcher/teeserver.sock"
 
-_T = TypeVar("_T", KeyAnswer, Part, ServerStatus, Taken, History)
-_Same = TypeVar("_Same", KeyAnswer, History)
+_T = TypeVar("_T", KeyAnswer, Part, ServerStatus, Accepted, History)
+_Same = TypeVar("_Same", KeyAnswer, History, Accepted)
 _R = TypeVar("_R")
 
 _log: Final = logging.getLogger("cmkms.secrets")
@@ -84,7 +82,7 @@ class _NoShareError(UnavailableError):
         self.operator = operator
 
 
-class _Others:
+class _UnknownServers:
     """The result if the key is on key servers that the client does not know."""
 
 
@@ -116,27 +114,27 @@ class KMSClient:
         except ValueError as error:
             raise OperatorError(f"the address of a key server: {error}") from None
         self._ca_file = Path(ca_file) if ca_file else None
-        self._known: dict[str, bytes] = {}
+        self._public_keys: dict[str, bytes] = {}
         """The public keys of the key servers."""
         self._is_trial = False
         self.patience = 30.0
         """How long to retry while servers are busy, offline, or report different things (s)."""
         if registry is not None:
-            operators = _run(self._listed(*registry))
+            operators = _run(self._read_registry(*registry))
         elif config is not None:
             operators = read_service(Path(config), TRIAL_CHAIN).operators
-        elif all(is_here(url) for url in urls):
+        elif all(is_local(url) for url in urls):
             operators, self._is_trial = read_service(None, TRIAL_CHAIN).operators, not pubkey
         else:
             operators = {}
         if operators:
-            self._known = {server.id: server.public_key for server in operators.values()}
+            self._public_keys = {server.id: server.public_key for server in operators.values()}
             urls = urls or [server.url for server in operators.values()]
         elif not pubkey:
             raise OperatorError("which key servers? Give config, the file with their addresses and keys, or pubkey")
         self._urls, self._attest, self._key = urls, attest, SigningKey(key) if key else None
         self._pubkey = _master_key(pubkey) if pubkey else b""
-        self._needed = usual_threshold(len(self._known or urls))
+        self._needed = usual_threshold(len(self._public_keys or urls))
         """How many servers must report the same."""
 
     # ---------------------------------------------------------------------------------------------------- for everybody
@@ -146,12 +144,12 @@ class KMSClient:
         if self._pubkey:
             return self._pubkey
         key = attrgetter("master_public_key")
-        found, asking = _run(self._agreed("/pubkey", KeyAnswer, key))
+        found, polling = _run(self._agreed("GET", "/pubkey", KeyAnswer, key))
         if found is None:
-            count = servers(most_common_answer(asking.answers, key))
+            count = servers(most_common_answer(polling.answers, key))
             few = f"only {count} of the key servers agree about the master public key; {self._needed} are needed"
-            raise _refusal(few, asking)
-        return _master_key(found.master_public_key)
+            raise _refusal(few, polling)
+        return _master_key(found[0].master_public_key)
 
     def get_status(self) -> Mapping[str, ServerStatus | str]:
         """Return the status of each key server, or why there is none, by address."""
@@ -179,14 +177,13 @@ class KMSClient:
         def proof(digest: str) -> dict[str, Any]:
             now = int(time.time())
             if self._attest is not None:
-                method, content = "jwt", self._attest(digest).encode()
+                method, content = "jwt", self._attest(digest)
             elif self._key is not None:
-                signed = self._key.sign(statement(app_id, image_digest, now, digest)).signature
-                method, content = "challenge", json.dumps({"image_digest": image_digest} | self._by(signed)).encode()
+                signed = _sign(self._key, statement(app_id, image_digest, now, digest))
+                method, content = "challenge", json.dumps({"image_digest": image_digest} | signed)
             else:
-                method, content = "none", json.dumps({"image_digest": image_digest} if image_digest else {}).encode()
-            attestation = to_base64(content)
-            return {"attestation_method": method, "attestation": attestation, "attest_time": now}
+                method, content = "none", json.dumps({"image_digest": image_digest} if image_digest else {})
+            return {"attestation_method": method, "attestation": to_base64(content.encode()), "attest_time": now}
 
         found = _run(self._find_key("/secrets", app_id, proof))
         if image_digest and found.image_digest not in {"", as_digest(image_digest)}:
@@ -205,29 +202,21 @@ class KMSClient:
         earlier = self.get_history(new.app_id)
         if earlier and earlier[-1].number >= new.number:  # in the same second, or by a clock that was wrong
             new = publish(releases, earlier[-1].number + 1, key)
-        body = msgspec.json.encode(new)
-
-        async def take() -> int:
-            def look(answers: Mapping[str, Taken]) -> int:
-                return servers(answers) if servers(answers) >= self._needed else 0
-
-            async with new_http(self._ca_file, proxies=True) as http:
-                ask = partial(self._ask, http, "POST", form=Taken, content=body)
-                asking = Polling(self._urls, lambda url: ask(f"{url}/releases"), self.patience)
-                if taken := await asking.until(look):
-                    return taken
-            raise _refusal(f"only {servers(asking.answers)} key servers accepted it; {self._needed} are needed", asking)
-
-        return _run(take())
+        # Each answer counts, so all are in one group.
+        same, polling = _run(self._agreed("POST", "/releases", Accepted, lambda _: None, msgspec.json.encode(new)))
+        if not same:
+            few = f"only {servers(polling.answers)} key servers accepted it; {self._needed} are needed"
+            raise _refusal(few, polling)
+        return len({answer.operator for answer in same})
 
     def get_history(self, app_id: str) -> tuple[Change, ...]:
         """Return the changes of an application's releases that enough key servers report."""
         _check_name(app_id)
         path = f"/history/{quote(app_id, safe='')}"
-        found, asking = _run(self._agreed(path, History, lambda answer: answer.changes))
+        found, polling = _run(self._agreed("GET", path, History, lambda answer: answer.changes))
         if found is None:
-            raise _refusal("too few key servers report the same history", asking)
-        return found.changes
+            raise _refusal("too few key servers report the same history", polling)
+        return found[0].changes
 
     def get_app_key(self, app_id: str) -> bytes:
         caller = self._key
@@ -236,7 +225,7 @@ class KMSClient:
 
         def proof(digest: str) -> dict[str, Any]:
             now = int(time.time())
-            return {"attest_time": now} | self._by(caller.sign(statement(app_id, "", now, digest)).signature)
+            return {"attest_time": now} | _sign(caller, statement(app_id, "", now, digest))
 
         return _run(self._find_key("/app/sign", app_id, proof)).key
 
@@ -251,15 +240,11 @@ class KMSClient:
 
     # --------------------------------------------------------------------------------------------------------- private
 
-    def _by(self, signature: bytes) -> dict[str, str]:
-        public = bytes(self._key.verify_key) if self._key else b""
-        return {"public_key": to_base64(public), "signature": to_base64(signature)}
-
     async def _find_status(self) -> Mapping[str, ServerStatus | str]:
         async def ask(url: str) -> ServerStatus | str:
             try:
-                standing = await self._ask(http, "GET", f"{url}/status", ServerStatus)
-                return replace(standing, apart=int(abs(time.time() - standing.time)) if standing.time else 0)
+                status = await self._ask(http, "GET", f"{url}/status", ServerStatus)
+                return replace(status, apart=int(abs(time.time() - status.time)) if status.time else 0)
             except CmkmsError as error:
                 return str(error)
 
@@ -267,98 +252,106 @@ class KMSClient:
             return dict(zip(self._urls, await asyncio.gather(*map(ask, self._urls)), strict=True))
 
     async def _agreed(
-        self, path: str, form: type[_Same], common: Callable[[_Same], object]
-    ) -> tuple[_Same | None, Polling[_Same]]:
-        """Ask all key servers until enough report the same. Return that, or None, and all answers."""
+        self, method: str, path: str, kind: type[_Same], common: Callable[[_Same], object], body: bytes | None = None
+    ) -> tuple[list[_Same] | None, Polling[_Same]]:
+        """Ask all key servers until enough report the same. Return their answers, or None, and all answers."""
 
-        def look(answers: Mapping[str, _Same]) -> _Same | None:
+        def decide(answers: Mapping[str, _Same]) -> list[_Same] | None:
             same = most_common_answer(answers, common)
-            return next(iter(same.values())) if servers(same) >= self._needed else None
+            if servers(same) < self._needed:
+                return None
+            return list(same.values())
 
         async with new_http(self._ca_file, proxies=True) as http:
-            asking = Polling(self._urls, lambda url: self._ask(http, "GET", url + path, form), self.patience)
-            return await asking.until(look), asking
+            ask = partial(self._ask, http, method, answer_type=kind, content=body)
+            polling = Polling[_Same](self._urls, lambda url: ask(url + path), self.patience)
+            return await polling.until(decide), polling
 
     async def _find_key(self, path: str, app_id: str, proof: Callable[[str], dict[str, Any]]) -> Joined:
         """Return the application's key and environment as soon as enough servers report the same."""
         _check_name(app_id)
-        sealing = rsa.generate_private_key(65537, _RSA_BITS)
-        pem = sealing.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
+        rsa_key = rsa.generate_private_key(65537, _RSA_BITS)
+        pem = rsa_key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
         digest = hashlib.sha256(pem).hexdigest()
         request = {"app_id": app_id, "rsa_pubkey_tmp": to_base64(pem)} | proof(digest)
-        joining = Joining(app_id, self._pubkey, lambda sealed: sealing.decrypt(sealed, _OAEP))
+        joining = Joining(app_id, self._pubkey, lambda sealed: rsa_key.decrypt(sealed, RSA_PADDING))
 
-        def look(answers: Mapping[str, Part]) -> Joined | _Others | None:
-            without = {error.operator for error in asking.objections.values() if isinstance(error, _NoShareError)}
-            needed = needed_answers(len(self._known), len(without)) if without else self._needed
+        def decide(answers: Mapping[str, Part]) -> Joined | _UnknownServers | None:
+            without = {error.operator for error in polling.errors.values() if isinstance(error, _NoShareError)}
+            needed = needed_answers(len(self._public_keys), len(without)) if without else self._needed
             if found := joining.join(answers, needed):
                 return found
-            return _Others() if self._known and {*joining.holders} - {*self._known} else None
+            return _UnknownServers() if self._public_keys and {*joining.holders} - {*self._public_keys} else None
 
         async def ask(url: str) -> Part:
             part = await self._ask(http, "POST", url + path, Part, digest, json=request)
             if part.master_public_key:
                 return part
-            reported = await self._ask(http, "GET", f"{url}/pubkey", KeyAnswer)
-            if (reported.operator, reported.version) != (part.operator, part.version):
+            key_answer = await self._ask(http, "GET", f"{url}/pubkey", KeyAnswer)
+            if (key_answer.operator, key_answer.version) != (part.operator, part.version):
                 raise UnavailableError(f"{url}: is just renewing its share")
-            return part.with_key(reported)
+            return part.with_key(key_answer)
 
         async with new_http(self._ca_file, proxies=True) as http:
-            asking = Polling(self._urls, ask, self.patience)
-            found: Joined | _Others | None = await asking.until(look)
-            if isinstance(found, _Others):
-                await self._follow()
+            polling = Polling(self._urls, ask, self.patience)
+            found: Joined | _UnknownServers | None = await polling.until(decide)
+            if isinstance(found, _UnknownServers):
+                await self._follow_new_servers()
                 return await self._find_key(path, app_id, proof)
         if found is None:
-            raise _refusal("; ".join([joining.why, *joining.wrong.values()]), asking)
+            raise _refusal("; ".join([joining.why, *joining.wrong.values()]), polling)
         for wrong in (
             *joining.wrong.values(),
-            *(error for error in asking.objections.values() if isinstance(error, PeerError)),
+            *(error for error in polling.errors.values() if isinstance(error, PeerError)),
         ):
             _log.warning("%s; the other key servers were enough", wrong)
         return found
 
-    async def _follow(self) -> None:
+    async def _follow_new_servers(self) -> None:
         """Change to the key servers that have the shares now, if enough servers of the old file report them."""
-        found, asking = await self._agreed("/pubkey", KeyAnswer, lambda answer: answer.servers)
-        places = found.servers if found else {}
-        if not places or places.keys() <= self._known.keys():
-            raise _refusal("other key servers have the key now, and too few report the same addresses", asking)
-        _log.warning("the key servers are others than in the file, which must be replaced: %s", ", ".join(places))
-        self._known = {number: from_base64(place.public_key) for number, place in places.items()}
-        self._urls = [http_address(place.url) for place in places.values()]
-        self._needed = usual_threshold(len(places))
+        found, polling = await self._agreed("GET", "/pubkey", KeyAnswer, lambda answer: answer.servers)
+        addresses = found[0].servers if found else {}
+        if not addresses or addresses.keys() <= self._public_keys.keys():
+            raise _refusal("other key servers have the key now, and too few report the same addresses", polling)
+        _log.warning("the key servers are others than in the file, which must be replaced: %s", ", ".join(addresses))
+        self._public_keys = {number: from_base64(address.public_key) for number, address in addresses.items()}
+        self._urls = [http_address(address.url) for address in addresses.values()]
+        self._needed = usual_threshold(len(addresses))
 
     async def _ask(
-        self, http: httpx.AsyncClient, method: str, url: str, form: type[_T], digest: str = "", **request: Any
+        self, http: httpx.AsyncClient, method: str, url: str, answer_type: type[_T], digest: str = "", **request: Any
     ) -> _T:
         """Ask one server once. Raises UnavailableError if a retry may help, OperatorError for a refusal, PeerError."""
-        answer = await fetch(http, method, url, most=_MAX_ANSWER_BYTES, seconds=self.patience, **request)
+        answer = await fetch(http, method, url, max_bytes=_MAX_ANSWER_BYTES, seconds=self.patience, **request)
         try:
             if answer.status != httpx.codes.OK:
                 refusal = read_json_as(answer.body, dict[str, str])
                 why, operator = refusal["error"], refusal.get("operator", "")
                 if digest and self._has_signed(operator, answer, digest):
                     raise _NoShareError(f"{url}: {why}", operator)
-                raise answer.passes(f"{url}: {why}") if answer.may_pass else OperatorError(why)
-            reported = read_json_as(answer.body, form)
+                raise answer.retry_error(f"{url}: {why}") if answer.is_temporary else OperatorError(why)
+            parsed = read_json_as(answer.body, answer_type)
         except (ValueError, KeyError):
-            if answer.may_pass:
-                raise answer.passes(f"{url}: HTTP status {answer.status}") from None
+            if answer.is_temporary:
+                raise answer.retry_error(f"{url}: HTTP status {answer.status}") from None
             raise PeerError(f"{url}: does not answer as a key server does (HTTP status {answer.status})") from None
-        if self._known and not self._has_signed(reported.operator, answer, digest):
-            why = f"its answer is not signed with the key that the file has for key server {reported.operator}"
+        if self._public_keys and not self._has_signed(parsed.operator, answer, digest):
+            why = f"its answer is not signed with the key that the file has for key server {parsed.operator}"
             raise PeerError(f"{url}: {why}")
-        return reported
+        return parsed
 
-    def _has_signed(self, operator: str, answer: Fetched, digest: str) -> bool:
+    def _has_signed(self, operator: str, answer: HttpAnswer, digest: str) -> bool:
         signature = decoded(from_base64, answer.headers.get(SIGNATURE_HEADER))
-        return operator in self._known and verify(self._known[operator], signed_reply(answer.body, digest), signature)
+        key = self._public_keys.get(operator)
+        return key is not None and verify(key, signed_reply(answer.body, digest), signature)
 
-    async def _listed(self, rpc_url: str, registry: str) -> Mapping[str, Operator]:
+    async def _read_registry(self, rpc_url: str, registry: str) -> Mapping[str, Operator]:
         async with new_http(self._ca_file, proxies=True) as http:
             return await read_registry(http, rpc_url, registry)
+
+
+def _sign(key: SigningKey, message: bytes) -> dict[str, str]:
+    return {"public_key": to_base64(bytes(key.verify_key)), "signature": to_base64(key.sign(message).signature)}
 
 
 def _check_name(app_id: str) -> None:
@@ -382,15 +375,15 @@ def _run(job: Coroutine[Any, Any, _R]) -> _R:
     return asyncio.run(job)
 
 
-def _refusal(few: str, asking: Polling[Any]) -> CmkmsError:
-    """Return the error if there is no result: the most common objection, if no key server answered."""
-    objections = [*asking.objections.values()]
-    if asking.answers or not objections:
-        return UnavailableError("; ".join([few, *sorted({str(error) for error in objections})]))
-    most, count = Counter(str(error) for error in objections).most_common(1)[0]
-    if count == 1 and all(isinstance(error, UnavailableError) for error in objections):
-        return UnavailableError("; ".join(sorted(map(str, objections))))
-    return next(error for error in objections if str(error) == most)
+def _refusal(few: str, polling: Polling[Any]) -> CmkmsError:
+    """Return the error if there is no result: the most common error, if no key server answered."""
+    errors = [*polling.errors.values()]
+    if polling.answers or not errors:
+        return UnavailableError("; ".join([few, *sorted({str(error) for error in errors})]))
+    commonest, count = Counter(str(error) for error in errors).most_common(1)[0]
+    if count == 1 and all(isinstance(error, UnavailableError) for error in errors):
+        return UnavailableError("; ".join(sorted(map(str, errors))))
+    return next(error for error in errors if str(error) == commonest)
 
 
 def _master_key(text: str) -> bytes:

@@ -71,10 +71,10 @@ def http_address(text: str) -> str:
     """Return an HTTP address without the slash at its end. Raises ValueError."""
     try:
         parts = urlsplit(text)
-        is_one = parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0
+        is_valid = parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0
     except ValueError:
-        is_one = False
-    if not is_one:
+        is_valid = False
+    if not is_valid:
         raise ValueError("expected http://HOST:PORT, or https")
     return text.rstrip("/")
 
@@ -133,7 +133,7 @@ class Service(Struct, frozen=True, dict=True):
         return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
-def is_here(url: str) -> bool:
+def is_local(url: str) -> bool:
     try:
         return urlsplit(url).hostname in {"localhost", "127.0.0.1", "::1"}
     except ValueError:
@@ -166,7 +166,7 @@ def read_service(path: Path | None, chain_id: int) -> Service:
     operators = {}
     for server in content.operator:
         name = str(server.id)
-        if server.public_key is None and not (chain_id == TRIAL_CHAIN and is_here(server.url)):
+        if server.public_key is None and not (chain_id == TRIAL_CHAIN and is_local(server.url)):
             raise ConfigError(f"{path}: operator {name} has no public_key; `cmkms kms-server entry` prints it there")
         key = server.public_key or bytes(SigningKey(trial_seed(server.id)).verify_key)
         operators[name] = Operator(name, server.url, key)
@@ -185,19 +185,19 @@ def read_service(path: Path | None, chain_id: int) -> Service:
         releases += more
     return Service(
         operators,
-        by_application(releases, path, told_apart=tokens is not None),
+        by_application(releases, path, unambiguous=tokens is not None),
         content.renew_seconds or _INTERVALS.get(chain_id, _INTERVALS[1]),
         tokens,
-        tuple(address for network in content.trusted_proxies for address in _written(network)),
+        tuple(address for network in content.trusted_proxies for address in _address_forms(network)),
         content.recovery,
         content.developers,
         content.handed_over,
         tuple(files),
-        tuple(_open_to_all(releases)) if tokens else (),
+        tuple(_warn_without_claims(releases)) if tokens else (),
     )
 
 
-def _open_to_all(releases: Iterable[Release]) -> Iterator[str]:
+def _warn_without_claims(releases: Iterable[Release]) -> Iterator[str]:
     """Warn of releases for everybody who runs their image. `claims = {}` confirms that this is intended."""
     for release in releases:
         if "claims" not in release.model_fields_set:
@@ -208,7 +208,7 @@ def _open_to_all(releases: Iterable[Release]) -> Iterator[str]:
             )
 
 
-def _written(network: IPv4Network | IPv6Network) -> list[str]:
+def _address_forms(network: IPv4Network | IPv6Network) -> list[str]:
     """Return a network in both forms of clients' addresses: a socket for IPv6 shows IPv4 addresses within IPv6."""
     within = [f"::ffff:{network.network_address}/{96 + network.prefixlen}"] if network.version == 4 else []  # noqa: PLR2004
     return [str(network), *within]

@@ -23,7 +23,7 @@ _HASH_TO_G1: Final = b"BLS_SIG_BLS12381G1_XMD:SHA-256_SSWU_RO_NUL_"
 
 _ORDER: Final = 0x73EDA753299D7D483339D80809A1D80553BDA402FFFE5BFEFFFFFFFF00000001
 
-_KEPT: Final = 1024
+_MAX_CACHED: Final = 1024
 _points: Final[dict[bytes, G2Point]] = {}
 """A cache of points by their bytes, because decoding takes a hundred times as long as an addition. They are public."""
 
@@ -94,8 +94,8 @@ def fits(part: bytes, app_id: str, public: bytes) -> bool:
 
 def combine(parts: Mapping[int, bytes]) -> bytes:
     """Combine an application's key from its parts, by the holders' indices. `fits` shows whether they were enough."""
-    counted = [_point_of_g1(part) * _scalar(weight(G2, index, parts)) for index, part in parts.items()]
-    return reduce(add, counted).to_compressed_bytes()
+    weighted = [_point_of_g1(part) * _scalar(weight(G2, index, parts)) for index, part in parts.items()]
+    return reduce(add, weighted).to_compressed_bytes()
 
 
 def agree(app_id: str, master_key: bytes) -> tuple[bytes, bytes]:
@@ -122,18 +122,18 @@ def _point(element: bytes) -> G2Point:
             point = G2Point.from_compressed_bytes(element)
         except ValueError:
             raise ValueError("not an element of the group") from None
-        _keep(element, point)
+        _cache(element, point)
     return point
 
 
 def _element(point: G2Point) -> bytes:
     element = point.to_compressed_bytes()
-    _keep(element, point)
+    _cache(element, point)
     return element
 
 
-def _keep(element: bytes, point: G2Point) -> None:
-    if len(_points) >= _KEPT:
+def _cache(element: bytes, point: G2Point) -> None:
+    if len(_points) >= _MAX_CACHED:
         _points.clear()
     _points[element] = point
 

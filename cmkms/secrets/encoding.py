@@ -50,6 +50,6 @@ def statement(app_id: str, image_digest: str, at: int, rsa_digest: str) -> bytes
     return json.dumps(["cmkms application", app_id, image_digest, at, rsa_digest]).encode()
 
 
-def signed_reply(body: bytes, asked_with: str) -> bytes:
-    """Return the bytes that a key server signs. `asked_with`: the digest of the client's RSA key, if it sent one."""
-    return b"cmkms kms reply v1" + asked_with.encode() + b"\n" + body
+def signed_reply(body: bytes, rsa_digest: str) -> bytes:
+    """Return the bytes that a key server signs. `rsa_digest`: the digest of the client's RSA key, if it sent one."""
+    return b"cmkms kms reply v1" + rsa_digest.encode() + b"\n" + body

@@ -11,6 +11,7 @@ import os
 from typing import Final
 
 from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.asymmetric.padding import MGF1, OAEP
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
@@ -18,8 +19,11 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cmkms.core.errors import OperatorError
 from cmkms.secrets.curve import MASTER_KEY_BYTES, agree, agreed
 
-_START: Final = b"IBE\x01"
-_POINT_END: Final = len(_START) + MASTER_KEY_BYTES
+RSA_PADDING: Final = OAEP(MGF1(SHA256()), SHA256(), None)
+"""A key server encrypts its part of an application's key for the RSA key of the client."""
+
+_MAGIC: Final = b"IBE\x01"
+_POINT_END: Final = len(_MAGIC) + MASTER_KEY_BYTES
 _NONCE_BYTES: Final = 12
 _KEY_BYTES: Final = 32
 _SALT: Final = b"cmkms application secrets"
@@ -29,18 +33,18 @@ def encrypt(app_id: str, master_key: bytes, data: bytes) -> bytes:
     """Encrypt `data` for an application. Raises ValueError for a wrong master public key."""
     point, secret = agree(app_id, master_key)
     nonce = os.urandom(_NONCE_BYTES)
-    sealed = AESGCM(_key(secret, app_id)).encrypt(nonce, data, app_id.encode() + _START + point)
-    return _START + point + nonce + sealed
+    sealed = AESGCM(_key(secret, app_id)).encrypt(nonce, data, app_id.encode() + _MAGIC + point)
+    return _MAGIC + point + nonce + sealed
 
 
 def decrypt(app_id: str, app_key: bytes, ciphertext: bytes) -> bytes:
     """Decrypt data of an application. Raises OperatorError if the key does not fit."""
-    if not ciphertext.startswith(_START):
+    if not ciphertext.startswith(_MAGIC):
         raise OperatorError("this is not a ciphertext of `cmkms kms-client encrypt`")
-    point, rest = ciphertext[len(_START) : _POINT_END], ciphertext[_POINT_END:]
+    point, rest = ciphertext[len(_MAGIC) : _POINT_END], ciphertext[_POINT_END:]
     try:
         key = _key(agreed(app_key, point), app_id)
-        return AESGCM(key).decrypt(rest[:_NONCE_BYTES], rest[_NONCE_BYTES:], app_id.encode() + _START + point)
+        return AESGCM(key).decrypt(rest[:_NONCE_BYTES], rest[_NONCE_BYTES:], app_id.encode() + _MAGIC + point)
     except (ValueError, InvalidTag):
         raise OperatorError(
             f"the key of {app_id} cannot decrypt this: it was encrypted for another application or master key, or was "

@@ -6,6 +6,7 @@ import asyncio
 import ssl
 from collections.abc import Mapping
 from functools import cache
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
 
@@ -14,10 +15,8 @@ from msgspec import Struct
 
 from cmkms.core.errors import ConfigError, PeerError, UnavailableError
 
-_HERE: Final = dict.fromkeys(("all://localhost", "all://127.0.0.1", "all://[::1]"))
+_NO_PROXY: Final = dict.fromkeys(("all://localhost", "all://127.0.0.1", "all://[::1]"))
 """Addresses that are never requested through a proxy."""
-_TOO_MANY: Final = 429
-_SERVER_ERROR: Final = 500
 _TIME_DIGITS: Final = 4
 """Digits of an accepted retry-after. Longer times are ignored."""
 
@@ -30,19 +29,19 @@ class BusyError(UnavailableError):
         self.seconds = seconds
 
 
-class Fetched(Struct, frozen=True):
-    """An answer."""
+class HttpAnswer(Struct, frozen=True):
+    """The status, headers and complete body of an answer."""
 
     status: int
     headers: Mapping[str, str]
     body: bytes
 
     @property
-    def may_pass(self) -> bool:
-        return self.status == _TOO_MANY or self.status >= _SERVER_ERROR
+    def is_temporary(self) -> bool:
+        return self.status == HTTPStatus.TOO_MANY_REQUESTS or self.status >= HTTPStatus.INTERNAL_SERVER_ERROR
 
-    def passes(self, why: str) -> UnavailableError:
-        """Return the error for an answer that `may_pass`, with the server's retry-after if there is one."""
+    def retry_error(self, why: str) -> UnavailableError:
+        """Return the error for an answer that `is_temporary`, with the server's retry-after if there is one."""
         after = self.headers.get("retry-after", "")
         is_time = after.isdecimal() and len(after) <= _TIME_DIGITS
         return BusyError(why, max(1, int(after))) if is_time else UnavailableError(why)
@@ -53,12 +52,12 @@ def new_http(ca_file: Path | None = None, *, proxies: bool = False) -> httpx.Asy
 
     `proxies`: use the proxies of the environment, except for this machine. Raises ConfigError.
     """
-    trusted = _trusted(ca_file)
-    return httpx.AsyncClient(trust_env=proxies, timeout=None, verify=trusted, mounts=_HERE)  # noqa: S113 - `fetch` has one
+    context = _tls_context(ca_file)
+    return httpx.AsyncClient(trust_env=proxies, timeout=None, verify=context, mounts=_NO_PROXY)  # noqa: S113 - `fetch` has one
 
 
 @cache
-def _trusted(ca_file: Path | None) -> ssl.SSLContext:
+def _tls_context(ca_file: Path | None) -> ssl.SSLContext:
     """Return the trusted authorities. They are cached, because reading them takes longer than a request."""
     context = httpx.create_ssl_context(trust_env=False)
     try:
@@ -71,9 +70,9 @@ def _trusted(ca_file: Path | None) -> ssl.SSLContext:
 
 
 async def fetch(
-    http: httpx.AsyncClient, method: str, url: str, *, most: int, seconds: float, **request: Any
-) -> Fetched:
-    """Send one request. `most`: the largest answer in bytes.
+    http: httpx.AsyncClient, method: str, url: str, *, max_bytes: int, seconds: float, **request: Any
+) -> HttpAnswer:
+    """Send one request. `max_bytes`: the largest answer in bytes.
 
     Raises UnavailableError without an answer, and PeerError for an answer that is too long or has a wrong certificate.
     """
@@ -86,9 +85,9 @@ async def fetch(
             body = b""
             async for chunk in reply.aiter_raw():
                 body += chunk
-                if len(body) > most:
-                    raise PeerError(f"{url}: answers more than {most} bytes")
-            return Fetched(reply.status_code, reply.headers, body)
+                if len(body) > max_bytes:
+                    raise PeerError(f"{url}: answers more than {max_bytes} bytes")
+            return HttpAnswer(reply.status_code, reply.headers, body)
     except TimeoutError:
         raise UnavailableError(f"{url}: no answer within {seconds:g} s") from None
     except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:

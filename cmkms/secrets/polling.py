@@ -29,58 +29,58 @@ _R = TypeVar("_R")
 class Polling(Generic[_T]):
     """`ask` sends a request to an address. It raises UnavailableError if a retry may help, and CmkmsError."""
 
-    def __init__(self, urls: Iterable[str], ask: Callable[[str], Awaitable[_T]], patience: float) -> None:
-        """`patience`: the time limit (s)."""
-        self._urls, self._ask, self._patience = [*urls], ask, patience
+    def __init__(self, urls: Iterable[str], ask: Callable[[str], Awaitable[_T]], timeout: float) -> None:
+        """`timeout`: the time limit (s)."""
+        self._urls, self._ask, self._timeout = [*urls], ask, timeout
         self.answers: dict[str, _T] = {}
-        self.objections: dict[str, CmkmsError] = {}
+        self.errors: dict[str, CmkmsError] = {}
         """The errors of the other servers, by address."""
 
-    async def until(self, look: Callable[[Mapping[str, _T]], _R | None]) -> _R | None:
-        """Return the first result of `look` for the answers; None after the time limit, or if retries cannot help."""
-        asking = [asyncio.create_task(self._ask_one(url, look)) for url in self._urls]
+    async def until(self, decide: Callable[[Mapping[str, _T]], _R | None]) -> _R | None:
+        """Return the first result of `decide` for the answers; None after the time limit, or if retries cannot help."""
+        tasks = [asyncio.create_task(self._ask_one(url, decide)) for url in self._urls]
         try:
-            for answered in asyncio.as_completed(asking, timeout=self._patience):
-                if (found := await answered) or self._is_settled():
+            for answered in asyncio.as_completed(tasks, timeout=self._timeout):
+                if (found := await answered) or self._is_final():
                     return found
         except TimeoutError:
-            silent = {*self._urls} - {*self.answers, *self.objections}
-            why = f"no answer within {self._patience:g} s"
-            self.objections |= {url: UnavailableError(f"{url}: {why}") for url in silent}
-            return look(self.answers)  # The last answer may have arrived just now.
+            silent = {*self._urls} - {*self.answers, *self.errors}
+            why = f"no answer within {self._timeout:g} s"
+            self.errors |= {url: UnavailableError(f"{url}: {why}") for url in silent}
+            return decide(self.answers)  # The last answer may have arrived just now.
         finally:
-            for task in asking:
+            for task in tasks:
                 task.cancel()
-            await asyncio.gather(*asking, return_exceptions=True)
+            await asyncio.gather(*tasks, return_exceptions=True)
         return None
 
-    async def _ask_one(self, url: str, look: Callable[[Mapping[str, _T]], _R | None]) -> _R | None:
+    async def _ask_one(self, url: str, decide: Callable[[Mapping[str, _T]], _R | None]) -> _R | None:
         pauses = chain(_PAUSES, repeat(_LONG_PAUSE))
-        while not self._is_settled():
+        while not self._is_final():
             try:
                 self.answers[url] = await self._ask(url)
-                self.objections.pop(url, None)
+                self.errors.pop(url, None)
             except BusyError as error:
-                self.objections[url] = error
+                self.errors[url] = error
                 # The random factor spreads the retries of applications that started together.
                 await asyncio.sleep(error.seconds * random.uniform(1, 2))  # noqa: S311
                 continue
             except CmkmsError as error:
                 self.answers.pop(url, None)
-                self.objections[url] = error
+                self.errors[url] = error
                 if isinstance(error, PeerError):
                     break
-            if found := look(self.answers):
+            if found := decide(self.answers):
                 return found
-            if not self._is_settled():
+            if not self._is_final():
                 await asyncio.sleep(next(pauses))
         return None
 
-    def _is_settled(self) -> bool:
+    def _is_final(self) -> bool:
         """Return whether retries cannot change the answers. During a renewal or a change of files, answers differ."""
-        objections = [error for error in self.objections.values() if not isinstance(error, PeerError)]
-        is_whole = len(self.answers) + len(self.objections) == len(self._urls)
+        errors = [error for error in self.errors.values() if not isinstance(error, PeerError)]
+        is_complete = len(self.answers) + len(self.errors) == len(self._urls)
         common = [answer.common for answer in self.answers.values()]
         if common:
-            return is_whole and not objections and all(what == common[0] for what in common)
-        return is_whole and not any(isinstance(error, UnavailableError) for error in objections)
+            return is_complete and not errors and all(what == common[0] for what in common)
+        return is_complete and not any(isinstance(error, UnavailableError) for error in errors)

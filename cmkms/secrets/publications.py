@@ -28,7 +28,7 @@ from cmkms.secrets.toml_tables import read_text
 _MAX_BYTES: Final = 64 * 1024 * 1024
 MAX_PUBLICATION_BYTES: Final = 4 * 1024 * 1024
 """The limit for the file of the key servers, too."""
-_MOST_CHANGES: Final = 1000
+_MAX_CHANGES: Final = 1000
 """Changes that are kept for each application."""
 
 
@@ -60,7 +60,7 @@ class Publication(Struct, frozen=True):
         return verify(key, signed, decoded(bytes.fromhex, self.signature))
 
 
-class Taken(Struct, frozen=True):
+class Accepted(Struct, frozen=True):
     """The answer to a `Publication`."""
 
     operator: str
@@ -82,7 +82,7 @@ class History(Struct, frozen=True):
         return self.changes
 
 
-class _Kept(Struct, frozen=True):
+class _Stored(Struct, frozen=True):
     newest: Publication
     changes: tuple[Change, ...]
 
@@ -106,27 +106,27 @@ class PublishedReleases:
     def __init__(self, path: Path) -> None:
         self._path = path
         try:
-            self._kept = read_json_as(read_bounded(path, _MAX_BYTES), dict[str, _Kept])
+            self._stored = read_json_as(read_bounded(path, _MAX_BYTES), dict[str, _Stored])
         except FileNotFoundError:
-            self._kept = {}
+            self._stored = {}
         except ValueError as error:
             raise CmkmsError(f"{path}: cannot be read: {error}") from None
 
     @property
     def newest(self) -> list[Publication]:
-        return [kept.newest for kept in self._kept.values()]
+        return [stored.newest for stored in self._stored.values()]
 
     def releases(self, developers: Mapping[str, bytes]) -> dict[str, tuple[Release, ...]]:
         return {
-            app: kept.newest.read()
-            for app, kept in self._kept.items()
-            if app in developers and kept.newest.is_signed_by(developers[app])
+            app: stored.newest.read()
+            for app, stored in self._stored.items()
+            if app in developers and stored.newest.is_signed_by(developers[app])
         }
 
     def changes(self, app_id: str) -> tuple[Change, ...]:
-        return self._kept[app_id].changes if app_id in self._kept else ()
+        return self._stored[app_id].changes if app_id in self._stored else ()
 
-    def take(self, new: Publication, service: Service) -> bool:
+    def accept(self, new: Publication, service: Service) -> bool:
         """Save a set, and return whether it is new. Raises OperatorError for an invalid set, and DiskError."""
         developer = service.developers.get(new.app_id)
         if developer is None:
@@ -134,7 +134,7 @@ class PublishedReleases:
         found = new.read()
         if not new.is_signed_by(developer):
             raise OperatorError(f"the releases of {new.app_id} are not signed by its developer")
-        last = self._kept.get(new.app_id)
+        last = self._stored.get(new.app_id)
         if last is not None and new.number <= last.newest.number:
             if new == last.newest:
                 return False
@@ -143,14 +143,14 @@ class PublishedReleases:
             )
         others = service.releases | self.releases(service.developers)
         rest = (release for app, several in others.items() if app != new.app_id for release in several)
-        by_application([*rest, *found], Path("the releases"), told_apart=service.tokens is not None)
+        by_application([*rest, *found], Path("the releases"), unambiguous=service.tokens is not None)
         before = {release.image_digest: release for release in last.newest.read()} if last else {}
         after = {release.image_digest: release for release in found}
         change = Change(new.number, developer.hex(), tuple(differences("the release for", before, after)))
         earlier = last.changes if last else ()
-        kept = self._kept | {new.app_id: _Kept(new, (*earlier, change)[-_MOST_CHANGES:])}
-        write_durably(self._path, msgspec.json.encode(kept))
-        self._kept = kept
+        stored = self._stored | {new.app_id: _Stored(new, (*earlier, change)[-_MAX_CHANGES:])}
+        write_durably(self._path, msgspec.json.encode(stored))
+        self._stored = stored
         return True
 
 
@@ -177,38 +177,38 @@ class Developers:
 
         These keep their last releases. Raises DiskError.
         """
-        known, held = self._read(), list[str]()
-        kept = dict(known)
-        for app in sorted({*new.developers} | ({*known} & {*new.releases})):
+        accepted, refused = self._read(), list[str]()
+        on_disk = dict(accepted)
+        for app in sorted({*new.developers} | ({*accepted} & {*new.releases})):
             key = new.developers.get(app, b"")
-            if app not in known or known[app] == key or _is_handed_over(app, known[app], key, new.handed_over):
-                known[app] = key
+            if app not in accepted or accepted[app] == key or _is_handed_over(app, accepted[app], key, new.handed_over):
+                accepted[app] = key
             else:
-                held.append(app)
-        if known != kept:
-            self._write(known)
+                refused.append(app)
+        if accepted != on_disk:
+            self._write(accepted)
         before = last.releases if last else {}
-        releases = {app: before.get(app, ()) if app in held else some for app, some in new.releases.items()}
-        developers = {app: key for app, key in known.items() if app in new.developers or app in held}
-        return replace(new, releases=releases, developers=developers), held
+        releases = {app: before.get(app, ()) if app in refused else some for app, some in new.releases.items()}
+        developers = {app: key for app, key in accepted.items() if app in new.developers or app in refused}
+        return replace(new, releases=releases, developers=developers), refused
 
     def accept(self, app_id: str, key: bytes) -> None:
         """Accept this key from now on. With an empty key, the application needs no signatures. Raises DiskError."""
-        known = self._read()
-        known.pop(app_id, None)
-        self._write(known | ({app_id: key} if key else {}))
+        accepted = self._read()
+        accepted.pop(app_id, None)
+        self._write(accepted | ({app_id: key} if key else {}))
 
     def _read(self) -> dict[str, bytes]:
         try:
-            known = read_json(read_bounded(self.path, MAX_PUBLICATION_BYTES))
-            return {app: bytes.fromhex(key) for app, key in known.items()}
+            accepted = read_json(read_bounded(self.path, MAX_PUBLICATION_BYTES))
+            return {app: bytes.fromhex(key) for app, key in accepted.items()}
         except FileNotFoundError:
             return {}
         except (OSError, ValueError, TypeError, AttributeError) as error:
             raise CmkmsError(f"{self.path}: cannot be read: {error}") from None
 
-    def _write(self, known: Mapping[str, bytes]) -> None:
-        write_durably(self.path, json.dumps({app: key.hex() for app, key in known.items()}).encode())
+    def _write(self, accepted: Mapping[str, bytes]) -> None:
+        write_durably(self.path, json.dumps({app: key.hex() for app, key in accepted.items()}).encode())
 
 
 def _is_handed_over(app_id: str, key: bytes, successor: bytes, signatures: Mapping[str, bytes]) -> bool:

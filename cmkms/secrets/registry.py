@@ -21,7 +21,7 @@ _GET_NODE_INFOS: Final = "0xf05b4526"
 
 _ADDRESS_BYTES: Final = 20
 _WORD: Final = 32
-_MOST: Final = 64
+_MAX_SERVERS: Final = 64
 _MAX_ANSWER_BYTES: Final = 256 * 1024
 _ANSWER_SECONDS: Final = 10.0
 
@@ -45,7 +45,7 @@ async def read_registry(http: httpx.AsyncClient, rpc_urls: str, address: str) ->
 
     async def ask(url: str) -> Mapping[str, Operator] | str:
         try:
-            answer = await fetch(http, "POST", url, most=_MAX_ANSWER_BYTES, seconds=_ANSWER_SECONDS, json=request)
+            answer = await fetch(http, "POST", url, max_bytes=_MAX_ANSWER_BYTES, seconds=_ANSWER_SECONDS, json=request)
             return read_listing(read_json(answer.body))
         except (CmkmsError, ValueError) as error:
             why = str(error) if isinstance(error, CmkmsError) else f"{url}: answers no JSON"
@@ -74,11 +74,11 @@ def read_listing(answer: Any) -> Mapping[str, Operator]:
         data = bytes.fromhex(answer["result"].removeprefix("0x"))
         start = _number(data, 0)
         count = _number(data, start)
-        if not 0 < count <= _MOST:
-            raise UnavailableError(f"the registry lists {count} key servers; 1 to {_MOST} are possible")
+        if not 0 < count <= _MAX_SERVERS:
+            raise UnavailableError(f"the registry lists {count} key servers; 1 to {_MAX_SERVERS} are possible")
         # Solidity's ABI: after the count come the offsets of the entries, relative to this point.
         start += _WORD
-        operators = [_operator(data, start + _number(data, start + _WORD * place)) for place in range(count)]
+        operators = [_operator(data, start + _number(data, start + _WORD * index)) for index in range(count)]
     except (ValueError, KeyError, TypeError, AttributeError):
         raise UnavailableError(
             "the registry did not return a list of key servers. Is --registry a contract with getNodeInfos()?"

@@ -50,11 +50,11 @@ class ReleaseFile(Table):
 
 
 def by_application(
-    releases: Iterable[Release], path: Path | None, *, told_apart: bool
+    releases: Iterable[Release], path: Path | None, *, unambiguous: bool
 ) -> dict[str, tuple[Release, ...]]:
     """Return the releases of each application, in their order. Raises ConfigError.
 
-    `told_apart`: an attestation must fit only one application.
+    `unambiguous`: an attestation must fit only one application.
     """
     found = dict[str, tuple[Release, ...]]()
     owners = dict[str, str]()
@@ -64,7 +64,7 @@ def by_application(
             raise ConfigError(f"{path}: two releases of {release.app_id} have one image_digest")
         found[release.app_id] = (*others, release)
         attested = json.dumps([release.image_digest, release.claims], sort_keys=True)
-        if told_apart and owners.setdefault(attested, release.app_id) != release.app_id:
+        if unambiguous and owners.setdefault(attested, release.app_id) != release.app_id:
             raise ConfigError(
                 f"{path}: {owners[attested]} and {release.app_id} have one image_digest; their claims have to differ"
             )

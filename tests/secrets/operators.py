@@ -24,7 +24,7 @@ class Operators(SharingCluster):
         for _ in range(round(seconds / BEAT)):
             self.now += BEAT
             for server, master in list(self.live.items()):
-                master.look(dict.fromkeys(self.lists.get(server, self.listed)), self.renew)
+                master.tick(dict.fromkeys(self.lists.get(server, self.listed)), self.renew)
                 callers = {other for (here, other), link in self.links.items() if here == server and link.is_unknown}
                 for other in sorted((master.others | callers) & {*self.homes}):
                     if server in self.live and self._ask(server, other):

@@ -18,16 +18,16 @@ def ask(answers, patience, needed=2):
 
     async def one(url):
         left = answers[url]
-        said = left.pop(0) if len(left) > 1 else left[0]
-        if said is None:
+        answer = left.pop(0) if len(left) > 1 else left[0]
+        if answer is None:
             await asyncio.Event().wait()
-        if isinstance(said, Exception):
-            raise said
-        return said
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
 
-    asking = Polling(URLS, one, patience)
-    look = lambda reported: "found" if len(reported) >= needed else None  # noqa: E731
-    return asyncio.run(asking.until(look)), asking
+    polling = Polling(URLS, one, patience)
+    decide = lambda reported: "found" if len(reported) >= needed else None  # noqa: E731
+    return asyncio.run(polling.until(decide)), polling
 
 
 def each(*answers):
@@ -42,16 +42,13 @@ def test_a_refusal_of_some_servers_is_retried():
 @pytest.mark.parametrize("error", [OperatorError("no"), PeerError("no key server")])
 def test_a_refusal_of_all_servers_is_final(error):
     begun = time.monotonic()
-    found, asking = ask(each([error], [error], [error]), patience=600)
+    found, polling = ask(each([error], [error], [error]), patience=600)
     assert (found, time.monotonic() - begun < 300) == (None, True)
-    assert {str(objection) for objection in asking.objections.values()} == {str(error)}
+    assert {str(failure) for failure in polling.errors.values()} == {str(error)}
 
 
 def test_silent_servers_are_named():
-    found, asking = ask(each([ANSWER], [None], [None]), patience=0.2)
+    found, polling = ask(each([ANSWER], [None], [None]), patience=0.2)
     assert found is None
-    assert {*asking.objections} == {*URLS[1:]}
-    assert all(
-        isinstance(objection, UnavailableError) and url in str(objection)
-        for url, objection in asking.objections.items()
-    )
+    assert {*polling.errors} == {*URLS[1:]}
+    assert all(isinstance(failure, UnavailableError) and url in str(failure) for url, failure in polling.errors.items())

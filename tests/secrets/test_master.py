@@ -216,7 +216,7 @@ def test_every_server_reports_a_lost_key(tmp_path):
     operators.run(10)
     assert "the master key is lost: it takes 2 shares, and only those of 3 are left" in operators.live["3"].loss
     for server in "12":
-        operators.live[server].told_loss = "lost"
+        operators.live[server].reported_loss = "lost"
         assert operators.live[server].loss == "lost"
 
 

@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import lru_cache, partial
+from http import HTTPStatus
 from pathlib import Path
 from typing import Annotated, Any, Final, TypeVar, cast
 
@@ -50,7 +51,6 @@ from cmkms.secrets.server.metrics import Metrics
 
 _log: Final = Log()
 _MAX_ADDRESSES: Final = 10_000
-_WRONG_METHOD: Final = 405
 BURST: Final = 1000
 """So many applications can start at the same time behind one address. Their answers take three seconds."""
 RATE: Final = 100
@@ -66,7 +66,7 @@ _AppId = Annotated[str, Meta(min_length=1, max_length=MAX_NAME)]
 _Seconds = Annotated[int, Meta(ge=0, lt=1 << 53)]
 
 
-class _Asked(Struct):
+class _SecretsRequest(Struct):
     """`POST /secrets`. `attest_time` must be Unix seconds only if the request is signed."""
 
     app_id: _AppId
@@ -76,7 +76,7 @@ class _Asked(Struct):
     attest_time: Any = None
 
 
-class _AskedBare(Signed):
+class _SignRequest(Signed):
     """`POST /app/sign`."""
 
     app_id: _AppId
@@ -101,38 +101,38 @@ class _BusyError(ProofError):
 class _NoShareError(ProofError):
     """This key server has no share of the master key. It signs this answer, too."""
 
-    def __init__(self, why: str, asked_with: str) -> None:
+    def __init__(self, why: str, rsa_digest: str) -> None:
         super().__init__(503, why)
-        self.asked_with = asked_with
+        self.rsa_digest = rsa_digest
 
 
-class _Rate:
+class _RateLimit:
     """Limits the requests from one address: a number in a second, and a larger burst."""
 
     def __init__(self, rate: float, burst: float) -> None:
         self._rate, self._burst = rate, burst
-        self._standing: dict[str, tuple[float, float, float]] = {}
+        self._buckets: dict[str, tuple[float, float, float]] = {}
         """By address: the remaining requests, the number of refused ones, and the time of this count."""
 
     def take(self, address: str) -> None:
         """Count a request. Raises BusyError with a different time for each refused request."""
         now = time.monotonic()
-        left, later, at = self._standing.get(address, (self._burst, 0.0, now))
-        grown = (now - at) * self._rate
-        left, later = min(self._burst, left + grown), max(0.0, later - grown)
-        if len(self._standing) >= _MAX_ADDRESSES:
-            self._standing.clear()
+        left, refused, at = self._buckets.get(address, (self._burst, 0.0, now))
+        refill = (now - at) * self._rate
+        left, refused = min(self._burst, left + refill), max(0.0, refused - refill)
+        if len(self._buckets) >= _MAX_ADDRESSES:
+            self._buckets.clear()
         if left < 1:
-            self._standing[address] = left, later + 1, now
-            raise _BusyError(min(_LONGEST_WAIT_SECONDS, 1 + int(later / self._rate)))
-        self._standing[address] = left - 1, later, now
+            self._buckets[address] = left, refused + 1, now
+            raise _BusyError(min(_LONGEST_WAIT_SECONDS, 1 + int(refused / self._rate)))
+        self._buckets[address] = left - 1, refused, now
 
 
 def create_app(server: Server, rate: float = RATE, burst: int = BURST) -> ASGIApp:
     """Make the application. `rate`: requests in a second from one address, after a `burst`."""
     routes = _Routes(server, rate, burst)
     app = Starlette(
-        routes=routes.all(), exception_handlers={ProofError: routes.refuse, HTTPException: routes.find_nothing}
+        routes=routes.all(), exception_handlers={ProofError: routes.refuse, HTTPException: routes.not_found}
     )
 
     @lru_cache(maxsize=1)
@@ -153,13 +153,13 @@ class _Routes:
         self._metrics = Metrics(server.master, lambda: server.trouble)
         self._refusals = RepeatFilter()
         self._template, self._headers = load_template(Path(__file__).with_name("page.html"))
-        self._turn = asyncio.Lock()
-        self._late = _Rate(RATE, 0)
+        self._lock = asyncio.Lock()
+        self._overload = _RateLimit(RATE, 0)
         """Refuses every request, each with another time."""
 
     def all(self) -> list[Route]:
-        applications, everybody = (_Rate(self._rate, self._burst) for _ in range(2))
-        between = _Rate(500, 1000)
+        applications, everybody = (_RateLimit(self._rate, self._burst) for _ in range(2))
+        key_servers = _RateLimit(500, 1000)
         return [
             Route("/secrets", self._limited(applications, self._in_turn(self.secrets)), methods=["POST"]),
             Route("/app/sign", self._limited(applications, self._in_turn(self.app_sign)), methods=["POST"]),
@@ -173,7 +173,7 @@ class _Routes:
             Route("/healthz", self.healthz),
             # All steps of a session are the same here. The different paths are for proxies.
             *(
-                Route(f"/{kind}/{step}", self._limited(between, self.operators), methods=["POST"])
+                Route(f"/{kind}/{step}", self._limited(key_servers, self.operators), methods=["POST"])
                 for kind in ("dkg", "reshare")
                 for step in ("share", "commitment", "ack", "complete")
             ),
@@ -184,15 +184,15 @@ class _Routes:
 
         async def answer_in_turn(request: Request) -> Response:
             body = await _body(request, _MAX_BODY_BYTES)
-            async with self._turn:
+            async with self._lock:
                 await asyncio.sleep(0)  # Let the event loop send the last answer.
                 if time.monotonic() - request.state.since > _QUEUE_SECONDS:
-                    self._late.take("")
+                    self._overload.take("")
                 return await answer(request, body)
 
         return answer_in_turn
 
-    def _limited(self, rate: _Rate, answer: Callable[[Request], Awaitable[Response]]) -> Callable[..., Any]:
+    def _limited(self, rate: _RateLimit, answer: Callable[[Request], Awaitable[Response]]) -> Callable[..., Any]:
         async def limited(request: Request) -> Response:
             try:
                 rate.take(_address(request))
@@ -212,11 +212,11 @@ class _Routes:
     # ---------------------------------------------------------------------------------------------- for applications
 
     async def secrets(self, request: Request, body: bytes) -> Response:
-        asked = _read(_Asked, body)
-        sealing, releases = SealingKey(asked.rsa_pubkey_tmp), self._releases(asked.app_id)
-        release, method = await _attested(self._server, asked, releases, sealing)
-        if asked.attestation_method in eigenx.METHODS:
-            answer = self._part(release, sealing, partial(eigenx.readable_part, method=asked.attestation_method))
+        query = _read(_SecretsRequest, body)
+        sealing, releases = SealingKey(query.rsa_pubkey_tmp), self._releases(query.app_id)
+        release, method = await _attested(self._server, query, releases, sealing)
+        if query.attestation_method in eigenx.METHODS:
+            answer = self._part(release, sealing, partial(eigenx.readable_part, method=query.attestation_method))
             answer["public_env"] = eigenx.readable_env(release.public_env)
         else:
             answer = self._part(release, sealing) | {"public_env": release.public_env}
@@ -232,36 +232,36 @@ class _Routes:
 
     async def app_sign(self, request: Request, body: bytes) -> Response:
         eigenx.check_signed(body)
-        asked = _read(_AskedBare, body)
-        sealing, releases = SealingKey(asked.rsa_pubkey_tmp), self._releases(asked.app_id)
-        release = check_challenge(releases, "", asked.attest_time, sealing, asked)
+        query = _read(_SignRequest, body)
+        sealing, releases = SealingKey(query.rsa_pubkey_tmp), self._releases(query.app_id)
+        release = check_challenge(releases, "", query.attest_time, sealing, query)
         part = self._part(release, sealing)
-        _log.info("released a part of a key", app=release.app_id, proof=asked.public_key, address=_address(request))
+        _log.info("released a part of a key", app=release.app_id, proof=query.public_key, address=_address(request))
         return self._reply(part, sealing.digest)
 
     def _releases(self, app_id: str) -> Sequence[Release]:
         releases = self._server.releases(app_id)
         if not releases:
             # On a developer's machine, the first application waits until the secrets are encrypted.
-            comes = self._server.chain_id == TRIAL_CHAIN and not self._server.service.releases
-            raise ProofError(503 if comes else 404, f"app_id: there is no release of {app_id}")
+            is_pending = self._server.chain_id == TRIAL_CHAIN and not self._server.service.releases
+            raise ProofError(503 if is_pending else 404, f"app_id: there is no release of {app_id}")
         return releases
 
-    def _current(self, asked_with: str = "") -> Answers:
+    def _current(self, rsa_digest: str = "") -> Answers:
         """Return the answers for the present shares. Raises ProofError without a share."""
         master = self._server.master
         if (answers := master.answers) is None:
             why = master.loss or master.why or "soon"
-            raise _NoShareError(f"key server {self._server.id} has no share of the master key yet: {why}", asked_with)
+            raise _NoShareError(f"key server {self._server.id} has no share of the master key yet: {why}", rsa_digest)
         return answers
 
     def _part(self, release: Release, sealing: SealingKey, write: Callable[[bytes], bytes] = bytes) -> dict[str, Any]:
         answers = self._current(sealing.digest)
         return {"encrypted_partial_sig": sealing.seal(write(answers.part(release.app_id)))} | answers.common
 
-    def _reply(self, body: dict[str, Any], asked_with: str, status: int = 200) -> Response:
+    def _reply(self, body: dict[str, Any], rsa_digest: str = "", status: int = 200) -> Response:
         data = msgspec.json.encode(body)
-        signature = self._server.key.sign(signed_reply(data, asked_with)).signature
+        signature = self._server.key.sign(signed_reply(data, rsa_digest)).signature
         headers = {SIGNATURE_HEADER: to_base64(signature)}
         return Response(data, status, headers, "application/json")
 
@@ -275,11 +275,11 @@ class _Routes:
             raise ProofError(403, str(error)) from None
         except CmkmsError as error:
             raise ProofError(503, str(error)) from None
-        return self._reply({"operator": self._server.id, "number": new.number}, "")
+        return self._reply({"operator": self._server.id, "number": new.number})
 
     async def history(self, request: Request) -> Response:
         changes = self._server.published.changes(request.path_params["app_id"])
-        return self._reply({"operator": self._server.id, "changes": changes}, "")
+        return self._reply({"operator": self._server.id, "changes": changes})
 
     # ------------------------------------------------------------------------------------------------- for everybody
 
@@ -292,16 +292,16 @@ class _Routes:
             if server in known
         }
         body = answers.common | {"chain_id": self._server.chain_id, "is_active": True, "servers": servers}
-        return self._reply(body | eigenx.readable_key(operator, answers.epoch.group_key), "")
+        return self._reply(body | eigenx.readable_key(operator, answers.epoch.group_key))
 
     def _status(self) -> dict[str, Any]:
         server = self._server
-        reported = server.master.status() | {"operator": server.id, "chain": server.chain_id, "release": __version__}
-        reported |= {"loss": server.master.loss, "file": server.service.digest, "trouble": server.trouble}
-        return reported | {"time": int(time.time())}
+        status = server.master.status() | {"operator": server.id, "chain": server.chain_id, "release": __version__}
+        status |= {"loss": server.master.loss, "file": server.service.digest, "trouble": server.trouble}
+        return status | {"time": int(time.time())}
 
     async def status(self, _request: Request) -> Response:
-        return self._reply(self._status(), "")
+        return self._reply(self._status())
 
     async def page(self, _request: Request) -> Response:
         counts = {f"requests {result}": count for result, count in self._metrics.counts().items()}
@@ -342,15 +342,15 @@ class _Routes:
         self._metrics.count(path, status)
         if self._refusals.should_log((path, address, str(error)), time.monotonic()):
             _log.info("refused", path=path, address=address, reason=str(error))
-        if isinstance(error, _NoShareError) and error.asked_with:
-            return self._reply({"operator": self._server.id, "error": str(error)}, error.asked_with, status)
+        if isinstance(error, _NoShareError) and error.rsa_digest:
+            return self._reply({"operator": self._server.id, "error": str(error)}, error.rsa_digest, status)
         headers = {"retry-after": str(error.seconds)} if isinstance(error, _BusyError) else None
         return JSONResponse({"error": str(error)}, status, headers)
 
-    async def find_nothing(self, _request: Request, error: Exception) -> Response:
+    async def not_found(self, _request: Request, error: Exception) -> Response:
         status = error.status_code if isinstance(error, HTTPException) else 500
-        is_there = status == _WRONG_METHOD
-        why = "this path takes another method" if is_there else "no such path; applications ask POST /secrets"
+        is_path = status == HTTPStatus.METHOD_NOT_ALLOWED
+        why = "this path takes another method" if is_path else "no such path; applications ask POST /secrets"
         return JSONResponse({"error": why}, status)
 
 
@@ -403,13 +403,13 @@ def _read(form: type[_T], data: bytes) -> _T:
 
 
 async def _attested(
-    server: Server, asked: _Asked, releases: Sequence[Release], sealing: SealingKey
+    server: Server, query: _SecretsRequest, releases: Sequence[Release], sealing: SealingKey
 ) -> tuple[Release, str]:
     """Check the proof of an application, and return its release and the method. Raises ProofError."""
     is_trial = server.chain_id == TRIAL_CHAIN
-    method = eigenx.METHODS.get(asked.attestation_method, asked.attestation_method) or ("none" if is_trial else "jwt")
+    method = eigenx.METHODS.get(query.attestation_method, query.attestation_method) or ("none" if is_trial else "jwt")
     try:
-        attestation = from_base64(asked.attestation)
+        attestation = from_base64(query.attestation)
     except ValueError:
         raise ProofError(400, "attestation: expected base64") from None
     match method:
@@ -417,9 +417,9 @@ async def _attested(
             release = await check_token(server.service.tokens, server.token_keys, releases, attestation, sealing)
         case "challenge":
             signed = _read(_Challenge, attestation)
-            if not isinstance(asked.attest_time, int):
+            if not isinstance(query.attest_time, int):
                 raise ProofError(400, "attest_time: expected whole Unix seconds, as they are signed")
-            release = check_challenge(releases, signed.image_digest, asked.attest_time, sealing, signed)
+            release = check_challenge(releases, signed.image_digest, query.attest_time, sealing, signed)
         case "none" if is_trial:
             release = check_unproven(releases, attestation)
         case "none":

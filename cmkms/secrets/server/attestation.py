@@ -17,9 +17,7 @@ from typing import Any, Final
 import httpx
 import jwt
 from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.asymmetric import padding
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
-from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from jwt.utils import base64url_decode
 from msgspec import Struct
@@ -33,6 +31,7 @@ from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.secrets.config import TokenRules
 from cmkms.secrets.encoding import decoded, from_base64, image_digest, statement, to_base64
+from cmkms.secrets.encryption import RSA_PADDING
 from cmkms.secrets.http_client import fetch
 from cmkms.secrets.releases import Release
 from cmkms.secrets.toml_tables import file_version
@@ -46,7 +45,7 @@ _RSA_BITS: Final = (2048, 8192)
 _MAX_JWKS_BYTES: Final = 256 * 1024
 _JWKS_SECONDS: Final = 600.0
 """Issuers publish a new key hours before they use it."""
-_JWKS_AGAIN_SECONDS: Final = 30.0
+_JWKS_RETRY_SECONDS: Final = 30.0
 _JWKS_ANSWER_SECONDS: Final = 5.0
 _LEEWAY_SECONDS: Final = 60
 """The accepted difference to the issuer's clock."""
@@ -87,9 +86,8 @@ class SealingKey:
 
     def seal(self, secret: bytes) -> str:
         """Encrypt with RSA-OAEP and SHA-256, and return base64. Raises ProofError."""
-        form = padding.OAEP(padding.MGF1(SHA256()), SHA256(), None)
         try:
-            return to_base64(self._key.encrypt(secret, form))
+            return to_base64(self._key.encrypt(secret, RSA_PADDING))
         except ValueError:
             raise ProofError(400, "rsa_pubkey_tmp: this key cannot encrypt. Make another one") from None
 
@@ -115,10 +113,10 @@ def check_challenge(releases: Sequence[Release], digest: str, at: int, sealing: 
     key, signature = (decoded(from_base64, text) for text in (signed.public_key, signed.signature))
     if not verify(key, statement(app_id, digest, at, sealing.digest), signature):
         raise ProofError(401, "the signature does not fit public_key, application, time and rsa_pubkey_tmp")
-    naming = [release for release in releases if key in release.keys]
-    if not naming:
+    with_key = [release for release in releases if key in release.keys]
+    if not with_key:
         raise ProofError(403, f"the release of {app_id} does not name this public_key")
-    return _released(naming, digest) if digest else naming[-1]
+    return _release_for(with_key, digest) if digest else with_key[-1]
 
 
 def check_unproven(releases: Sequence[Release], attestation: bytes) -> Release:
@@ -129,10 +127,10 @@ def check_unproven(releases: Sequence[Release], attestation: bytes) -> Release:
         content = None
     # `ImageDigest` is the name in the EigenX KMS (docs/secrets/EIGENX.md).
     digest = (content.get("image_digest") or content.get("ImageDigest")) if isinstance(content, dict) else None
-    return _released(releases, digest) if digest else releases[-1]
+    return _release_for(releases, digest) if digest else releases[-1]
 
 
-def _released(releases: Sequence[Release], digest: Any) -> Release:
+def _release_for(releases: Sequence[Release], digest: Any) -> Release:
     wanted = image_digest(digest) if isinstance(digest, str) else ""
     for release in releases:
         if release.image_digest == wanted:
@@ -153,49 +151,49 @@ class TokenKeys:
 
     def __init__(self, http: httpx.AsyncClient, clock: Callable[[], float] = time.monotonic) -> None:
         self._http, self._clock = http, clock
-        self._turn = asyncio.Lock()
-        self._kept: tuple[str, _Keys] = "", {}
-        self._asked_at = float("-inf")
-        self._file_seen: object = None
+        self._lock = asyncio.Lock()
+        self._cached: tuple[str, _Keys] = "", {}
+        self._fetched_at = float("-inf")
+        self._file_version: object = None
         self._repeats = RepeatFilter()
         self.trouble = ""
         """Set while the last good keys are in use."""
 
     async def get(self, rules: TokenRules, key_id: object, algorithm: object) -> jwt.PyJWK:
-        for patience in (_JWKS_SECONDS, _JWKS_AGAIN_SECONDS):
-            if key := (await self._read(rules, patience)).get((key_id, algorithm)):
+        for max_age in (_JWKS_SECONDS, _JWKS_RETRY_SECONDS):
+            if key := (await self._read(rules, max_age)).get((key_id, algorithm)):
                 return key
         raise ProofError(401, f"attestation: signed by a key that {rules.jwks} does not have")
 
     async def check(self, rules: TokenRules) -> None:
         await self._read(rules, 0)
 
-    async def _read(self, rules: TokenRules, patience: float) -> _Keys:
-        """Return the keys of the file, or those that were fetched at most `patience` seconds ago."""
+    async def _read(self, rules: TokenRules, max_age: float) -> _Keys:
+        """Return the keys of the file, or those that were fetched at most `max_age` seconds ago."""
         where = rules.jwks
-        async with self._turn:
-            known = self._kept[1] if self._kept[0] == where else {}
-            now, seen = self._clock(), "" if "://" in where else file_version(Path(where))
-            if known and (self._file_seen == seen if seen else now - self._asked_at < patience):
-                return known
-            self._asked_at, self._file_seen = now, seen
+        async with self._lock:
+            cached = self._cached[1] if self._cached[0] == where else {}
+            now, version = self._clock(), "" if "://" in where else file_version(Path(where))
+            if cached and (self._file_version == version if version else now - self._fetched_at < max_age):
+                return cached
+            self._fetched_at, self._file_version = now, version
             try:
                 keys = _usable(read_json(normalise_utf8(await self._load(where))))
             except (CmkmsError, OSError, ValueError) as error:
                 why = f"the keys of {rules.issuer} cannot be read from {where}: {error}"
-                if not known:
+                if not cached:
                     raise ProofError(503, why) from None
                 self.trouble = "the token issuer's keys cannot be read, and the last good ones hold"
                 if self._repeats.should_log(str(error), now):
                     _log.warning("the last good keys still hold", reason=why)
-                return known
-            self._kept, self.trouble = (where, keys), ""
+                return cached
+            self._cached, self.trouble = (where, keys), ""
             return keys
 
     async def _load(self, where: str) -> bytes:
         if "://" not in where:
             return read_bounded(Path(where), _MAX_JWKS_BYTES)
-        answer = await fetch(self._http, "GET", where, most=_MAX_JWKS_BYTES, seconds=_JWKS_ANSWER_SECONDS)
+        answer = await fetch(self._http, "GET", where, max_bytes=_MAX_JWKS_BYTES, seconds=_JWKS_ANSWER_SECONDS)
         if answer.status != httpx.codes.OK:
             raise ValueError(f"HTTP status {answer.status}")
         return answer.body
@@ -252,15 +250,15 @@ async def check_token(
     if rules is None:
         raise ProofError(400, "attestation_method jwt: the file here has no [jwt], so no token is accepted")
     claims = await _claims(rules, keys, attestation)
-    if sealing.digest not in _several(claims.get("eat_nonce", claims.get("nonce", ()))):
+    if sealing.digest not in _as_set(claims.get("eat_nonce", claims.get("nonce", ()))):
         raise ProofError(401, "attestation: its nonce (eat_nonce) is not the SHA-256 of rsa_pubkey_tmp")
     if "dbgstat" in claims and claims["dbgstat"] not in _NO_DEBUGGER:
         raise ProofError(403, "attestation: of a machine that can be debugged (dbgstat)")
     app_id = releases[-1].app_id
     if claims.get("app_id", app_id) != app_id:
         raise ProofError(403, f"attestation: of the application {claims['app_id']}, not of {app_id}")
-    release = _released(releases, claims.get("image_digest") or _claim(claims, "submods.container.image_digest"))
-    is_supported = claims.get("swname") != _SPACE or _SUPPORTED in _several(_claim(claims, _SUPPORT))
+    release = _release_for(releases, claims.get("image_digest") or _claim(claims, "submods.container.image_digest"))
+    is_supported = claims.get("swname") != _SPACE or _SUPPORTED in _as_set(_claim(claims, _SUPPORT))
     if not is_supported and _SUPPORT not in release.claims and _unsupported.should_log(app_id, time.monotonic()):
         _log.warning(
             f"let in on an image of Google that is not {_SUPPORTED}; to refuse it, have claims in its release name "
@@ -268,13 +266,13 @@ async def check_token(
             app=app_id,
         )
     for name, value in release.claims.items():
-        wanted, found = _several(value), _claim(claims, name)
-        if wanted and not (wanted <= _several(found) if isinstance(found, list) else found in wanted):
+        wanted, found = _as_set(value), _claim(claims, name)
+        if wanted and not (wanted <= _as_set(found) if isinstance(found, list) else found in wanted):
             raise ProofError(403, f"attestation: {name} is not {', '.join(sorted(wanted))}, as {app_id} wants it")
     return release
 
 
-def _several(value: Any) -> set[str]:
+def _as_set(value: Any) -> set[str]:
     return {one for one in ([value] if isinstance(value, str) else value or ()) if isinstance(one, str)}
 
 

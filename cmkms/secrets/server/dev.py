@@ -20,7 +20,7 @@ from cmkms.secrets.server.key_server import Options, run
 from cmkms.secrets.toml_tables import file_version
 
 _MAX_ENV_BYTES: Final = 1024 * 1024
-_LOOK_SECONDS: Final = 0.5
+_POLL_SECONDS: Final = 0.5
 
 
 def serve_here(folder: Path, app_id: str, env_file: Path, port: int) -> int:
@@ -42,20 +42,20 @@ class _Release:
         self.config = folder / "kms.toml"
         self._app_id, self._env_file, self._port = app_id, env_file, port
 
-    def write(self, sealed: str = "") -> None:
+    def write(self, encrypted: str = "") -> None:
         """Write the file. The application waits while there are no secrets."""
         url = f"http://127.0.0.1:{self._port}"
         text = f'[[operator]]\nid = 1\nurl = "{url}"\n'
-        if sealed:
+        if encrypted:
             text += f"[[release]]\napp_id = {json.dumps(self._app_id, ensure_ascii=False)}\n"
-            text += f'image_digest = "on the own machine"\nencrypted_env = "{sealed}"\n'
+            text += f'image_digest = "on the own machine"\nencrypted_env = "{encrypted}"\n'
         write_durably(self.config, text.encode())
 
     def follow(self) -> None:
         """Encrypt the secrets after each change of their file, and log how to get them, or what is wrong."""
-        client, taken, trouble = KMSClient(config=self.config), object(), ""
+        client, served, trouble = KMSClient(config=self.config), object(), ""
         while True:
-            if (seen := file_version(self._env_file)) != taken:
+            if (version := file_version(self._env_file)) != served:
                 try:
                     content = read_bounded(self._env_file, _MAX_ENV_BYTES)
                     count = len(read_environment(content))
@@ -64,7 +64,7 @@ class _Release:
                     if trouble != (trouble := str(error)):
                         self._log.warning("the secrets are not taken", file=str(self._env_file), reason=trouble)
                 else:
-                    taken, trouble = seen, ""
-                    words = "cmkms", "kms-client", "run", "--config", str(self.config), "--app-id", self._app_id
-                    self._log.info("the secrets are served", variables=count, start=f"{shlex.join(words)} PROGRAM")
-            time.sleep(_LOOK_SECONDS)
+                    served, trouble = version, ""
+                    command = "cmkms", "kms-client", "run", "--config", str(self.config), "--app-id", self._app_id
+                    self._log.info("the secrets are served", variables=count, start=f"{shlex.join(command)} PROGRAM")
+            time.sleep(_POLL_SECONDS)

@@ -54,10 +54,10 @@ async def diagnose_issuer(service: Service, ca_file: Path | None) -> Finding | N
 
 
 def diagnose_servers(reported: Mapping[str, ServerStatus | str], service: Service) -> Iterator[Finding]:
-    standings = {url: standing for url, standing in reported.items() if isinstance(standing, ServerStatus)}
-    for url, standing in reported.items():
-        yield _server(url, standing, service)
-    if others := [standing.operator for standing in standings.values() if standing.file not in {"", service.digest}]:
+    statuses = {url: status for url, status in reported.items() if isinstance(status, ServerStatus)}
+    for url, status in reported.items():
+        yield _server(url, status, service)
+    if others := [status.operator for status in statuses.values() if status.file not in {"", service.digest}]:
         text = f"key server {', '.join(others)} has another file than this one: copy the same file to all"
         yield Finding("bad", "files", f"{text}. While files differ, applications may get no secrets")
     having, needed = count_shares(reported)
@@ -73,29 +73,29 @@ def diagnose_servers(reported: Mapping[str, ServerStatus | str], service: Servic
 
 def count_shares(reported: Mapping[str, ServerStatus | str]) -> tuple[int, int]:
     """Return how many key servers have a share, and how many an application with this list needs."""
-    standings = [standing for standing in reported.values() if isinstance(standing, ServerStatus)]
-    thresholds = Counter(standing.threshold for standing in standings if standing.epoch)
+    statuses = [status for status in reported.values() if isinstance(status, ServerStatus)]
+    thresholds = Counter(status.threshold for status in statuses if status.epoch)
     having = thresholds.total()
-    needed = needed_answers(len(reported), len(standings) - having)
+    needed = needed_answers(len(reported), len(statuses) - having)
     return having, max(needed, *(threshold for threshold, _ in thresholds.most_common(1)), 1)
 
 
-def _server(url: str, reported: ServerStatus | str, service: Service) -> Finding:
-    if isinstance(reported, str):
-        return Finding("bad", url, f"{reported}. Is `cmkms kms-server` running there, and does its port let others in?")
-    who = f"key server {reported.operator}"
-    if reported.loss or not reported.epoch:
+def _server(url: str, status: ServerStatus | str, service: Service) -> Finding:
+    if isinstance(status, str):
+        return Finding("bad", url, f"{status}. Is `cmkms kms-server` running there, and does its port let others in?")
+    name = f"key server {status.operator}"
+    if status.loss or not status.epoch:
         return Finding(
-            "bad", url, f"{who} has no share: {reported.loss or reported.why or 'it will have one in a moment'}"
+            "bad", url, f"{name} has no share: {status.loss or status.why or 'it will have one in a moment'}"
         )
-    if reported.trouble:
-        return Finding("doubt", url, f"{who}: {reported.trouble}")
-    if reported.apart > _CLOCK_SECONDS:
+    if status.trouble:
+        return Finding("doubt", url, f"{name}: {status.trouble}")
+    if status.apart > _CLOCK_SECONDS:
         return Finding(
-            "bad", url, f"{who}: its clock and this one differ by {duration(reported.apart)}. Run chrony on both"
+            "bad", url, f"{name}: its clock and this one differ by {duration(status.apart)}. Run chrony on both"
         )
-    age = max(0, time.time() - reported.since)
+    age = max(0, time.time() - status.since)
     if age > _RENEWALS * service.interval:
-        why = reported.why or f"its log says why ({', '.join(f'{it} {has}' for it, has in reported.holders.items())})"
-        return Finding("doubt", url, f"{who}: the shares are {duration(age)} old and were to be renewed: {why}")
-    return Finding("good", url, f"{who} has a share, {duration(age)} old; cmkms {reported.release}")
+        why = status.why or f"its log says why ({', '.join(f'{it} {has}' for it, has in status.holders.items())})"
+        return Finding("doubt", url, f"{name}: the shares are {duration(age)} old and were to be renewed: {why}")
+    return Finding("good", url, f"{name} has a share, {duration(age)} old; cmkms {status.release}")

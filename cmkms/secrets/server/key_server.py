@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from http import HTTPStatus
 from pathlib import Path
 from shlex import join
 from typing import Final
@@ -55,16 +56,15 @@ from cmkms.signing.shares.recipients import SharingPorts
 from cmkms.signing.shares.shamir import usual_threshold
 
 _PORT: Final = 8000
-_OK: Final = 200
 _TICK_SECONDS: Final = 0.2
 _ASK_SECONDS: Final = 5.0
 """During a session of many key servers, an answer takes a second or two."""
-_AGAIN_SECONDS: Final = 1.0
-_CALM_SECONDS: Final = 1.0
+_RETRY_SECONDS: Final = 1.0
+_IDLE_SECONDS: Final = 1.0
 """The pause after an answer without messages, while no shares are being made."""
-_REFUSED_SECONDS: Final = 5.0
+_RELOAD_SECONDS: Final = 5.0
 """The pause before the next attempt to load a wrong file."""
-_PASS_ON_SECONDS: Final = 2.0
+_FORWARD_SECONDS: Final = 2.0
 EXCHANGE_SECONDS: Final = 30.0
 """The longest life of a connection. Clients wait as long, because earlier retries would make a slow server slower."""
 _REGISTRY_SECONDS: Final = 10.0
@@ -121,12 +121,10 @@ def run(options: Options, create_app: Callable[[Server], ASGIApp]) -> int:
         raise UnavailableError(
             f"{home.path}: another kms-server uses this folder. Stop it, or choose another --home"
         ) from None
-    try:
+    with lock:
         server = Server(options, home, log)
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             return runner.run(server.serve(create_app(server)))
-    finally:
-        lock.close()
 
 
 def _open_home(options: Options) -> Home:
@@ -184,8 +182,7 @@ class Server:
         self.id, self.chain_id = str(options.node_id), options.chain_id
         self.key = _read_key(options, home)
         self._options, self._home, self._log = options, home, log
-        self._known_file = home.key_servers_file
-        self._file_seen: object = None
+        self._file_versions: object = None
         self._next_reload_at = math.inf
         """When to load the file again, even without a change."""
         self._refusals, self._disk_trouble = RepeatFilter(), RepeatFilter()
@@ -202,8 +199,8 @@ class Server:
             own = _entry(options, self.key, f"http://HOST:{options.address(None).port}")
             raise ConfigError(f"{error}\nThe entry of this server:\n{own}") from None
         self._by_developers = self.published.releases(self.service.developers)
-        self._kept: Mapping[str, Operator] = self._read_known()
-        self.known_operators: Mapping[str, Operator] = {**self._kept, **self.service.operators}
+        self._saved: Mapping[str, Operator] = self._read_known()
+        self.known_operators: Mapping[str, Operator] = {**self._saved, **self.service.operators}
         ports = SharingPorts(self._send, time.monotonic, time.time, os.urandom, log)
         store = open_shares(home, self.id, options.passphrase)
         self.master = MasterKey(
@@ -218,8 +215,8 @@ class Server:
         self._http = new_http(options.ca_file)
         self.token_keys = TokenKeys(self._http)
         self._links: dict[str, Link] = {}
-        self._asking: dict[str, asyncio.Task[None]] = {}
-        self._objections: dict[str, RepeatFilter] = {}
+        self._polls: dict[str, asyncio.Task[None]] = {}
+        self._peer_errors: dict[str, RepeatFilter] = {}
         self._stop, self._is_listed = asyncio.Event(), asyncio.Event()
         """`_is_listed`: the key servers are known."""
         self._exit_code = 0
@@ -229,13 +226,13 @@ class Server:
         """What does not work, though applications are served. It names no application: everybody can read it."""
         return "; ".join([*self._troubles.values(), *filter(None, [self.token_keys.trouble])])
 
-    def _trouble(self, of: str, what: str) -> None:
-        if what:
-            self._troubles.setdefault(of, f"{what}, since {time.strftime('%Y-%m-%d %H:%M', time.gmtime())} UTC")
+    def _trouble(self, source: str, trouble: str) -> None:
+        if trouble:
+            self._troubles.setdefault(source, f"{trouble}, since {time.strftime('%Y-%m-%d %H:%M', time.gmtime())} UTC")
         else:
-            self._troubles.pop(of, None)
+            self._troubles.pop(source, None)
 
-    # ------------------------------------------------------------------------------------------- what the file says
+    # -------------------------------------------------------------------------------------------------- the shared file
 
     def _read_service(self) -> Service:
         service = read_service(self._options.config, self.chain_id)
@@ -257,12 +254,12 @@ class Server:
             )
         return service
 
-    def _judge(self, service: Service) -> Service:
+    def _accept_changes(self, service: Service) -> Service:
         """Return the accepted part of a changed file, and log new developers' keys that are not accepted."""
-        service, held = self._developers.judge(service, self.service)
+        service, refused = self._developers.judge(service, self.service)
         wrong = "a developer has another key in the file than before (the log shows whose)"
-        self._trouble("developers", wrong if held else "")
-        for app in held:
+        self._trouble("developers", wrong if refused else "")
+        for app in refused:
             accept = "cmkms", "kms-server", "accept-developer", "--config", str(self._options.config)
             where = "--chain-id", str(self.chain_id), "--home", str(self._home.path)
             self._log.error(
@@ -276,18 +273,18 @@ class Server:
     def _reload_file(self) -> None:
         """Load a changed file. A wrong file changes nothing."""
         watched = *self.service.files, self._developers.path
-        seen, now = [file_version(path) for path in watched], time.monotonic()
-        if seen == self._file_seen and now < self._next_reload_at:
+        versions, now = [file_version(path) for path in watched], time.monotonic()
+        if versions == self._file_versions and now < self._next_reload_at:
             return
-        if seen != self._file_seen:
+        if versions != self._file_versions:
             self._refusals.resolve()
-        is_first, last = self._file_seen is None, self.service
-        self._file_seen, self._next_reload_at = seen, math.inf
+        is_first, last = self._file_versions is None, self.service
+        self._file_versions, self._next_reload_at = versions, math.inf
         try:
-            self.service = self._judge(self._read_service())
+            self.service = self._accept_changes(self._read_service())
         except CmkmsError as error:
             # The mistake may be in a second file, which is not watched yet.
-            self._next_reload_at = now + _REFUSED_SECONDS
+            self._next_reload_at = now + _RELOAD_SECONDS
             self._trouble("file", _FILE_REFUSED)
             if self._refusals.should_log(str(error), now):
                 self._log.error("the changed file is not taken; the last good one still applies", reason=str(error))
@@ -306,38 +303,38 @@ class Server:
 
     def publish(self, new: Publication) -> None:
         """Accept releases from their developer. Raises CmkmsError."""
-        if self.published.take(new, self.service):
+        if self.published.accept(new, self.service):
             self._by_developers = self.published.releases(self.service.developers)
             self._log.info("a developer has changed the releases", app=new.app_id, number=new.number)
 
     async def _forward_releases(self) -> None:
         while True:
             for other in [server for server in self.service.operators.values() if server.id != self.id]:
-                reported = self._forwarded.setdefault(other.id, set())
+                sent = self._forwarded.setdefault(other.id, set())
                 for release in self.published.newest:
-                    if (release.app_id, release.number) not in reported:
+                    if (release.app_id, release.number) not in sent:
                         # A server may refuse until it has the file with the developer's key.
                         with suppress(UnavailableError, PeerError):
                             await self._fetch("POST", f"{other.url}/releases", msgspec.json.encode(release))
-                            reported.add((release.app_id, release.number))
-            await asyncio.sleep(_PASS_ON_SECONDS)
+                            sent.add((release.app_id, release.number))
+            await asyncio.sleep(_FORWARD_SECONDS)
 
     def _read_known(self) -> dict[str, Operator]:
         """Return all key servers that were ever listed. A removed server may still be needed for a renewal."""
         try:
-            listed = read_json(read_bounded(self._known_file, _MAX_KNOWN_BYTES))
+            listed = read_json(read_bounded(self._home.key_servers_file, _MAX_KNOWN_BYTES))
             return {number: Operator(number, url, bytes.fromhex(key)) for number, (url, key) in listed.items()}
         except (OSError, ValueError, TypeError, AttributeError, CmkmsError):
             return {}
 
-    def _keep_known(self) -> None:
+    def _save_known(self) -> None:
         known = self.known_operators = {**self.known_operators, **self.service.operators}
-        if known == self._kept and not is_missing(self._known_file):
+        if known == self._saved and not is_missing(self._home.key_servers_file):
             return
-        data = {number: (it.url, it.public_key.hex()) for number, it in known.items()}
+        data = {number: (server.url, server.public_key.hex()) for number, server in known.items()}
         try:
-            write_durably(self._known_file, json.dumps(data).encode())
-            self._kept = known
+            write_durably(self._home.key_servers_file, json.dumps(data).encode())
+            self._saved = known
             self._trouble("disk", "")
         except DiskError as error:
             self._trouble("disk", "its disk cannot be written")
@@ -351,13 +348,12 @@ class Server:
         loop.set_exception_handler(loop_exception_handler(self._log, self._fatal))
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)
-        is_trial = self.chain_id == TRIAL_CHAIN
-        http = HttpServer(app, _room(), EXCHANGE_SECONDS)
+        http = HttpServer(app, _raise_file_limit(), EXCHANGE_SECONDS)
         address = await http.start(await listen(self._options.address(self.service.operators.get(self.id))))
         self._log.info(
             "kms-server is up", id=self.id, http=str(address), chain=self.chain_id, home=str(self._home.path)
         )
-        if is_trial:
+        if self.chain_id == TRIAL_CHAIN:
             self._log.warning(
                 "chain 31337 is for trials only: attestations are not checked, and the keys of the servers are public"
             )
@@ -369,7 +365,7 @@ class Server:
             self._is_listed.set()
         await self._stop.wait()
         notify("STOPPING=1")
-        await end_jobs([*jobs, *self._asking.values()])
+        await end_jobs([*jobs, *self._polls.values()])
         await http.stop()
         await self._http.aclose()
         return self._exit_code
@@ -397,13 +393,13 @@ class Server:
         self._check_override()
         while True:
             self._reload_file()
-            self._keep_known()
+            self._save_known()
             self.master.recovery_key = self.service.recovery_key
-            self.master.look(self.service.operators, self.service.interval)
+            self.master.tick(self.service.operators, self.service.interval)
             callers = {caller for caller, link in self._links.items() if link.is_unknown}
             for server in (self.master.others | callers) & {*self.known_operators}:
-                if server not in self._asking:
-                    self._asking[server] = begin_job(self._ask(self.known_operators[server]), self._fatal)
+                if server not in self._polls:
+                    self._polls[server] = begin_job(self._poll(self.known_operators[server]), self._fatal)
             await asyncio.sleep(_TICK_SECONDS)
 
     async def _follow_registry(self) -> None:
@@ -425,16 +421,16 @@ class Server:
                 self._is_listed.set()
                 if self.id in listed and listed[self.id].public_key != bytes(self.key.verify_key):
                     self._log.error("the registry has another public key for this key server", id=self.id)
-            await asyncio.sleep(_REGISTRY_SECONDS if listed else _AGAIN_SECONDS)
+            await asyncio.sleep(_REGISTRY_SECONDS if listed else _RETRY_SECONDS)
 
     async def _watch_for_loss(self) -> None:
         """Log a lost key again and again. A server without a share asks the others."""
         while True:
             if self.master.current is None:
-                reported = await asyncio.gather(*(self._ask_loss(server) for server in self.service.operators.values()))
+                statuses = await asyncio.gather(*(self._ask_loss(server) for server in self.service.operators.values()))
                 # One wrong server must not cause an alarm, so all servers with a share must agree.
-                having = [standing for standing in reported if standing is not None and standing.epoch]
-                self.master.told_loss = having[0].loss if all(standing.loss for standing in having) and having else ""
+                having = [status for status in statuses if status is not None and status.epoch]
+                self.master.reported_loss = having[0].loss if all(status.loss for status in having) and having else ""
             if loss := self.master.loss:
                 self._log.error(loss)
             await asyncio.sleep(_LOSS_SECONDS)
@@ -459,39 +455,39 @@ class Server:
     def answer(self, question: Question) -> Answer:
         return self._link(question.sender).answer(question)
 
-    async def _ask(self, operator: Operator) -> None:
+    async def _poll(self, operator: Operator) -> None:
         """Ask another key server once, and wait for the next time."""
         try:
-            await asyncio.sleep(await self._talk(operator, self._link(operator.id)))
+            await asyncio.sleep(await self._exchange(operator, self._link(operator.id)))
         finally:
-            del self._asking[operator.id]
+            del self._polls[operator.id]
 
-    async def _talk(self, operator: Operator, link: Link) -> float:
+    async def _exchange(self, operator: Operator, link: Link) -> float:
         """Ask another key server for messages. Return how long to wait before the next question."""
         question = link.ask(self.chain_id, self.id, operator.id)
         path = "reshare/share" if self.master.key else "dkg/share"
         try:
-            reported = await self._fetch("POST", f"{operator.url}/{path}", question.seal(self.key))
-            answer = question.open_answer(operator, reported)
+            body = await self._fetch("POST", f"{operator.url}/{path}", question.seal(self.key))
+            answer = question.open_answer(operator, body)
             link.receive(answer)
         except PeerError as error:
-            if self._objections.setdefault(operator.id, RepeatFilter()).should_log(str(error), time.monotonic()):
+            if self._peer_errors.setdefault(operator.id, RepeatFilter()).should_log(str(error), time.monotonic()):
                 self._log.warning("another key server refuses", operator=operator.id, reason=str(error))
         except UnavailableError as error:
             self._log.debug("no answer", operator=operator.id, reason=str(error))
         else:
-            return 0.0 if answer.messages or self.master.under_way else _CALM_SECONDS
+            return 0.0 if answer.messages or self.master.under_way else _IDLE_SECONDS
         link.reset()
-        return _AGAIN_SECONDS
+        return _RETRY_SECONDS
 
     async def _fetch(self, method: str, url: str, data: bytes | None = None) -> bytes:
-        answer = await fetch(self._http, method, url, most=MAX_ANSWER_BYTES, seconds=_ASK_SECONDS, content=data)
-        if answer.status != _OK:
+        answer = await fetch(self._http, method, url, max_bytes=MAX_ANSWER_BYTES, seconds=_ASK_SECONDS, content=data)
+        if answer.status != HTTPStatus.OK:
             raise PeerError(_reason(answer.body) or f"HTTP status {answer.status}")
         return answer.body
 
 
-def _room() -> int:
+def _raise_file_limit() -> int:
     """Raise the limit of open files, and return the largest number of connections."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _CONNECTIONS + _OTHER_FILES

@@ -23,16 +23,16 @@ from cmkms.secrets.config import Operator
 
 MAX_QUESTION_BYTES: Final = 256
 MAX_ANSWER_BYTES: Final = 256 * 1024
-_AT_ONCE: Final = 8
+_BATCH: Final = 8
 """Messages in one answer."""
 _MAX_MESSAGE_BYTES: Final = 31 * 1024
 """A plan for 64 key servers takes half of it."""
-_KEPT: Final = 64
+_MAX_QUEUED: Final = 64
 """Messages that are kept for a key server that does not ask. A session has four for each server."""
 
 _SIGNATURE_BYTES: Final = 64
 _NAME_BYTES: Final = 16
-_NOTHING: Final = bytes(_NAME_BYTES)
+_NO_LINK: Final = bytes(_NAME_BYTES)
 
 
 class Question(Struct, frozen=True):
@@ -51,15 +51,15 @@ class Question(Struct, frozen=True):
 
     def seal_answer(self, key: SigningKey, answer: Answer) -> bytes:
         data = ANSWER.write(answer)
-        return key.sign(self._answered(data)).signature + data
+        return key.sign(self._signed_part(data)).signature + data
 
     def open_answer(self, operator: Operator, data: bytes) -> Answer:
         """Return the answer of a key server. Raises PeerError if it is from another server, or to another question."""
         signature, answer = data[:_SIGNATURE_BYTES], data[_SIGNATURE_BYTES:]
-        _check(operator, self._answered(answer), signature)
+        _check(operator, self._signed_part(answer), signature)
         return ANSWER.unpack(answer, "an answer")
 
-    def _answered(self, data: bytes) -> bytes:
+    def _signed_part(self, data: bytes) -> bytes:
         return b"cmkms kms answer v2" + hashlib.sha256(_QUESTION.write(self)).digest() + data
 
 
@@ -86,7 +86,7 @@ class Answer(Struct, frozen=True):
 
     link: Annotated[bytes, exactly(_NAME_BYTES)]
     first: Annotated[int, U64]
-    messages: Annotated[tuple[bytes, ...], Many("B", _AT_ONCE, Sized[bytes]("H", _MAX_MESSAGE_BYTES))]
+    messages: Annotated[tuple[bytes, ...], Many("B", _BATCH, Sized[bytes]("H", _MAX_MESSAGE_BYTES))]
 
 
 ANSWER: Final = Record(Answer)
@@ -99,17 +99,17 @@ class Link:
         """`handle` receives the other's messages while the link is up."""
         self._up, self._down, self._handle = up, down, handle
         self._name = os.urandom(_NAME_BYTES)
-        self._their_name = _NOTHING
+        self._their_name = _NO_LINK
         self._received = 0
-        self._waiting = deque[bytes](maxlen=_KEPT)
+        self._queue = deque[bytes](maxlen=_MAX_QUEUED)
         self._sent = 0
         self.is_unknown = False
         """Whether the other server does not know this link yet. It gets no messages until this server asks it, too."""
 
     def send(self, data: bytes) -> None:
         """Keep a message until the other server asks. It is lost while the link is down."""
-        if self._their_name != _NOTHING:
-            self._waiting.append(data)
+        if self._their_name != _NO_LINK:
+            self._queue.append(data)
             self._sent += 1
 
     def ask(self, chain_id: int, sender: str, recipient: str) -> Question:
@@ -119,11 +119,11 @@ class Link:
     def answer(self, question: Question) -> Answer:
         """Answer the other's question. A replayed question changes nothing."""
         self.is_unknown |= question.link != self._name
-        first = self._sent - len(self._waiting)
-        while question.link == self._name and self._waiting and first < question.received:
-            self._waiting.popleft()
+        first = self._sent - len(self._queue)
+        while question.link == self._name and self._queue and first < question.received:
+            self._queue.popleft()
             first += 1
-        return Answer(self._name, first, tuple(islice(self._waiting, _AT_ONCE)))
+        return Answer(self._name, first, tuple(islice(self._queue, _BATCH)))
 
     def receive(self, answer: Answer) -> None:
         """Process the other's answer. Raises PeerError as `handle` does."""
@@ -139,12 +139,12 @@ class Link:
 
     def reset(self) -> None:
         """The other server does not answer. A new name of the link starts it again."""
-        if self._their_name != _NOTHING:
+        if self._their_name != _NO_LINK:
             self._name = os.urandom(_NAME_BYTES)
             self._end()
 
     def _end(self) -> None:
-        self._waiting.clear()
-        if self._their_name != _NOTHING:
-            self._their_name = _NOTHING
+        self._queue.clear()
+        if self._their_name != _NO_LINK:
+            self._their_name = _NO_LINK
             self._down()

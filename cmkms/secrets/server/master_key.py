@@ -57,7 +57,7 @@ class FileList(SavedPeers):
         self._override = threshold_override
 
     def threshold(self, count: int) -> int:
-        """See `SavedPeers.threshold`. An override counts if there are enough servers."""
+        """An override counts if there are enough servers."""
         return self._override if 0 < self._override <= count else usual_threshold(count)
 
     def threshold_among(self, count: int) -> int:
@@ -69,20 +69,20 @@ class FileList(SavedPeers):
         return usual if self._override == usual else max(min(usual, count - 1), usual_threshold(count))
 
     def unfit(self, members: tuple[str, ...]) -> str:  # noqa: ARG002
-        """See `SavedPeers.unfit`. A key server signs its messages with the key in the file."""
+        """A key server signs its messages with the key in the file."""
         return ""
 
     def takers(self, there: Iterable[str]) -> tuple[str, ...]:
-        """See `SavedPeers.takers`. A server with another file is not left out, but named and waited for."""
+        """A server with another file is not left out, but named and waited for."""
         connected = tuple(member for member in self.members if member in {*there})
         return connected if len(connected) > self.threshold_among(len(connected)) else self.members
 
     def agrees(self, member: str) -> bool:
-        """See `SavedPeers.agrees`. `MasterKey.objection` compares the thresholds."""
+        """`MasterKey.objection` compares the thresholds."""
         return member not in self.lists or self.lists[member].keys() == {*self.members}
 
     def objection_to(self, members: tuple[str, ...], needed: int) -> str:  # noqa: ARG002
-        """See `SavedPeers.objection_to`. Who may be left out: `MasterKey._takers`."""
+        """`MasterKey._takers` decides which servers may be left out."""
         if {*members} <= {*self.members}:
             return ""
         return f"the file of key server {self.me} lists {', '.join(self.members)}"
@@ -114,7 +114,7 @@ class MasterKey(Sharing):
         self._file = FileList(me, operators, store, threshold_override)
         super().__init__(KEY_NAME, self._file, store, ports, interval)
         self._make_at = ports.wall() // interval * interval + interval if make_at is None else make_at
-        self.told_loss = ""
+        self.reported_loss = ""
         """The `loss` that other key servers report. Only people use it."""
         self._answers: Answers | None = None
         # The operators may not know each other, so a removed server must not keep a useful share for another day.
@@ -127,13 +127,13 @@ class MasterKey(Sharing):
 
     @property
     def answers(self) -> Answers | None:
-        epoch = self._answered
+        epoch = self._serving_epoch
         if epoch is None or self._answers is None or self._answers.epoch is not epoch:
             self._answers = None if epoch is None else Answers(self._me, epoch)
         return self._answers
 
     @property
-    def _answered(self) -> Epoch | None:
+    def _serving_epoch(self) -> Epoch | None:
         """The epoch for answers: the newest one that enough servers use.
 
         If a key server fails during a renewal, some of the others already use the new shares, and some do not.
@@ -156,16 +156,16 @@ class MasterKey(Sharing):
         return {*self.listed.members, *holders} - {self._me} if is_concerned else set()
 
     def status(self) -> dict[str, Any]:
-        """See `Sharing.status`. `holders`: the state of each key server. `needed`: how many an application needs."""
+        """`holders`: the state of each key server. `needed`: how many an application needs."""
         having = () if self.current is None else self._held.having(self.current)
-        standings = {
+        states = {
             server: "has a share" if server in having else "has no share" if server in self._held.connected else "away"
             for server in sorted({*self.listed.members, *self.others})
         }
-        without = [standings[server] for server in self.listed.members].count("has no share")
+        without = [states[server] for server in self.listed.members].count("has no share")
         answers = needed_answers(len(self.listed.members), without)
         needed = 0 if self.current is None else max(self.current.threshold, answers)
-        return super().status() | {"holders": standings, "needed": needed}
+        return super().status() | {"holders": states, "needed": needed}
 
     @property
     def loss(self) -> str:
@@ -177,7 +177,7 @@ class MasterKey(Sharing):
         if not any(self._held.of(server) for server in connected):
             return "the master key is lost: nobody has a share of it, and no secret opens unless a lost disk is found"
         if not self._store.epochs:
-            return self.told_loss
+            return self.reported_loss
         having = {epoch.number: self._held.having(epoch) for epoch in self._store.epochs}
         others = {held.number for server in connected for held in self._held.of(server)} - {*having}
         if others or any(len(having[epoch.number]) >= epoch.threshold for epoch in self._store.epochs):
@@ -208,7 +208,7 @@ class MasterKey(Sharing):
         return f"it has no key yet, and takes one only if at least half have it, not {dealers} alone"
 
     def plan_first_shares(self) -> DealingPlan | str:
-        """See `Dealing.plan_first_shares`. After all are connected, it waits until `make_at`."""
+        """After all are connected, it waits until `make_at`."""
         if any(self._keys.values()):
             return f"the others have a key already: {self.joining}"
         plan = super().plan_first_shares()
@@ -220,7 +220,7 @@ class MasterKey(Sharing):
         return f"the key is made at {at}; with --dkg-at 0 it is made at once"
 
     def _takers(self) -> tuple[str, ...]:
-        """See `Dealing._takers`. A new key server does not wait for an offline one, if another can still fail.
+        """A new key server does not wait for an offline one, if another can still fail.
 
         A normal renewal needs all servers. Otherwise each failure would leave fewer shares.
         """
@@ -234,13 +234,13 @@ class MasterKey(Sharing):
         plan = super()._plan_next(takers := self._takers())
         return plan if isinstance(plan, str) else replace(plan, threshold=self._file.threshold_among(len(takers)))
 
-    def look(self, operators: Mapping[str, Operator], interval: float) -> None:
+    def tick(self, operators: Mapping[str, Operator], interval: float) -> None:
         """Continue the work, a few times in a second. `operators`: the holders; `interval`: between renewals (s)."""
         if {*operators} != {*self.listed.members}:
             self.hand_to(dict.fromkeys(operators, b""), self.listed.threshold(len(operators)))
         self.renew_seconds = interval
         self.run_periodic(self.listed.members)
-        if self._answers is not None and self._answers.epoch is not self._answered:
+        if self._answers is not None and self._answers.epoch is not self._serving_epoch:
             self._answers = None  # and with it an older share
         if self.current is not None:
             self._log_override(self.current)

@@ -56,7 +56,7 @@ class Metrics(Collector):
         return generate_latest(self._registry)
 
     def collect(self) -> Iterator[Metric]:
-        epoch, reported = self._master.current, self._master.status()
+        epoch, status = self._master.current, self._master.status()
         gauges = {
             "cmkms_kms_has_share": ("1 while this key server has a share of the master key.", epoch is not None),
             "cmkms_kms_key_lost": ("1 once too few shares of it are left anywhere.", bool(self._master.loss)),
@@ -68,11 +68,11 @@ class Metrics(Collector):
                 "Since the shares were made; 0 without one.",
                 0 if epoch is None else time.time() - epoch.since,
             ),
-            "cmkms_kms_renew_seconds": ("How often they are renewed.", reported["renew_seconds"]),
-            "cmkms_kms_shares_needed": ("Key servers with a share that an application needs.", reported["needed"]),
+            "cmkms_kms_renew_seconds": ("How often they are renewed.", status["renew_seconds"]),
+            "cmkms_kms_shares_needed": ("Key servers with a share that an application needs.", status["needed"]),
             "cmkms_kms_shares_connected": (
                 "Key servers with such a share that this one reaches, itself among them.",
-                [*reported["holders"].values()].count("has a share"),
+                [*status["holders"].values()].count("has a share"),
             ),
         }
         for name, (meaning, value) in gauges.items():
