@@ -78,7 +78,6 @@ _DASH: Final = re.compile("^[\u2010-\u2015\u2212]{1,2}(?=[a-z][a-z-]+(?:=|$))")
 _SWITCH: Final = re.compile(r"^(--)(allow-unsafe(?:-disk)?)=(?:(true|t|1)|false|f|0)$", re.IGNORECASE)
 """The Go CometKMS takes `=true` after these flags."""
 
-
 _FOREIGN_COMMANDS: Final = {
     ("softsign", "keygen"): ("tmkms", "cmkms key generate"),
     ("softsign",): ("tmkms", "cmkms import priv_validator_key.json --chain-id CHAIN --out DIR"),
@@ -120,20 +119,20 @@ class _Commands(TyperGroup):
         try:
             return super().main(*args, **more)
         except OSError as error:
-            if not (why := _why_here(error)):
+            if not (why := _explain_os_error(error)):
                 raise
             _report(why)
             sys.exit(EXIT_FAILED if error.errno in _TRANSIENT_ERRORS else EXIT_OPERATOR)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         plain = [_SWITCH.sub(_plain_switch, _DASH.sub("--", word)) for word in args]
-        return super().parse_args(ctx, _last_for_help([_ALIASES.get(word, word) for word in plain[:1]] + plain[1:]))
+        return super().parse_args(ctx, _resolve_alias(plain))
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Find the command, and load it. Raises OperatorError for a command of another program."""
         _refuse_foreign(args)
-        if args[0] not in _COMMANDS and (places := _places_of(args[0])):
-            raise OperatorError(f"{args[0]}: no such command; type {' or '.join(places)}")
+        if args[0] not in _COMMANDS and (commands := _commands_named(args[0])):
+            raise OperatorError(f"{args[0]}: no such command; type {' or '.join(commands)}")
         name, _, rest = super().resolve_command(ctx, args)
         if name is None:
             return name, None, rest
@@ -161,7 +160,7 @@ def _exit_code(error: CmkmsError) -> int:
     return EXIT_OPERATOR if needs_operator(error) else EXIT_FAILED
 
 
-def _why_here(error: OSError) -> str:
+def _explain_os_error(error: OSError) -> str:
     """Return what is wrong with this machine; empty for a bug, and for a reader that closed the pipe."""
     if isinstance(error, PermissionError):
         from cmkms.core.files import why_denied  # noqa: PLC0415 - seldom needed
@@ -193,39 +192,42 @@ def _report(message: str) -> None:
         typer.echo(line, err=True)
 
 
-def _places_of(word: str) -> list[str]:
+def _commands_named(word: str) -> list[str]:
     """Return the commands of that name within groups, only those in `--help` if there are any."""
     groups = {name: getattr(_load(name), "commands", {}) for name in _COMMANDS if name not in _OPTIONAL}
-    found = [f"{name} {word}" for name, below in groups.items() if word in below]
+    found = [f"{name} {word}" for name, subcommands in groups.items() if word in subcommands]
     listed = [name for name in found if _HIDDEN.isdisjoint({name, name.split()[0]})]
     return [f"cmkms {name}" for name in listed or found]
 
 
-def _last_for_help(words: list[str]) -> list[str]:
-    """Turn `help status` into `status --help`."""
-    return [*words[1:], "--help"] if words[:1] == ["--help"] else words
+def _resolve_alias(words: list[str]) -> list[str]:
+    """Replace an alias of the command, and turn `help status` into `status --help`."""
+    first = [_ALIASES.get(word, word) for word in words[:1]]
+    return words[1:] + first if first == ["--help"] else first + words[1:]
 
 
 def _refuse_foreign(words: list[str]) -> None:
-    for typed, (whose, ours) in _FOREIGN_COMMANDS.items():
+    for typed, (program, ours) in _FOREIGN_COMMANDS.items():
         if words[0] == typed[0] and set(typed) <= set(words):
-            raise OperatorError(f"{' '.join(typed)}: is a command of {whose}; type here: {ours}")
+            raise OperatorError(f"{' '.join(typed)}: is a command of {program}; type here: {ours}")
 
 
 def _normalise(command: Any, words: list[str]) -> list[str]:
     """Translate `help`, and the form of earlier releases, for this command."""
-    below = getattr(command, "commands", None)
-    if below is not None:
-        words = _last_for_help([_ALIASES.get(word, word) for word in words[:1]] + words[1:])
-        if words and words[0] not in below:
-            _refuse_foreign(words)
-        if words and words[0] not in below and words[0] in _COMMANDS:
-            raise OperatorError(f"{command.name} {words[0]}: no such command; type cmkms {words[0]}")
-        return words[:1] + _normalise(below[words[0]], words[1:]) if words and words[0] in below else words
-    return _without_old_value(words) if command.name in _FORMERLY_YES_CHAIN else words
+    subcommands = getattr(command, "commands", None)
+    if subcommands is None:
+        return _without_yes_value(words) if command.name in _FORMERLY_YES_CHAIN else words
+    if not (words := _resolve_alias(words)):
+        return words
+    if words[0] in subcommands:
+        return words[:1] + _normalise(subcommands[words[0]], words[1:])
+    _refuse_foreign(words)
+    if words[0] in _COMMANDS:
+        raise OperatorError(f"{command.name} {words[0]}: no such command; type cmkms {words[0]}")
+    return words
 
 
-def _without_old_value(words: list[str]) -> list[str]:
+def _without_yes_value(words: list[str]) -> list[str]:
     """Remove the chain id after `--yes`, which earlier releases wanted, if the command line has it twice."""
     words = [re.sub("^--yes=", "--confirm=", word) for word in words]
     at = words.index("--yes") + 1 if "--yes" in words else len(words)
@@ -233,25 +235,25 @@ def _without_old_value(words: list[str]) -> list[str]:
 
 
 def _load(name: str) -> Any:
-    place, about = _COMMANDS[name]
-    module, _, within = place.rpartition(".")
+    location, about = _COMMANDS[name]
+    module, _, attribute = location.rpartition(".")
     try:
-        found = getattr(import_module(f"cmkms.cli.{module}"), within)
+        found = getattr(import_module(f"cmkms.cli.{module}"), attribute)
     except ModuleNotFoundError as error:
         if name not in _OPTIONAL:
             raise
-        return _explain_only(name, f"{error.name} is not installed: pip install 'cmkms[secrets]'")
+        return _missing_packages_command(name, f"{error.name} is not installed: pip install 'cmkms[secrets]'")
     parent = typer.Typer(rich_markup_mode=None, pretty_exceptions_enable=False)
     if isinstance(found, typer.Typer):
         parent.add_typer(found, name=name, help=about, no_args_is_help=True)
     else:
         parent.command(name)(found)
     command = get_group(parent).commands[name]
-    _add_home_check(command, name)
+    _complete_command(command, name)
     return command
 
 
-def _explain_only(name: str, why: str) -> Any:
+def _missing_packages_command(name: str, why: str) -> Any:
     """Make a command that only names its missing packages."""
     parent = typer.Typer(rich_markup_mode=None, pretty_exceptions_enable=False)
 
@@ -263,12 +265,12 @@ def _explain_only(name: str, why: str) -> Any:
     return get_group(parent).commands[name]
 
 
-def _add_home_check(command: Any, name: str) -> None:
-    """Have a command, or all of a group, check its `--home` first."""
+def _complete_command(command: Any, name: str) -> None:
+    """Add `--json` and the check of `--home` to a command, or to all commands of a group, and hide rare commands."""
     command.hidden = name in _HIDDEN
-    for below, one in getattr(command, "commands", {}).items():
-        _add_home_check(one, f"{name} {below}")
-    if any(one.name == "output" and one.default == "text" for one in command.params):
+    for subname, item in getattr(command, "commands", {}).items():
+        _complete_command(item, f"{name} {subname}")
+    if any(item.name == "output" and item.default == "text" for item in command.params):
         command.params.append(
             TyperOption(
                 param_decls=["--json"],
@@ -279,7 +281,7 @@ def _add_home_check(command: Any, name: str) -> None:
                 help="The same as --output json.",
             )
         )
-    if any(one.name == "home" for one in command.params):
+    if any(item.name == "home" for item in command.params):
         command.callback = partial(_run_checked, command.callback, name)
 
 
@@ -296,11 +298,8 @@ def _run_checked(run: Any, name: str, **values: Any) -> Any:
         check_home_kind(name, values)
         return run(**values)
     except CmkmsError as error:
-        if (
-            name not in _DAEMONS
-            or isinstance(error, BrokenInvariantError)
-            or not (line := last_log_line(name, values, error))
-        ):
+        is_logged = name in _DAEMONS and not isinstance(error, BrokenInvariantError)
+        if not is_logged or not (line := last_log_line(name, values, error)):
             raise
         typer.echo(line, err=True)
         raise typer.Exit(_exit_code(error)) from None

@@ -21,7 +21,7 @@ from cmkms.core.limits import is_service, why_hidden
 from cmkms.replica.control.client import control
 
 _REPLICA: Final = frozenset({Kind.REPLICA, Kind.IN_PLACE})
-_TAKES: Final = {"init": NEW | _REPLICA, "relay": NEW | {Kind.RELAY}}
+_ACCEPTED_KINDS: Final = {"init": NEW | _REPLICA, "relay": NEW | {Kind.RELAY}}
 """The kinds of home that a command accepts. All other commands need the home of a replica."""
 
 _BY_ADDRESS: Final = frozenset({"status", "cluster wait"})
@@ -31,29 +31,29 @@ _OWN_HOMES: Final = "kms-server"
 """Commands that check their home themselves (`secrets/server/key_server.py`)."""
 
 
-def check_home_kind(command: str, given: Mapping[str, Any]) -> None:
-    """Raise OperatorError if the command cannot use its home. `given`: its options."""
+def check_home_kind(command: str, options: Mapping[str, Any]) -> None:
+    """Raise OperatorError if the command cannot use its home. `options`: its options."""
     if command.startswith(_OWN_HOMES):
         return
     setting = RELAY_HOME if command == "relay" else HOME
-    home, _ = find_home(Flags(home=given["home"]), os.environ, setting)
-    found, asks_elsewhere = classify_folder(home.path), given.get("http_addr") or os.environ.get("CMKMS_HTTP_ADDR")
-    if found.kind not in _TAKES.get(command, _REPLICA) and not (command in _BY_ADDRESS and asks_elsewhere):
+    home, _ = find_home(Flags(home=options["home"]), os.environ, setting)
+    found, asks_elsewhere = classify_folder(home.path), options.get("http_addr") or os.environ.get("CMKMS_HTTP_ADDR")
+    if found.kind not in _ACCEPTED_KINDS.get(command, _REPLICA) and not (command in _BY_ADDRESS and asks_elsewhere):
         raise OperatorError(f"{found.description}{_remedy(found)}")
-    if command not in {*_TAKES, "start"} and found.kind in _REPLICA:
+    if command not in {*_ACCEPTED_KINDS, "start"} and found.kind in _REPLICA:
         with suppress(CmkmsError):  # The replica does not run, or is of an older release.
             adopt_settings(control(home.control_socket, {"do": "settings"})["settings"])
-    if given["home"] is not None:
-        CommandPrefix.after = f" --home {shlex.quote(given['home'])}"
+    if options["home"] is not None:
+        CommandPrefix.after = f" --home {shlex.quote(options['home'])}"
     if found.kind in _REPLICA and (owner := home.path.stat().st_uid) != os.geteuid() and shutil.which("sudo"):
         CommandPrefix.before = f"sudo -u {shlex.quote(user_name(owner))} "
 
 
-def last_log_line(command: str, given: Mapping[str, Any], error: CmkmsError) -> str:
+def last_log_line(command: str, options: Mapping[str, Any], error: CmkmsError) -> str:
     """Return the log line for the error that ends a service; empty if its log is not JSON."""
     from cmkms.monitoring.logs import configure_logging, last_line  # noqa: PLC0415 - others have no log
 
-    flags = Flags(home=None if given["home"] is None else str(given["home"]), log_format=given.get("log_format"))
+    flags = Flags(home=None if options["home"] is None else str(options["home"]), log_format=options.get("log_format"))
     configure_logging("info", find_log_format(flags, os.environ, RELAY_HOME if command == "relay" else HOME))
     return last_line(str(error))
 

@@ -27,7 +27,7 @@ from cmkms.config.home import Home
 from cmkms.config.home_detection import Kind, classify_folder
 from cmkms.config.load import list_faults
 from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
-from cmkms.config.setting_reader import Flags, split_list, toml_string
+from cmkms.config.setting_reader import SERVICE_HOME, Flags, split_list, toml_string
 from cmkms.config.settings import DEFAULT_TTL, HTTP_ADDR, KEY, NODE, RECOVERY, SHARES_TABLE
 from cmkms.config.syntax import parse_listen_addr, parse_peer, parse_validator_addr
 from cmkms.config.writing import render_sample, with_values
@@ -41,9 +41,6 @@ from cmkms.signing.shares.epoch import Epoch, split_key
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker, write_key_marker
-
-INSTALLED_HOME: Final = "/var/lib/cmkms"
-"""The home in the unit file, which the examples use."""
 
 FROM_STATE: Final = "--from STATE_FILE    (or --above now; for a new key --never-signed)"
 """The option of `cmkms cluster begin` with the last signed height."""
@@ -84,7 +81,7 @@ class HomeSet(Struct, frozen=True):
     recovery_key: str = ""
     """The public key that shares are also encrypted for."""
     device: Mapping[str, str] = field(default_factory=dict)
-    watched: Mapping[str, HostPort] = field(default_factory=dict)
+    http_addrs: Mapping[str, HostPort] = field(default_factory=dict)
     """The HTTP addresses of replicas that keep one from another signer, by id."""
 
     def path(self, node: Peer) -> Path:
@@ -101,8 +98,8 @@ class HomeSet(Struct, frozen=True):
 
     def http_addr(self, node: Peer) -> HostPort:
         """The address of a replica's status page. Replicas on one host get different ports."""
-        if node.id in self.watched:
-            return self.watched[node.id]
+        if node.id in self.http_addrs:
+            return self.http_addrs[node.id]
         first = parse_listen_addr(self.flags.http_addr or HTTP_ADDR.default or "")
         here = node.addr
         before = [
@@ -115,84 +112,83 @@ class HomeSet(Struct, frozen=True):
 
 def parse_nodes(texts: list[str]) -> tuple[Peer, ...]:
     """Parse `id=host:port` of each replica. Raises ConfigError."""
-    nodes: list[Peer] = []
-    for text in split_list(texts):
-        nodes.append(parse_given("--node", text, parse_peer))
-        if nodes[-1].pin:
-            raise ConfigError(
-                f"--node: {toml_string(text)}: expected no fingerprint, because this command makes the identities"
-            )
-        if nodes[-1].addr.is_every_interface:
-            raise ConfigError(f"--node: {toml_string(text)}: expected the address at which the other replicas reach it")
-        if nodes[-1].id in {".", ".."}:
-            raise ConfigError(
-                f"--node: {toml_string(text)}: expected another id, because a folder cannot have this name"
-            )
-    for fault in list_faults(tuple(nodes), None):
+    nodes = tuple(map(_parse_node, split_list(texts)))
+    for fault in list_faults(nodes, None):
         raise ConfigError(f"--node: {fault}")
-    return tuple(nodes)
+    return nodes
+
+
+def _parse_node(text: str) -> Peer:
+    node, where = parse_given("--node", text, parse_peer), f"--node: {toml_string(text)}"
+    if node.pin:
+        raise ConfigError(f"{where}: expected no fingerprint, because this command makes the identities")
+    if node.addr.is_every_interface:
+        raise ConfigError(f"{where}: expected the address at which the other replicas reach it")
+    if node.id in {".", ".."}:
+        raise ConfigError(f"{where}: expected another id, because a folder cannot have this name")
+    return node
 
 
 def fit_ttl(flags: Flags, nodes: Sequence[Peer]) -> Flags:
     """Set `default_ttl` by the round-trip time to the replicas, if it can be measured from here."""
-    if flags.default_ttl is not None or (far := asyncio.run(distance(nodes))) <= 0:
+    if flags.default_ttl is not None or (seconds := asyncio.run(distance(nodes))) <= 0:
         return flags
-    if (ttl := fitting_ttl(far)) == DEFAULT_TTL.default:
+    if (ttl := fitting_ttl(seconds)) == DEFAULT_TTL.default:
         return flags
-    typer.echo(f"The replicas are {far:.2g} s apart, so default_ttl is {ttl}.")
+    typer.echo(f"The replicas are {seconds:.2g} s apart, so default_ttl is {ttl}.")
     return replace(flags, default_ttl=ttl)
 
 
-def make_homes(wanted: HomeSet) -> tuple[Peer, ...]:
+def make_homes(plan: HomeSet) -> tuple[Peer, ...]:
     """Make all homes, their configurations last, and return the peer list with fingerprints.
 
     Raises OperatorError if a home exists, before it makes anything; DiskError.
     """
-    homes = {node: Home(wanted.path(node)) for node in wanted.nodes}
+    homes = {node: Home(plan.path(node)) for node in plan.nodes}
     if existing := [str(home.path) for home in homes.values() if os.path.lexists(home.path)]:
         raise OperatorError(f"{', '.join(existing)}: exists already. Nothing was changed; choose another --out")
-    shares = wanted.shares
-    if wanted.threshold and wanted.key is not None and not shares:
-        if why := KEY_TYPES[wanted.key.type_name].why_not_in_shares:
+    shares = plan.shares
+    if plan.threshold and plan.key is not None and not shares:
+        if why := KEY_TYPES[plan.key.type_name].why_not_in_shares:
             raise OperatorError(f"{why}. Nothing was written. Leave out --shares")
-        shares = split_key(ED25519, wanted.key.scalar(), wanted.threshold, [node.id for node in wanted.nodes])
-    make_private_dir(wanted.out, parents=True)
+        shares = split_key(ED25519, plan.key.scalar(), plan.threshold, [node.id for node in plan.nodes])
+    make_private_dir(plan.out, parents=True)
     with _explain_unfinished([home.path for home in homes.values()]):
         members = [replace(node, pin=make_home(home).public_key.hex()) for node, home in homes.items()]
-        if wanted.threshold:
-            _write_shares(wanted, homes, shares)
+        if plan.threshold:
+            _write_shares(plan, homes, shares)
         for home in homes.values():
-            for chain in wanted.chains if not wanted.threshold else ():
+            for chain in plan.chains if not plan.threshold else ():
                 if chain.key is not None:
-                    make_private_dir((path := home.path / _key_of(wanted, home, chain)).parent)
+                    make_private_dir((path := home.path / _key_reference(plan, home, chain)).parent)
                     write_key_file(path, chain.key)
-            if wanted.state is not None:
-                create_durably(home.default_state_file, wanted.state)
+            if plan.state is not None:
+                create_durably(home.default_state_file, plan.state)
         for node, home in homes.items():
-            create_durably(home.config_file, _config_of(wanted, node, home, members).encode())
+            create_durably(home.config_file, _config_of(plan, node, home, members).encode())
     return tuple(members)
 
 
-def _config_of(wanted: HomeSet, node: Peer, home: Home, members: Sequence[Peer]) -> str:
+def _config_of(plan: HomeSet, node: Peer, home: Home, members: Sequence[Peer]) -> str:
     peer = tuple(str(member) for member in members)
-    flags = replace(wanted.flags, id=node.id, peer=peer, http_addr=str(wanted.http_addr(node)))
-    tables = [(chain.id, chain.validator_addr, _key_of(wanted, home, chain)) for chain in wanted.chains]
+    flags = replace(plan.flags, id=node.id, peer=peer, http_addr=str(plan.http_addr(node)))
+    tables = [(chain.id, chain.validator_addr, _key_reference(plan, home, chain)) for chain in plan.chains]
     content = render_sample(flags, tables if len(tables) > 1 else ())
-    if wanted.recovery_key:
-        content += f"\n[{SHARES_TABLE}]\n{RECOVERY.key} = {toml_string(wanted.recovery_key)}\n"
-    if len(tables) == 1 and (place := wanted.chains[0].place):
+    if plan.recovery_key:
+        content += f"\n[{SHARES_TABLE}]\n{RECOVERY.key} = {toml_string(plan.recovery_key)}\n"
+    if len(tables) == 1 and (place := plan.chains[0].place):
         content = with_values(content, flags.chain_id or "", {KEY.key: place}) or content
-    if wanted.device:
-        lines = (f"{name} = {toml_string(value)}\n" for name, value in wanted.device.items())
+    if plan.device:
+        lines = (f"{name} = {toml_string(value)}\n" for name, value in plan.device.items())
         content += f"\n[pkcs11]\n{''.join(lines)}"
     return content
 
 
-def _write_shares(wanted: HomeSet, homes: Mapping[Peer, Home], shares: Mapping[str, Epoch]) -> None:
-    usual = wanted.threshold == usual_threshold(len(wanted.nodes))
-    marker = KeyMarker(threshold=0 if usual else wanted.threshold, why="" if usual else "cluster init --threshold")
-    chain_id = wanted.flags.chain_id or ""
-    at_noise = any(addr.startswith("noise://") for addr in wanted.flags.validator_addr)
+def _write_shares(plan: HomeSet, homes: Mapping[Peer, Home], shares: Mapping[str, Epoch]) -> None:
+    usual = plan.threshold == usual_threshold(len(plan.nodes))
+    marker = KeyMarker(threshold=0 if usual else plan.threshold, why="" if usual else "cluster init --threshold")
+    chain_id = plan.flags.chain_id or ""
+    at_noise = any(addr.startswith("noise://") for addr in plan.flags.validator_addr)
     # For such a node all replicas are one signer. Without the whole key they cannot derive its identity.
     signer = Identity.generate() if at_noise else None
     for node, home in homes.items():
@@ -205,9 +201,9 @@ def _write_shares(wanted: HomeSet, homes: Mapping[Peer, Home], shares: Mapping[s
             store.use(epoch.id)
 
 
-def _key_of(wanted: HomeSet, home: Home, chain: HomeChain) -> str:
+def _key_reference(plan: HomeSet, home: Home, chain: HomeChain) -> str:
     """Return the reference to a chain's key. Each of several chains has a folder for its key and its state file."""
-    file = home.chain_key_file(chain.id) if len(wanted.chains) > 1 else home.default_key_file
+    file = home.chain_key_file(chain.id) if len(plan.chains) > 1 else home.default_key_file
     return chain.place or str(file.relative_to(home.path))
 
 
@@ -216,8 +212,8 @@ def _explain_unfinished(paths: list[Path]) -> Generator[None]:
     try:
         yield
     except BaseException:
-        if there := [str(path) for path in paths if os.path.lexists(path)]:
-            message = f"Not finished. {', '.join(there)} may contain identities and the key"
+        if existing := [str(path) for path in paths if os.path.lexists(path)]:
+            message = f"Not finished. {', '.join(existing)} may contain identities and the key"
             typer.echo(f"{message}. Remove them before you try again.", err=True)
         raise
 
@@ -226,40 +222,40 @@ def _explain_unfinished(paths: list[Path]) -> Generator[None]:
 
 
 def command_for_home(home: str, command: str) -> str:
-    return f"sudo -u cmkms cmkms {command}" if home == INSTALLED_HOME else f"cmkms {command} --home {home}"
+    return f"sudo -u cmkms cmkms {command}" if home == SERVICE_HOME else f"cmkms {command} --home {home}"
 
 
-def print_next(wanted: HomeSet, before: Sequence[str], begin: Callable[[str], str]) -> None:
+def print_next(plan: HomeSet, before: Sequence[str], begin: Callable[[str], str]) -> None:
     """Print the next steps: `before` the homes are copied, and until the cluster signs.
 
     `begin` returns the last step, for the home of one replica on its machine.
     """
-    homes = [shlex.quote(str(wanted.path(node))) for node in wanted.nodes]
-    if wanted.is_local:
+    homes = [shlex.quote(str(plan.path(node))) for node in plan.nodes]
+    if plan.is_local:
         start = "\n".join(["Start the replicas:", *(f"cmkms start --home {home}" for home in homes)])
-        print_steps([*before, start, *_relay_step(wanted), begin(homes[0])])
+        print_steps([*before, start, *_relay_step(plan), begin(homes[0])])
         return
     copy = ["Copy each home to its machine, and to no other machine. For example:"]
-    for home, node in zip(homes, wanted.nodes, strict=True):
+    for home, node in zip(homes, plan.nodes, strict=True):
         host = f"[{node.addr.host}]" if ":" in node.addr.host else node.addr.host
-        copy.append(f"rsync -a --chmod=D700,F600 {home}/ root@{host}:{INSTALLED_HOME}/")
+        copy.append(f"rsync -a --chmod=D700,F600 {home}/ root@{host}:{SERVICE_HOME}/")
     # The user is that of the unit file.
-    run = f"sudo chown -R cmkms:cmkms {INSTALLED_HOME} && sudo systemctl enable --now cmkms"
-    key = "all shares of the key" if wanted.threshold else "the key"
-    secret = key if any(chain.key for chain in wanted.chains) else "their identities"
+    run = f"sudo chown -R cmkms:cmkms {SERVICE_HOME} && sudo systemctl enable --now cmkms"
+    key = "all shares of the key" if plan.threshold else "the key"
+    secret = key if any(chain.key for chain in plan.chains) else "their identities"
     destroy = (
         f"Delete the homes here, because they contain {secret}:\n"
         f"find {' '.join(homes)} -type f -exec shred -u {{}} + ; rm -r {' '.join(homes)}"
     )
-    steps = ["\n".join(copy), f"Start the replica on each machine:\n{run}", *_relay_step(wanted), begin(INSTALLED_HOME)]
+    steps = ["\n".join(copy), f"Start the replica on each machine:\n{run}", *_relay_step(plan), begin(SERVICE_HOME)]
     print_steps([*before, *steps, destroy])
 
 
-def _relay_step(wanted: HomeSet) -> list[str]:
+def _relay_step(plan: HomeSet) -> list[str]:
     """Return how to start the relays, if the replicas have their own machines."""
-    pins = {node.id: load_identity(Home(wanted.path(node)).identity_file).public_key.hex() for node in wanted.nodes}
-    keys = [chain.key.pub_key if chain.key else b"" for chain in wanted.chains]
-    nodes = [map(parse_validator_addr, chain.validator_addr) for chain in wanted.chains]
+    pins = {node.id: load_identity(Home(plan.path(node)).identity_file).public_key.hex() for node in plan.nodes}
+    keys = [chain.key.pub_key if chain.key else b"" for chain in plan.chains]
+    nodes = [map(parse_validator_addr, chain.validator_addr) for chain in plan.chains]
     if not (commands := relay_commands(zip(nodes, keys, strict=True), pins)):
         return []
     listens = f'priv_validator_laddr = "{NODE.example}"'
@@ -291,19 +287,19 @@ def relay_commands(chains: Iterable[tuple[Iterable[ValidatorAddress], bytes]], p
     ]
 
 
-def commands_of(config: NodeConfig, own_pin: str) -> list[str]:
+def relay_commands_of(config: NodeConfig, own_pin: str) -> list[str]:
     """Return the commands for the nodes in a replica's configuration, which may be incomplete."""
-    known = TrustOnFirstUse(config.home, ())
+    first_seen = TrustOnFirstUse(config.home, ())
     pins = {}
     for peer in config.peers:
-        met = None
+        remembered = None
         with suppress(CmkmsError):
-            met = known.known(peer.id)
-        pins[peer.id] = own_pin if peer.id == config.id else peer.pin or (met.hex() if met else "")
-    return relay_commands(((chain.validator_addrs, _key(config, chain)) for chain in config.chains), pins)
+            remembered = first_seen.known(peer.id)
+        pins[peer.id] = own_pin if peer.id == config.id else peer.pin or (remembered.hex() if remembered else "")
+    return relay_commands(((chain.validator_addrs, _pub_key_of(config, chain)) for chain in config.chains), pins)
 
 
-def _key(config: NodeConfig, chain: ChainConfig) -> bytes:
+def _pub_key_of(config: NodeConfig, chain: ChainConfig) -> bytes:
     """Return the public key; empty if only a store or a device has it."""
     if chain.key.pub_key:
         return bytes.fromhex(chain.key.pub_key)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable
+from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from typing import Any, Final, TypeVar
 
@@ -31,7 +32,6 @@ REPORT_AFTER_SECONDS: Final = 1.0
 TIMEOUT_SECONDS: Final = 2.0
 """A replica on this machine answers within milliseconds, and one in another city within a tenth of a second."""
 
-_OK: Final = 200
 _Answer = TypeVar("_Answer")
 
 
@@ -43,7 +43,7 @@ def home_at(home: str | None) -> Home:
 class ReplicaClient:
     """The replica that runs with a home, and one of its chains; None if it has only one."""
 
-    def __init__(self, home: str | None, chain: str | None) -> None:
+    def __init__(self, home: str | None, chain: str | None = None) -> None:
         self._socket = home_at(home).control_socket
         self.chain = chain
 
@@ -53,7 +53,7 @@ class ReplicaClient:
 
 
 def open_skipped(replica: ReplicaClient, chain: str, height: int, confirm: str | None, *, yes: bool = False) -> None:
-    """Have a running cluster sign a height that its guards skip, after the operator typed the chain id."""
+    """Let a running cluster sign a height that its guards skip, after the operator typed the chain id."""
     typer.echo(
         f"height {height} is skipped: this key may have signed it, before a restore or in another signer", err=True
     )
@@ -97,7 +97,11 @@ def wait_for(
 # ---------------------------------------------------------------------------------------------------------- its status
 
 
-def ask_status(home: str | None, http_addr: str | None) -> tuple[NodeStatus, str]:
+def ask_status(home: str | None, http_addr: str | None = None) -> NodeStatus:
+    return fetch_status(home, http_addr)[0]
+
+
+def fetch_status(home: str | None, http_addr: str | None) -> tuple[NodeStatus, str]:
     """Return the status of the replica with this home or address, parsed and as text.
 
     Raises OperatorError, and UnavailableError if no replica answers.
@@ -140,6 +144,6 @@ def _get(address: HostPort, where: str) -> str:
         raise UnavailableError(f"no status from {where}: {why}. Does a replica run there?") from None
     finally:
         connection.close()
-    if response.status != _OK or len(content) > MAX_ANSWER_BYTES:
+    if response.status != HTTPStatus.OK or len(content) > MAX_ANSWER_BYTES:
         raise UnavailableError(f"no status from {where}: it answered {response.status} {response.reason}")
     return content.decode("utf-8", "replace")

@@ -35,12 +35,12 @@ def most_common(troubles: Mapping[str, str]) -> str:
 
 def worst_first(findings: Iterable[Finding], chains: Sequence[str]) -> Iterator[Finding]:
     """Sort the findings of `cmkms doctor` for many chains, and show once what several chains have in common."""
-    found, reported = [*findings], dict[tuple[str, str], None]()
+    found, shown = [*findings], dict[tuple[str, str], None]()
     for kind in ("bad", "doubt", "good"):
         new = dict.fromkeys(_subject(finding, chains) for finding in found if finding.kind == kind)
-        for line in summarise_troubles(pair for pair in new if pair not in reported):
+        for line in summarise_troubles(pair for pair in new if pair not in shown):
             yield Finding(kind, *line.split(": ", 1))
-        reported |= new
+        shown |= new
 
 
 def _subject(finding: Finding, chains: Sequence[str]) -> tuple[str, str]:

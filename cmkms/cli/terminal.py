@@ -17,7 +17,7 @@ if TYPE_CHECKING:  # `--help` waits for neither.
     from cmkms.cli.options import OutputFormat
     from cmkms.replica.doctor import Finding
 
-_SHOWN: Final = {"good": ("ok", "green"), "doubt": ("warning", "yellow"), "bad": ("WRONG", "red")}
+_FINDING_LABELS: Final = {"good": ("ok", "green"), "doubt": ("warning", "yellow"), "bad": ("WRONG", "red")}
 
 _COMMAND: Final = re.compile(
     r"`cmkms ([a-z][^`]*)`(?!(?: prints(?: it)?)? (?:there|(?:at|on) (?!(?:one|every|each) replica|this )))"
@@ -45,8 +45,8 @@ def printable(text: object) -> str:
 
     Names from files and nodes can contain anything.
     """
-    reported = _COMMAND.sub(_with_prefix, str(text))
-    return "".join(char if char.isprintable() or char == "\n" else ascii(char)[1:-1] for char in reported)
+    completed = _COMMAND.sub(_with_prefix, str(text))
+    return "".join(char if char.isprintable() or char == "\n" else ascii(char)[1:-1] for char in completed)
 
 
 def _with_prefix(found: re.Match[str]) -> str:
@@ -66,7 +66,7 @@ def print_findings(findings: Iterable[Finding], output: OutputFormat) -> None:
     for finding in findings:
         found.append(finding)
         if output == "text":
-            word, colour = _SHOWN[finding.kind]
+            word, colour = _FINDING_LABELS[finding.kind]
             typer.echo(f"{typer.style(f'{word:8}', fg=colour)}{printable(finding.about)}: {printable(finding.text)}")
     if output == "json":
         print_json([asdict(finding) for finding in found])

@@ -12,7 +12,7 @@ from typing import Annotated, Final
 import typer
 
 from cmkms.cli.commands.guard import allow_height
-from cmkms.cli.options import Chain, HomeDir, Output, OutputFormat, Yes, parse_given
+from cmkms.cli.options import Chain, HomeDir, Output, OutputFormat, Yes, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient, ask_status, home_at, wait_for
 from cmkms.cli.terminal import confirm, print_json, printable
 from cmkms.config.files import is_missing
@@ -38,17 +38,12 @@ app.command("allow-height")(allow_height)
 @app.command()
 def add(
     chain: Chain,
-    validator_addr: Annotated[
-        list[str], typer.Option("--validator-addr", metavar="ADDR", help="Where its node waits for a signer. Repeat.")
-    ],
+    validator_addr: Annotated[list[str], flag("--validator-addr ADDR", "Where its node waits for a signer. Repeat.")],
     key: Annotated[
-        str | None,
-        typer.Option("--key", metavar="FILE", help="Its consensus key, which is copied; or a place, as vault:PATH."),
+        str | None, flag("--key FILE", "Its consensus key, which is copied; or a place, as vault:PATH.")
     ] = None,
-    new_key: Annotated[bool, typer.Option("--generate-key", help="Make a new key, for a new validator.")] = False,
-    rpc: Annotated[
-        list[str] | None, typer.Option("--rpc", metavar="URL", help="The RPC of a node, best of a sentry. Repeat.")
-    ] = None,
+    new_key: Annotated[bool, flag("--generate-key", "Make a new key, for a new validator.")] = False,
+    rpc: Annotated[list[str] | None, flag("--rpc URL", "The RPC of a node, best of a sentry. Repeat.")] = None,
     home: HomeDir = None,
 ) -> None:
     """Sign for one more chain. Run it on every machine.
@@ -59,12 +54,12 @@ def add(
     at = home_at(home)
     parse_given("CHAIN", chain, parse_chain_id)
     nodes = [str(parse_given("--validator-addr", addr, parse_validator_addr)) for addr in validator_addr]
-    place, whole = _place_of_key(at, chain, key, new_key=new_key)
-    values: dict[str, str | list[str]] = {"id": chain, "validator_addr": nodes, "key": place}
+    reference, whole = _choose_key(at, chain, key, new_key=new_key)
+    values: dict[str, str | list[str]] = {"id": chain, "validator_addr": nodes, "key": reference}
     if rpc:
         urls = [parse_given("--rpc", url, parse_rpc) for url in rpc]
         values["rpc"] = urls[0] if len(urls) == 1 else urls
-    before = _read(at)
+    before = _read_config(at)
     content, lines = with_chain(before, values)
     # Mistakes in the settings of other chains are older, and do not matter here.
     if why := load_running_config(Flags(home=str(at.path)), os.environ, content).faulty.get(chain):
@@ -74,35 +69,35 @@ def add(
         write_key_file(own, whole)
         if new_key:
             typer.echo(f"Made {own}. Keep a copy offline, and give it to the other machines by --key.")
-    _write(at, content, f"Add this to config.toml. The replica loads it without a restart:\n\n{lines}")
+    _write_config(at, content, f"Add this to config.toml. The replica loads it without a restart:\n\n{lines}")
     if rpc and len(rpc) > 1:
         typer.echo(
             "Earlier releases of cmkms cannot read several URLs in rpc. Before you install one, leave only one URL."
         )
-    _load(home, chain, is_served=True)
+    _reload(home, chain, is_served=True)
 
 
 @app.command()
 def remove(chain: Chain, home: HomeDir = None, yes: Yes = False) -> None:
     """Stop signing for a chain on this machine. Its key and guard stay, and `cmkms chain add` continues with them."""
     at = home_at(home)
-    before = _read(at)
+    before = _read_config(at)
     content = without_chain(before, chain)
-    known = [one.id for one in load_running_config(Flags(home=str(at.path)), os.environ).chains]
-    if content is None and (chain in known or chain not in _served(home)):
-        raise OperatorError(f"{at.config_file} has no chain {chain} that can be removed; it has {', '.join(known)}")
+    ids = [one.id for one in load_running_config(Flags(home=str(at.path)), os.environ).chains]
+    if content is None and (chain in ids or chain not in _served(home)):
+        raise OperatorError(f"{at.config_file} has no chain {chain} that can be removed; it has {', '.join(ids)}")
     if content is not None:
         load_running_config(Flags(home=str(at.path)), os.environ, content)
     confirm(f"Stop signing for {chain} on this machine?", yes=yes)
     if content is not None:
-        _write(at, content, f"Remove the lines of {chain} from config.toml, and run this command again")
-    _load(home, chain, is_served=False)
+        _write_config(at, content, f"Remove the lines of {chain} from config.toml, and run this command again")
+    _reload(home, chain, is_served=False)
 
 
 def _served(home: str | None) -> tuple[str, ...]:
     """Return the chains of the running replica. It may sign for a chain that is no longer in the file."""
     try:
-        return ask_status(home, None)[0].chain_ids
+        return ask_status(home).chain_ids
     except UnavailableError:
         return ()
 
@@ -110,12 +105,12 @@ def _served(home: str | None) -> tuple[str, ...]:
 @app.command(name="list")
 def list_chains(home: HomeDir = None, output: Output = OutputFormat.TEXT) -> None:
     """Show the chains of this machine."""
-    body, _ = ask_status(home, None)
+    status = ask_status(home)
     if output is OutputFormat.JSON:
-        print_json([{"chain": one.chain_id, "validator": one.address, "state": _state(one)} for one in body.chains])
+        print_json([{"chain": one.chain_id, "validator": one.address, "state": _state(one)} for one in status.chains])
         return
-    width = max((len(one.chain_id) for one in body.chains), default=0)
-    for one in body.chains:
+    width = max((len(one.chain_id) for one in status.chains), default=0)
+    for one in status.chains:
         typer.echo(printable(f"{one.chain_id:{width}}  {_state(one)}"))
 
 
@@ -123,21 +118,21 @@ def _state(chain: ChainStatus) -> str:
     return "can sign" if chain.can_sign else chain.waiting_for
 
 
-def _place_of_key(home: Home, chain: str, key: str | None, *, new_key: bool) -> tuple[str, WholeKey | None]:
+def _choose_key(home: Home, chain: str, key: str | None, *, new_key: bool) -> tuple[str, WholeKey | None]:
     """Return the value of `key` for config.toml, and the key to write into the home, if any."""
     own = home.chain_key_file(chain)
-    place = str(own.relative_to(home.path))
+    reference = str(own.relative_to(home.path))
     if new_key:
         if key is not None or not is_missing(own):
             raise OperatorError(f"--generate-key: {key or own} exists already. To use that key, leave this option out")
-        return place, generate_key(ED25519)
+        return reference, generate_key(ED25519)
     if key is None:
         if is_missing(own):
             raise OperatorError(
                 f"give the key of {chain} by --key FILE, the same on every machine. For a new validator, use "
                 f"--generate-key on the first machine"
             )
-        return place, None
+        return reference, None
     file = Path(key).expanduser()
     if is_missing(file):
         if ":" not in key:
@@ -145,13 +140,13 @@ def _place_of_key(home: Home, chain: str, key: str | None, *, new_key: bool) -> 
         return key, None
     whole = load_key_file(file)
     if is_missing(own):
-        return place, whole
+        return reference, whole
     if load_key_file(own).pub_key != whole.pub_key:
         raise OperatorError(f"{own}: is another key of {chain}, which may have signed here. Move it away first")
-    return place, None
+    return reference, None
 
 
-def _read(home: Home) -> str:
+def _read_config(home: Home) -> str:
     """Read config.toml, to change its chains. Raises OperatorError if flags or variables name the chain."""
     given = given_outside_file(Flags(), os.environ)
     if found := given.get(CHAIN_ID.variables[0]):
@@ -162,7 +157,7 @@ def _read(home: Home) -> str:
     return read_config_text(home.config_file)
 
 
-def _write(home: Home, content: str, instead: str) -> None:
+def _write_config(home: Home, content: str, instead: str) -> None:
     """Write the file. If that fails, print what to do `instead`, and exit."""
     try:
         write_config(home.config_file, content)
@@ -172,8 +167,8 @@ def _write(home: Home, content: str, instead: str) -> None:
         raise typer.Exit from None
 
 
-def _load(home: str | None, chain: str, *, is_served: bool) -> None:
-    replica = ReplicaClient(home, None)
+def _reload(home: str | None, chain: str, *, is_served: bool) -> None:
+    replica = ReplicaClient(home)
     try:
         replica.ask("load", **({} if is_served else {"removed": chain}))
     except UnavailableError:
@@ -183,7 +178,7 @@ def _load(home: str | None, chain: str, *, is_served: bool) -> None:
     def pending(chains: dict[str, ChainStatus]) -> str:
         return "" if (chain in chains) == is_served else "the replica has not read it yet"
 
-    chains = wait_for(LOADING_SECONDS, lambda: {one.chain_id: one for one in ask_status(home, None)[0].chains}, pending)
+    chains = wait_for(LOADING_SECONDS, lambda: {one.chain_id: one for one in ask_status(home).chains}, pending)
     if not is_served:
         typer.echo(f"done: this machine signs no more for {chain}. Its key and its guard stay")
         return

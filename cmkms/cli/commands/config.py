@@ -31,7 +31,7 @@ from cmkms.replica.doctor.network import diagnose_network
 
 app = typer.Typer()
 
-_OF_CHAIN: Final = re.compile(rf"{CHAIN_TABLE} (.+) (\w+)")
+_CHAIN_KEY: Final = re.compile(rf"{CHAIN_TABLE} (.+) (\w+)")
 
 
 @app.command()
@@ -58,7 +58,7 @@ def show(flags: Flags, output: Output = OutputFormat.TEXT) -> None:
     """Show every setting, its value, and where the value comes from."""
     _, values = resolve_config(flags, os.environ)
     if output is OutputFormat.JSON:
-        print_json([asdict(value) for value in _as_released(values)])
+        print_json([asdict(value) for value in _with_legacy_keys(values)])
         return
     key_width = max(len(value.key) for value in values)
     source_width = max(len(value.source) for value in values)
@@ -66,11 +66,11 @@ def show(flags: Flags, output: Output = OutputFormat.TEXT) -> None:
         typer.echo(f"{value.key:{key_width}}  {value.source:{source_width}}  {value.value}")
 
 
-def _as_released(values: tuple[EffectiveValue, ...]) -> Iterator[EffectiveValue]:
+def _with_legacy_keys(values: tuple[EffectiveValue, ...]) -> Iterator[EffectiveValue]:
     """Return all values, also in the form of earlier releases: chains with numbers, and `rpc` as one text."""
     chains: dict[str, int] = {}
     for value in values:
-        found = _OF_CHAIN.fullmatch(value.key)
+        found = _CHAIN_KEY.fullmatch(value.key)
         is_one_rpc = (found[2] if found else value.key) == RPC.key and ", " not in value.value
         former = replace(value, value=value.value.strip("[]")) if is_one_rpc else value
         if found:
@@ -107,7 +107,7 @@ def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:
     yield from diagnose_chains(config, chains)
     yield from diagnose_machine(config)
     try:
-        running, _ = ask_status(str(config.home.path), None)
+        running = ask_status(str(config.home.path))
     except CmkmsError as error:
         hangs = isinstance(error.__context__, TimeoutError)
         yield Finding("bad" if hangs else "doubt", "replica", str(error))
@@ -116,8 +116,8 @@ def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:
             yield from asyncio.run(diagnose_network(config))
     else:
         yield from diagnose_cluster(running)
-        fused = {chain.chain_id for chain in running.chains if chain.guard.fuse and not running.peers}
-        yield from (diagnose_guard(chain) for chain in chains if chain.config.id in fused)
+        disabled = {chain.chain_id for chain in running.chains if chain.guard.fuse and not running.peers}
+        yield from (diagnose_guard(chain) for chain in chains if chain.config.id in disabled)
     yield from map(diagnose_witnesses, chains)
     given = [url for chain in config.chains for url in chain.rpc]
     for url in given if rpc is None else filter(None, [parse_given("--rpc", rpc, parse_rpc)]):

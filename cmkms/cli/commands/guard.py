@@ -36,6 +36,7 @@ from cmkms.config.setting_reader import Flags
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.files import create_durably
 from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.membership.signed_statements import signs
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.keys.guard_files import GuardFiles
@@ -51,7 +52,7 @@ from cmkms.replica.guard_opening import GuardReport, inspect_guard, others_that_
 _BLOCKED: Final = ", blocked: nothing is signed at or below it"
 _LEAVING_SECONDS: Final = 10.0
 """The other replicas stop within a fifth of a second."""
-_NEAR: Final = 0.8
+_TYPO_SIMILARITY: Final = 0.8
 """A word this similar to the name of a signer is a typing error, not a file name."""
 
 guard = typer.Typer()
@@ -64,8 +65,8 @@ def _load(home: str | None, chain_id: str | None) -> list[LoadedChain]:
     config = load_config(Flags(home=str(home_at(home).path)), os.environ)
     chosen = [chain for chain in config.chains if chain_id in {None, chain.id}]
     if not chosen:
-        known = ", ".join(chain.id for chain in config.chains)
-        raise OperatorError(f"no chain {chain_id!r} in the configuration; it has {known}")
+        ids = ", ".join(chain.id for chain in config.chains)
+        raise OperatorError(f"no chain {chain_id!r} in the configuration; it has {ids}")
     return [load_chain(config, chain, ask=False) for chain in chosen]
 
 
@@ -81,7 +82,7 @@ def load_one(home: str | None, chain_id: str | None) -> LoadedChain:
 
 
 def _fields(report: GuardReport) -> dict[str, Any]:
-    record, fuse = report.record, report.disabled
+    record, disabled = report.record, report.disabled
     return {
         "chain_id": report.chain_id,
         "path": str(report.path),
@@ -99,29 +100,30 @@ def _fields(report: GuardReport) -> dict[str, Any]:
         "accepted_at": record.accepted_at if record else None,
         "max_height": None,
         "allowed_height": record.allowed_height if record else None,
-        "fuse": {"reason": fuse.reason, "since": rfc3339(fuse.since)} if fuse else None,
+        "fuse": {"reason": disabled.reason, "since": rfc3339(disabled.since)} if disabled else None,
         "damage": list(report.damage),
         "problems": list(report.problems),
     }
 
 
-def _is_blocked(report: GuardReport) -> bool:
+def _watermark(record: GuardRecord) -> str:
     # Every new guard is blocked at 0/0/0, where nothing can be signed anyway.
-    return report.record is not None and report.record.sign_bytes is None and report.record.hrs.height > 0
+    is_blocked = record.sign_bytes is None and record.hrs.height > 0
+    return f"{record.hrs} (height/round/step){_BLOCKED if is_blocked else ''}"
 
 
-def _in_words(report: GuardReport) -> Iterator[tuple[str, object]]:
-    record, fuse = report.record, report.disabled
+def _text_fields(report: GuardReport) -> Iterator[tuple[str, object]]:
+    record, disabled = report.record, report.disabled
     yield "chain", report.chain_id
     yield "file", report.path
     yield "state", describe_guard(report.state)
     if record is not None:
-        yield "approved", f"{record.hrs} (height/round/step){_BLOCKED if _is_blocked(report) else ''}"
+        yield "approved", _watermark(record)
         # 0: the time was not known when the guard was made.
         yield "at", rfc3339(record.accepted_at) if record.accepted_at else ""
         yield "members", f"{', '.join(report.members)}; member list {record.roster_id.number}"
         yield "may go to", record.allowed_height or ""
-    yield "disabled", f"since {rfc3339(fuse.since)}: {fuse.reason}" if fuse else ""
+    yield "disabled", f"since {rfc3339(disabled.since)}: {disabled.reason}" if disabled else ""
     yield from (("damage", damage) for damage in report.damage)
     yield from (("problem", problem) for problem in report.problems)
 
@@ -134,7 +136,7 @@ def show_guard(chain: MaybeChain = None, home: HomeDir = None, output: Output = 
     if output is OutputFormat.JSON:
         print_json([_fields(report) for report in reports])
     else:
-        parts = ((f"{name:9}  {printable(text)}" for name, text in _in_words(report) if text) for report in reports)
+        parts = ((f"{name:9}  {printable(text)}" for name, text in _text_fields(report) if text) for report in reports)
         typer.echo("\n\n".join(map("\n".join, parts)))
     _fail_if_lost(all_files, reports)
 
@@ -168,11 +170,11 @@ def show_state(chain: MaybeChain = None, home: HomeDir = None, output: Output = 
     if output is OutputFormat.JSON:
         shown = ("chain_id", "height", "round", "step", "sealed", "problems")
         print_json([{name: _fields(report)[name] for name in shown} for report in reports])
-    for report in () if output is OutputFormat.JSON else reports:
-        blocked = _BLOCKED if _is_blocked(report) else ""
-        known = None if report.successors else report.record
-        text = "; ".join(report.problems) if known is None else f"{known.hrs} (height/round/step){blocked}"
-        typer.echo(f"{report.chain_id}: {printable(text)}")
+    else:
+        for report in reports:
+            record = None if report.successors else report.record
+            text = "; ".join(report.problems) if record is None else _watermark(record)
+            typer.echo(f"{report.chain_id}: {printable(text)}")
     _fail_if_lost(all_files, reports)
 
 
@@ -211,12 +213,8 @@ def replace(
             f"with several replicas, all guards are lowered together: run `cmkms cluster lower {chain} --to HEIGHT` "
             f"while all run"
         )
-    if (
-        from_state is None
-        and above is None
-        and not lower
-        and not (files.alone and guard_recovery.may_have_answered(files))
-    ):
+    has_height = from_state is not None or above is not None or lower
+    if not has_height and not (files.alone and guard_recovery.may_have_answered(files)):
         _give_up(files, confirm, yes=yes)
         return
     if (from_state is None) == (above is None):
@@ -245,13 +243,13 @@ def replace(
 
 
 def _newest_block(loaded: LoadedChain) -> int:
-    reported = [NodeRpc(rpc).chain_status(loaded.config.id, loaded.key.address) for rpc in loaded.config.rpc]
-    return max((node.height for node in reported), default=0)
+    nodes = [NodeRpc(rpc).chain_status(loaded.config.id, loaded.key.address) for rpc in loaded.config.rpc]
+    return max((node.height for node in nodes), default=0)
 
 
 def _give_up(files: GuardFiles, confirm: str | None, *, yes: bool) -> None:
     report, answered = inspect_guard(files), guard_recovery.may_have_answered(files)
-    _print_new_guard(files, report)
+    _print_guard(files, report)
     if answered and not others_that_sign(files):
         typer.echo(
             "This home knows no other guard that signs, so a new guard could join none. If this replica signed alone, "
@@ -273,7 +271,7 @@ def _give_up(files: GuardFiles, confirm: str | None, *, yes: bool) -> None:
     typer.echo(f"{files.chain_id}: given up. Start this replica{then}")
 
 
-def _print_new_guard(files: GuardFiles, report: GuardReport) -> None:
+def _print_guard(files: GuardFiles, report: GuardReport) -> None:
     last = f", at {report.record.hrs}" if report.record else ""
     typer.echo(
         f"chain     {files.chain_id}\n"
@@ -305,7 +303,7 @@ def birth(
         for line in (describe_guard(report.state), *report.problems):
             typer.echo(f"{files.chain_id}: {printable(line)}")
         return
-    _print_new_guard(files, report)
+    _print_guard(files, report)
     typer.echo("Continue only if no replica's guard is ready. `cmkms guard show` shows it on each replica.", err=True)
     confirm_by_chain_id(files.chain_id, confirm, "set this replica's guard aside", yes=yes)
     aside = guard_recovery.restart_activation(files, Disk())
@@ -340,7 +338,7 @@ def allow_height(
     typer.echo(
         f"{chain}: heights up to {ceiling} are allowed now" if ceiling else f"{chain}: any first height is allowed"
     )
-    _caution(files)
+    _warn_of_limits(files)
 
 
 @state.command(name="import")
@@ -352,7 +350,7 @@ def import_state(
     """Raise the guard to the height in a state file. It is never lowered. Stop the replica first."""
     files = load_one(home, chain).files
     done = guard_recovery.import_state(files, Disk(), file)
-    _caution(files)
+    _warn_of_limits(files)
     if done.moved:
         blocked = _BLOCKED if done.sealed else ""
         typer.echo(f"{chain}: the guard was raised from {done.before} to {done.after}{blocked}")
@@ -360,7 +358,7 @@ def import_state(
         typer.echo(f"{chain}: the guard is at {done.before} already: nothing to raise")
 
 
-def _caution(files: GuardFiles) -> None:
+def _warn_of_limits(files: GuardFiles) -> None:
     if warning := guard_recovery.explain_limits(files):
         typer.echo(warning, err=True)
 
@@ -383,7 +381,7 @@ def export(
     """
     signer = Signer(to) if to in tuple(Signer) else Signer.COMETBFT
     if to is not None and to != signer:
-        if "." not in to and (meant := get_close_matches(to.lower(), tuple(Signer), 1, _NEAR)):
+        if "." not in to and (meant := get_close_matches(to.lower(), tuple(Signer), 1, _TYPO_SIMILARITY)):
             raise OperatorError(f"--to {to}: did you mean {meant[0]}? A file of that name is --out {to}")
         out = Path(to)  # as in the first release
     loaded = load_one(home, chain)
@@ -418,7 +416,7 @@ def export(
 
 
 def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
-    """Have the replicas stop signing, and return the state of their guards.
+    """Stop signing on all replicas, and return the state of their guards.
 
     Raises UnavailableError if a node stays connected, or if no majority answers.
     """
@@ -428,18 +426,16 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
         """Return what it waits for: no node is connected, and the remaining guards are too few to sign."""
         if served := answer.get("served"):
             return f"a node is connected to {served}, and may request more signatures. Stop the node"
-        reported = replica.ask("progress")
-        needed = len(reported["members"]) - reported["together"] + 1
-        return (
-            "" if answer["left"] >= needed else f"only {answer['left']} of {len(reported['members'])} replicas stopped"
-        )
+        progress = replica.ask("progress")
+        stopped, members = answer["left"], len(progress["members"])
+        return "" if members - stopped < progress["together"] else f"only {stopped} of {members} replicas stopped"
 
     wait_for(_LEAVING_SECONDS, lambda: replica.ask("leave"), missing)
-    body, _ = ask_status(home, None)
-    chain = next(chain for chain in body.chains if chain.chain_id == chain_id)
+    status = ask_status(home)
+    chain = next(chain for chain in status.chains if chain.chain_id == chain_id)
     watermarks = [
         HRS(guard.height, guard.round, Step(guard.step))
-        for replica in body.replicas
+        for replica in status.replicas
         for guard in replica.guards
         if replica.connected and (guard.chain_id, guard.state) == (chain_id, "armed")
         if guard.generation == chain.guard.generation

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from cmkms.cli.home_set import commands_of
+from cmkms.cli.home_set import relay_commands_of
 from cmkms.cli.options import HomeDir, Output, OutputFormat, argument, flag, parse_given
 from cmkms.cli.replica_client import home_at
 from cmkms.cli.terminal import print_json
@@ -50,7 +50,7 @@ def show(
         typer.echo(f"Only this machine can connect to {addr}. The others need an address of its network.", err=True)
     if output is OutputFormat.TEXT:
         with suppress(ConfigError):
-            for command in commands_of(load_unfinished(Flags(home=home, id=replica_id), os.environ), pin):
+            for command in relay_commands_of(load_unfinished(Flags(home=home, id=replica_id), os.environ), pin):
                 typer.echo(f"For the relay on the node's machine (docs/OPERATING.md):\n{command}", err=True)
 
 

@@ -47,7 +47,7 @@ from cmkms.signing.shares.epoch import take_shares
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import usual_threshold
 
-_SOLE: Final = "node-0=127.0.0.1:9430"
+_SINGLE_NODE: Final = "node-0=127.0.0.1:9430"
 _PIN: Final = "file:priv/pin"
 
 
@@ -103,11 +103,11 @@ def import_(
     """
     harden_process()
     found = find_chains(paths)
-    known: list[str | None] = list(dict.fromkeys(chain.id for chain in found if chain.id is not None))
-    known = known or [flags.chain_id]
-    if flags.chain_id not in {None, *known}:
-        raise OperatorError(f"--chain-id {flags.chain_id}: no such chain there; found {', '.join(map(str, known))}")
-    wanted = [chain_id for chain_id in known if flags.chain_id in {None, chain_id}]
+    ids: list[str | None] = list(dict.fromkeys(chain.id for chain in found if chain.id is not None))
+    ids = ids or [flags.chain_id]
+    if flags.chain_id not in {None, *ids}:
+        raise OperatorError(f"--chain-id {flags.chain_id}: no such chain there; found {', '.join(map(str, ids))}")
+    wanted = [chain_id for chain_id in ids if flags.chain_id in {None, chain_id}]
     chains = [_read_chain(chain_id, [chain for chain in found if chain.id in {None, chain_id}]) for chain_id in wanted]
     if len(chains) > 1:
         _show_all(chains)
@@ -116,7 +116,7 @@ def import_(
     if out is None:
         typer.echo("\nNothing was written. To make the replicas' homes: --out DIR, with --node ID=HOST:PORT for each.")
         return
-    homes = _home_set(flags, node or [_SOLE], out, chains, in_shares=shares)
+    homes = _home_set(flags, node or [_SINGLE_NODE], out, chains, in_shares=shares)
     make_homes(homes)
     made, what = ", ".join(str(homes.path(node)) for node in homes.nodes), "a share of " if homes.threshold else ""
     in_device = ", ".join(chain.place for chain in chains if chain.place)
@@ -224,9 +224,9 @@ def _home_set(flags: Flags, node: list[str], out: Path, chains: list[_Imported],
         if chain.id and (chain.key or chain.place)
     ]
     if len(usable) < len(chains):
-        of = [chain for chain in chains if not chain.key and not chain.place]
-        whose = f"{of[0].id}: " if of and len(chains) > 1 else ""
-        why = whose + of[0].why_no_key if of else "the chain is not known. Add --chain-id ID"
+        keyless = [chain for chain in chains if not chain.key and not chain.place]
+        prefix = f"{keyless[0].id}: " if keyless and len(chains) > 1 else ""
+        why = prefix + keyless[0].why_no_key if keyless else "the chain is not known. Add --chain-id ID"
         raise OperatorError(f"{why}. Nothing was written")
     if in_shares and (len(usable) > 1 or len(nodes) == 1):
         raise OperatorError("--shares: needs several replicas (--node), and one chain at a time (--chain-id)")
@@ -236,11 +236,11 @@ def _home_set(flags: Flags, node: list[str], out: Path, chains: list[_Imported],
         if len(usable) > 1 and given:
             raise OperatorError(f"{option}: fits one chain only. Import one chain at a time, with --chain-id")
     device, flags = _device_table(chains), fit_ttl(flags, nodes)
-    flags, watched = _keep_settings(flags, nodes, chains[0].found)
+    flags, http_addrs = _keep_settings(flags, nodes, chains[0].found)
     if len(usable) == 1:
         flags = replace(flags, chain_id=usable[0].id, validator_addr=usable[0].validator_addr)
     check_flags(replace(flags, id=nodes[0].id, peer=tuple(map(str, nodes))))
-    wanted = HomeSet(out.absolute(), nodes, flags, tuple(usable), device=device, watched=watched)
+    wanted = HomeSet(out.absolute(), nodes, flags, tuple(usable), device=device, http_addrs=http_addrs)
     return _in_shares(wanted, chains[0].found) if in_shares else wanted
 
 
@@ -256,15 +256,15 @@ def _keep_settings(
         return flags, {}
     given = {name: value for name, value in asdict(flags).items() if value}
     kept = replace(flags, **{**before[0].settings, **given})
-    by_name, watched = {home.replica: home for home in before}, dict[str, HostPort]()
-    for node, in_turn in zip(nodes, before, strict=False):
-        if addr := by_name.get(node.id, in_turn).settings.get("http_addr"):
-            listens = parse_listen_addr(addr)
+    by_name, http_addrs = {home.replica: home for home in before}, dict[str, HostPort]()
+    for node, same_position in zip(nodes, before, strict=False):
+        if addr := by_name.get(node.id, same_position).settings.get("http_addr"):
+            listening = parse_listen_addr(addr)
             # A new machine does not have the address of the old machine.
-            is_anywhere = listens.is_every_interface or listens.is_loopback
-            watched[node.id] = HostPort(listens.host if is_anywhere else node.addr.host, listens.port)
-    apart = {(node.addr.host, watched[node.id].port) for node in nodes if node.id in watched}
-    return kept, watched if len(apart) == len(nodes) and not flags.http_addr else {}
+            is_anywhere = listening.is_every_interface or listening.is_loopback
+            http_addrs[node.id] = HostPort(listening.host if is_anywhere else node.addr.host, listening.port)
+    distinct = {(node.addr.host, http_addrs[node.id].port) for node in nodes if node.id in http_addrs}
+    return kept, http_addrs if len(distinct) == len(nodes) and not flags.http_addr else {}
 
 
 def _device_table(chains: list[_Imported]) -> dict[str, str]:
@@ -287,14 +287,14 @@ def _device_step(chains: list[_Imported]) -> list[str]:
     ]
 
 
-def _in_shares(wanted: HomeSet, found: tuple[ForeignChain, ...]) -> HomeSet:
+def _in_shares(homes: HomeSet, found: tuple[ForeignChain, ...]) -> HomeSet:
     """Give each replica the share of one cosigner, or split the key now."""
     threshold, shares = read_shares(list(found))
-    count = len(wanted.nodes)
-    if not shares or len(shares) != count or wanted.key is None:
-        return replace(wanted, threshold=usual_threshold(count))
-    given = {node.id: share for node, share in zip(wanted.nodes, shares.items(), strict=True)}
-    return replace(wanted, threshold=threshold, shares=take_shares(ED25519, wanted.key.pub_key, threshold, given))
+    count = len(homes.nodes)
+    if not shares or len(shares) != count or homes.key is None:
+        return replace(homes, threshold=usual_threshold(count))
+    given = {node.id: share for node, share in zip(homes.nodes, shares.items(), strict=True)}
+    return replace(homes, threshold=threshold, shares=take_shares(ED25519, homes.key.pub_key, threshold, given))
 
 
 def _node_step(homes: HomeSet, chains: list[_Imported]) -> list[str]:
@@ -307,8 +307,8 @@ def _node_step(homes: HomeSet, chains: list[_Imported]) -> list[str]:
     if missing := [chain for chain, found in addrs.items() if not found]:
         steps.append(f"Write validator_addr of {', '.join(missing)}, the node's address, into every config.toml.")
     all_addrs = [addr for found in addrs.values() for addr in found]
-    near = [str(addr) for addr in all_addrs if addr.path or HostPort(addr.host, addr.port).is_loopback]
-    if near and not homes.is_local:
-        was = f"{name_some(near)} worked only on the old signer's machine"
+    local = [str(addr) for addr in all_addrs if addr.path or HostPort(addr.host, addr.port).is_loopback]
+    if local and not homes.is_local:
+        was = f"{name_some(local)} worked only on the old signer's machine"
         steps.append(f"Write the node's own address into validator_addr in every config.toml: {was}.")
     return steps

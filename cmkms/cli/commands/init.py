@@ -12,14 +12,14 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
-from cmkms.cli.home_set import FROM_STATE, INSTALLED_HOME, begin_step, command_for_home, make_home
+from cmkms.cli.home_set import FROM_STATE, begin_step, command_for_home, make_home
 from cmkms.cli.options import flag, parse_given, takes_settings
 from cmkms.cli.terminal import print_steps
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.load import foreign_pin
 from cmkms.config.model import Peer
-from cmkms.config.setting_reader import Flags, find_home, read_config_file, read_config_text
+from cmkms.config.setting_reader import SERVICE_HOME, Flags, find_home, read_config_file, read_config_text
 from cmkms.config.settings import ALLOW_UNSAFE_DISK
 from cmkms.config.writing import DEFAULT_ID, check_flags, listed_alone, render_sample, write_config
 from cmkms.core.errors import OperatorError
@@ -51,7 +51,7 @@ def init(
         raise OperatorError("--public-key: is for key shares. Add --shares")
     if home.path.is_dir() and not is_missing(home.config_file):
         if key and flags.chain_id and flags == Flags(home=flags.home, chain_id=flags.chain_id):
-            _type_key(home, flags.chain_id, key)
+            _set_public_key(home, flags.chain_id, key)
             return
         _complete(home, nothing_given=not alone and flags == Flags(home=flags.home))
         return
@@ -85,7 +85,7 @@ def _parse_public_key(text: str) -> bytes:
     return key
 
 
-def _type_key(home: Home, chain_id: str, key: bytes) -> None:
+def _set_public_key(home: Home, chain_id: str, key: bytes) -> None:
     """Write the public key that the others share into a home. A running replica finds it there."""
     marker = read_key_marker(home, chain_id)
     if marker is None:
@@ -137,7 +137,7 @@ def _steps(home: Home, flags: Flags, joins: str, *, in_shares: bool) -> list[str
         steps.append(f"""\
 Write peer there: all replicas as "id=host:port", the same list in every home.
 If this replica signs alone: peer = ["{sole}"]""")
-    start = "sudo systemctl enable --now cmkms" if where == INSTALLED_HOME else command_for_home(where, "start")
+    start = "sudo systemctl enable --now cmkms" if where == SERVICE_HOME else command_for_home(where, "start")
     if in_shares:
         return [*steps, start, f"Run this on as many replicas as sign together:\n{joins}"]
     begins = begin_step(f"{command_for_home(where, f'cluster begin {chain}')} {FROM_STATE}")

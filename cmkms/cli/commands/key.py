@@ -11,13 +11,13 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from shlex import quote
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 from msgspec.structs import replace
 
 from cmkms.cli.commands.key_rotation import delete_retired, rotate
-from cmkms.cli.options import HomeDir, Output, OutputFormat, parse_given
+from cmkms.cli.options import HomeDir, Output, OutputFormat, flag, parse_given
 from cmkms.cli.terminal import print_json, printable
 from cmkms.common.hardening import harden_process
 from cmkms.config.files import is_missing
@@ -46,14 +46,16 @@ app = typer.Typer()
 app.command()(rotate)
 app.command("delete-retired")(delete_retired)
 
-_Forms = dict[str, str | dict[str, str]]
-_WhichChain = Annotated[
-    str | None, typer.Option("--chain-id", metavar="CHAIN", help="Chain of the key, if config.toml has several.")
-]
+_REGISTER: Final = """
+This key is new. Register it on the chain: in the genesis file, or by the transaction that creates the
+validator."""
+_NO_COPY: Final = """\
+This key cannot be copied, so it is lost with the device. To have a copy, make the key in a file, copy the
+file, and then move the key here: cmkms key move"""
 
-KeyTypeName = Annotated[
-    str, typer.Option("--type", metavar="TYPE", help=f"Type of a new key: {' or '.join(KEY_TYPES)}. The chain decides.")
-]
+_Forms = dict[str, str | dict[str, str]]
+_WhichChain = Annotated[str | None, flag("--chain-id CHAIN", "Chain of the key, if config.toml has several.")]
+KeyTypeName = Annotated[str, flag("--type TYPE", f"Type of a new key: {' or '.join(KEY_TYPES)}. The chain decides.")]
 
 
 def make_key(key_type: str) -> WholeKey:
@@ -67,33 +69,23 @@ def make_key(key_type: str) -> WholeKey:
 def generate(home: HomeDir = None, chain_id: _WhichChain = None, key_type: KeyTypeName = ED25519.name) -> None:
     """Make a new consensus key, for a validator that has none yet. Never overwrites."""
     key = make_key(key_type)
-    config, chain, stores, owner = _find(home, chain_id)
+    config, chain, stores, owner = _open_chain(home, chain_id)
     _refuse_shares(config.home, chain.id)
     if chain.key.path is not None:
         # With several chains, each key has a folder, which may be missing.
         make_private_dir(chain.key.path.parent)
     stores.create(chain.key, owner, key)
-    typer.echo(_in_lines(_forms(config.home, owner.chain, chain.key.place, key)))
-    typer.echo(
-        "\nThis key is new. Register it on the chain: in the genesis file, or by the transaction that creates the"
-    )
-    typer.echo("validator.")
-    if isinstance(stores.load(chain.key, owner), WholeKey):
-        typer.echo("Keep a copy offline, because nobody else can restore the key.")
-    else:
-        typer.echo(
-            "This key cannot be copied, so it is lost with the device. To have a copy, make the key in a file, copy the"
-        )
-        typer.echo("file, and then move the key here: cmkms key move")
+    typer.echo(_format_forms(_forms(config.home, owner.chain, chain.key.place, key)))
+    typer.echo(_REGISTER)
+    can_be_copied = isinstance(stores.load(chain.key, owner), WholeKey)
+    typer.echo("Keep a copy offline, because nobody else can restore the key." if can_be_copied else _NO_COPY)
 
 
 @app.command()
 def show(
     home: HomeDir = None,
     chain_id: _WhichChain = None,
-    prefix: Annotated[
-        str, typer.Option("--prefix", metavar="PREFIX", help="Address prefix of the chain, for valcons.")
-    ] = "cosmos",
+    prefix: Annotated[str, flag("--prefix PREFIX", "Address prefix of the chain, for valcons.")] = "cosmos",
     output: Output = OutputFormat.TEXT,
 ) -> None:
     """Print the public key of each chain.
@@ -104,24 +96,23 @@ def show(
     """
     if not re.fullmatch(r"[a-z]{1,20}", prefix):
         raise OperatorError(f"--prefix {prefix!r}: expected small letters, such as cosmos or osmo")
-    ids = (
-        [chain.id for chain in load_unfinished(Flags(home=home), os.environ).chains] if chain_id is None else [chain_id]
-    )
+    chains = load_unfinished(Flags(home=home), os.environ).chains
+    ids = [chain.id for chain in chains] if chain_id is None else [chain_id]
     found = [_look_up(home, one, prefix) for one in ids]
     if output is OutputFormat.JSON:
         print_json(found[0] if len(ids) == 1 else found)
         return
     for one, forms in zip(ids, found, strict=True):
-        typer.echo(printable(f"\nchain {one}\n") * (len(ids) > 1 or chain_of(one) != one) + _in_lines(forms))
+        typer.echo(printable(f"\nchain {one}\n") * (len(ids) > 1 or chain_of(one) != one) + _format_forms(forms))
 
 
 def _look_up(home: str | None, chain_id: str, prefix: str) -> _Forms:
-    config, chain, stores, owner = _find(home, chain_id)
-    shared = read_key_marker(config.home, owner.chain) if owner.chain else None
-    if shared is not None and not shared.key:
+    config, chain, stores, owner = _open_chain(home, chain_id)
+    marker = read_key_marker(config.home, owner.chain) if owner.chain else None
+    if marker is not None and not marker.key:
         raise OperatorError("there is no key yet. The replicas make it when all are connected. Start them")
-    key = stores.load(chain.key, owner) if shared is None else KeyInShares(shared.key)
-    return _forms(config.home, owner.chain, chain.key.place if shared is None else "none: in shares", key, prefix)
+    key = stores.load(chain.key, owner) if marker is None else KeyInShares(marker.key)
+    return _forms(config.home, owner.chain, chain.key.place if marker is None else "none: in shares", key, prefix)
 
 
 @app.command()
@@ -131,16 +122,16 @@ def check(home: HomeDir = None) -> None:
     config = load_config(Flags(home=home), os.environ)
     stores = KeyStores(config.home.path, config.key_stores)
     whole = [chain for chain in config.chains if is_missing(config.home.shares_marker(chain.id))]
-    kept = [(chain.key, stores.fallback(chain.key, Owner(config.id, chain.id))) for chain in whole]
-    used = [reference.path for pair in kept for reference in pair if reference is not None]
+    references = [(chain.key, stores.fallback(chain.key, Owner(config.id, chain.id))) for chain in whole]
+    used = [reference.path for pair in references for reference in pair if reference is not None]
     faults: list[str] = []
-    passing = 0
+    temporary = 0
     for chain in config.chains:
         try:
             loaded = load_chain(config, chain)
         except (OperatorError, UnavailableError) as error:
             faults.append(f"{chain.id}: {error}")
-            passing += not needs_operator(error)
+            temporary += not needs_operator(error)
             continue
         record = inspect_guard(loaded.files).record
         if record is not None and record.key_hash != loaded.files.key_hash:
@@ -153,16 +144,13 @@ def check(home: HomeDir = None) -> None:
             f"{path}: a copy of the key of {chain.id}, which nothing uses: rm {quote(str(path))}" for path in unused
         ]
     if faults:
-        kind = UnavailableError if passing == len(faults) else OperatorError
+        kind = UnavailableError if temporary == len(faults) else OperatorError
         raise kind("\n".join(faults))
 
 
 @app.command()
 def move(
-    to: Annotated[
-        str,
-        typer.Option("--to", metavar="STORE:NAME", help="Such as encrypted-file:priv/key.sealed; see docs/KEYS.md."),
-    ],
+    to: Annotated[str, flag("--to STORE:NAME", "Such as encrypted-file:priv/key.sealed; see docs/KEYS.md.")],
     home: HomeDir = None,
     chain_id: _WhichChain = None,
 ) -> None:
@@ -172,7 +160,7 @@ def move(
     interrupted, the key is in at least one place. Run the command again to continue.
     """
     harden_process()
-    config, chain, stores, owner = _find(home, chain_id)
+    config, chain, stores, owner = _open_chain(home, chain_id)
     if is_missing(file := config.home.config_file):
         raise OperatorError(f"{file}: no such file. Make it with `cmkms init`, because it has to name the new place")
     with _one_at_a_time(config.home.path):
@@ -181,12 +169,12 @@ def move(
 
 def _move(config: NodeConfig, chain: ChainConfig, stores: KeyStores, owner: Owner, to: str) -> None:
     _refuse_shares(config.home, chain.id)
-    file, place, source = config.home.config_file, config.home.path, chain.key
-    target = parse_given("--to", to, partial(parse_key_reference, home=place))
+    file, folder, source = config.home.config_file, config.home.path, chain.key
+    target = parse_given("--to", to, partial(parse_key_reference, home=folder))
     key = stores.load(source, owner)
     target = replace(target, pub_key=key.pub_key.hex())
     rotated = read_rotated_keys(config.home).get(chain.id)
-    edited = "" if rotated and rotated.key else _renamed(config, chain, target)
+    edited = "" if rotated and rotated.key else _config_with_key(config, chain, target)
     if target.path is not None:
         make_private_dir(target.path.parent)
     if isinstance(key, WholeKey):
@@ -196,7 +184,7 @@ def _move(config: NodeConfig, chain: ChainConfig, stores: KeyStores, owner: Owne
     again = "\nThen run the same command again, which removes the old copy"
     if rotated and rotated.key:
         file = config.home.rotated_keys_file
-        write_rotated_key(config.home, chain.id, replace(rotated, key=target.written(place)))
+        write_rotated_key(config.home, chain.id, replace(rotated, key=target.written(folder)))
     else:
         write_setting(file, edited, read_config_text(file), again)
     # Several chains may have the same key.
@@ -228,15 +216,14 @@ def _one_at_a_time(folder: Path) -> Generator[None]:
         os.close(descriptor)
 
 
-def _renamed(config: NodeConfig, chain: ChainConfig, target: KeyReference) -> str:
+def _config_with_key(config: NodeConfig, chain: ChainConfig, target: KeyReference) -> str:
     """Return config.toml with the new reference to a chain's key. Raises OperatorError."""
-    file, place, state = config.home.config_file, config.home.path, chain.state_file
-    values = {"key": target.written(place)}
-    if state.exists() and state != default_state_file(
-        config.home, target, chain.id if len(config.chains) > 1 else None
-    ):
+    file, folder, state = config.home.config_file, config.home.path, chain.state_file
+    values = {"key": target.written(folder)}
+    new_default = default_state_file(config.home, target, chain.id if len(config.chains) > 1 else None)
+    if state.exists() and state != new_default:
         # The state file is beside the old key. The new default place would be another one.
-        values["state"] = str(state.relative_to(place) if state.is_relative_to(place) else state)
+        values["state"] = str(state.relative_to(folder) if state.is_relative_to(folder) else state)
     edited = with_values(read_config_text(file), chain.id, values)
     if edited is None:
         line = " and ".join(f"{key} = {json.dumps(value)}" for key, value in values.items())
@@ -254,7 +241,7 @@ def _refuse_shares(home: Home, chain_id: str) -> None:
         )
 
 
-def _find(home: str | None, chain_id: str | None) -> tuple[NodeConfig, ChainConfig, KeyStores, Owner]:
+def _open_chain(home: str | None, chain_id: str | None) -> tuple[NodeConfig, ChainConfig, KeyStores, Owner]:
     config = load_unfinished(Flags(home=home), os.environ)
     # A single chain may have no id yet.
     chosen = [chain for chain in config.chains if chain_id in {None, chain.id} or not chain.id]
@@ -265,7 +252,7 @@ def _find(home: str | None, chain_id: str | None) -> tuple[NodeConfig, ChainConf
     return config, chain, stores, Owner(config.id, chain.id or chain_id or "")
 
 
-def _in_lines(forms: _Forms) -> str:
+def _format_forms(forms: _Forms) -> str:
     return "\n".join(
         f"{name:16}  {form if isinstance(form, str) else json.dumps(form)}" for name, form in forms.items()
     )

@@ -27,12 +27,12 @@ def on(
     lasts = int(parse_given("--for", seconds, parse_duration))
     if not lasts:
         raise OperatorError("--for: expected at least 1s. `cmkms maintenance off` ends a maintenance")
-    until = ReplicaClient(home, None).ask("maintenance", seconds=lasts)["until"]
+    until = ReplicaClient(home).ask("maintenance", seconds=lasts)["until"]
     typer.echo(f"maintenance until {to_minute(until)} UTC")
 
 
 @app.command()
 def off(home: HomeDir = None) -> None:
     """End the maintenance."""
-    ReplicaClient(home, None).ask("maintenance", seconds=0)
+    ReplicaClient(home).ask("maintenance", seconds=0)
     typer.echo("the maintenance has ended")

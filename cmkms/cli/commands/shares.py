@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 from nacl.public import PrivateKey
 
-from cmkms.cli.commands.cluster.approve_change import approve, shares_to_come, show_plan
+from cmkms.cli.commands.cluster.approve_change import approve, pending_shares, show_plan
 from cmkms.cli.migration.export import key_for_tmkms
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, argument, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient, wait_for
@@ -19,6 +19,7 @@ from cmkms.cli.terminal import print_json, printable
 from cmkms.common.hardening import harden_process
 from cmkms.config.home import HomeLock, check_private_dir
 from cmkms.config.load import load_config, load_unfinished
+from cmkms.config.model import NodeConfig
 from cmkms.config.setting_reader import Flags, read_config_text
 from cmkms.config.settings import RECOVERY, SEALED_BY, SHARES_TABLE
 from cmkms.config.syntax import parse_chain_id, parse_secret_source
@@ -41,11 +42,11 @@ app = typer.Typer()
 @app.command()
 def show(chain: OnlyChain = None, home: HomeDir = None, output: Output = OutputFormat.TEXT) -> None:
     """Show which replicas have a key share, since when, and how many sign together."""
-    reported = ReplicaClient(home, chain).ask("shares")
+    info = ReplicaClient(home, chain).ask("shares")
     if output is OutputFormat.JSON:
-        print_json(reported)
+        print_json(info)
     else:
-        _show(reported)
+        _show(info)
 
 
 @app.command()
@@ -55,8 +56,8 @@ def renew(chain: OnlyChain = None, home: HomeDir = None, seconds: Timeout = 30) 
     before = replica.ask("shares")
     replica.ask("renew shares")
 
-    def pending(reported: Fields) -> str:
-        return "" if reported["epoch"] != before["epoch"] else shares_to_come(reported)
+    def pending(info: Fields) -> str:
+        return "" if info["epoch"] != before["epoch"] else pending_shares(info)
 
     _show(wait_for(seconds, partial(replica.ask, "shares"), pending, "`cmkms shares show` shows the progress"))
 
@@ -75,15 +76,15 @@ def threshold(
     lost machines. The replicas get new shares, and signing continues.
     """
     replica = ReplicaClient(home, chain)
-    reported = replica.ask("shares")
-    if reported["whole"]:
+    info = replica.ask("shares")
+    if info["whole"]:
         raise OperatorError("each replica has the whole key. `cmkms cluster change --shares` splits it into shares")
-    if not reported["key"]:
+    if not info["key"]:
         replica.ask("set threshold", threshold=number, why=why)
         typer.echo(f"{replica.ask('shares')['next_threshold']} sign together when this replica has a share")
         return
-    now = replica.ask("progress")
-    replica.chain, members = now["chain"], now["members"]
+    progress = replica.ask("progress")
+    replica.chain, members = progress["chain"], progress["members"]
     wanted = number or usual_threshold(len(members))
     plan = replica.ask("plan", members=members, threshold=wanted)
     if plan.get("changes", True):
@@ -163,17 +164,12 @@ def rename(
     stores = KeyStores(config.home.path, config.key_stores)
     check_private_dir(config.home.priv_dir)  # The service could not read files that root writes there.
     with HomeLock(config.home, "cmkms shares rename"):
-        marker, there = (read_key_marker(config.home, chain) for chain in (old, new))
+        marker, existing = (read_key_marker(config.home, chain) for chain in (old, new))
         if marker is None:
             raise OperatorError(f"{config.home.path}: has no key shares of chain {old}")
-        if there not in {None, marker}:
+        if existing not in {None, marker}:
             raise OperatorError(f"{config.home.path}: has shares of another key for chain {new} already")
-        before, after = (
-            ShareStore(
-                config.home, chain, marker, sealer=stores.share_sealer(Owner(config.id, chain), config.shares_sealed_by)
-            )
-            for chain in (old, new)
-        )
+        before, after = (_open_store(config, stores, chain, marker) for chain in (old, new))
         if before.damage:
             raise OperatorError(
                 f"nothing was changed: {before.damage[0]}. Remove the file of the damaged share. The next renewal "
@@ -183,32 +179,37 @@ def rename(
     typer.echo(f"Chain {new} uses the key of chain {old} here. Write the new id into {config.home.config_file}.")
 
 
-def _show(reported: Fields) -> None:
-    typer.echo(f"chain       {printable(reported['chain'])}")
-    typer.echo(f"public key  {reported['key'] or 'none yet: the replicas make it when all are connected'}")
-    if reported["whole"]:
+def _open_store(config: NodeConfig, stores: KeyStores, chain: str, marker: KeyMarker) -> ShareStore:
+    sealer = stores.share_sealer(Owner(config.id, chain), config.shares_sealed_by)
+    return ShareStore(config.home, chain, marker, sealer=sealer)
+
+
+def _show(info: Fields) -> None:
+    typer.echo(f"chain       {printable(info['chain'])}")
+    typer.echo(f"public key  {info['key'] or 'none yet: the replicas make it when all are connected'}")
+    if info["whole"]:
         typer.echo("shares      none: each replica has the whole key")
         return
-    why = f" ({printable(reported['why_threshold'])})" if reported["why_threshold"] else ""
-    if reported["epoch"]:
-        since = f"since {_when(reported['since'])}" if reported["since"] else "all made by one machine"
-        hours, rest = divmod(reported["renew_seconds"], 3600)
+    why = f" ({printable(info['why_threshold'])})" if info["why_threshold"] else ""
+    if info["epoch"]:
+        since = f"since {_local_time(info['since'])}" if info["since"] else "all made by one machine"
+        hours, rest = divmod(info["renew_seconds"], 3600)
         every = f"{hours:g}h" * bool(hours) + f"{rest / 60:g}m" * bool(rest)
         renewed = f"every {every}" if every else "never by itself"
-        typer.echo(f"shares      set {reported['epoch']}, {since}; renewed {renewed}")
-        typer.echo(f"sign        {reported['threshold']} of {reported['shares']} together{why}")
-    if reported["next_threshold"] != reported["threshold"]:
-        typer.echo(f"from next   {reported['next_threshold']} together{why}")
-    for holder, standing in reported["holders"].items():
-        typer.echo(f"  {holder}  {standing}")
-    if reported["overdue"]:
-        since = f"since {_when(reported['overdue'])}: " if reported["since"] else ""
+        typer.echo(f"shares      set {info['epoch']}, {since}; renewed {renewed}")
+        typer.echo(f"sign        {info['threshold']} of {info['shares']} together{why}")
+    if info["next_threshold"] != info["threshold"]:
+        typer.echo(f"from next   {info['next_threshold']} together{why}")
+    for holder, state in info["holders"].items():
+        typer.echo(f"  {holder}  {state}")
+    if info["overdue"]:
+        since = f"since {_local_time(info['overdue'])}: " if info["since"] else ""
         typer.echo(f"overdue     {since}stolen shares are still valid")
-    if reported["why"]:
-        typer.echo(f"waits       {printable(reported['why'])}")
+    if info["why"]:
+        typer.echo(f"waits       {printable(info['why'])}")
 
 
-def _when(seconds: float) -> str:
+def _local_time(seconds: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
 
 
@@ -271,16 +272,13 @@ def combine(
 def _shares_in(path: Path, chain: str | None, recovery: Path | None) -> list[Epoch]:
     """Return the shares in a home, also those that it keeps for others. Raises UnavailableError if its replica runs."""
     config = load_config(Flags(home=str(path)), {})
-    known = [chain.id for chain in config.chains]
-    ids = [name for name in known if chain in {None, name}]
+    configured = [chain.id for chain in config.chains]
+    ids = [name for name in configured if chain in {None, name}]
     if len(ids) != 1:
-        raise OperatorError(f"{path}: which chain? Add --chain-id with one of {', '.join(known)}")
+        raise OperatorError(f"{path}: which chain? Add --chain-id with one of {', '.join(configured)}")
     with HomeLock(config.home, "cmkms shares combine"):
         marker = read_key_marker(config.home, ids[0])
-        sealer = KeyStores(config.home.path, config.key_stores).share_sealer(
-            Owner(config.id, ids[0]), config.shares_sealed_by
-        )
-        store = ShareStore(config.home, ids[0], marker or KeyMarker(), sealer=sealer)
+        store = _open_store(config, KeyStores(config.home.path, config.key_stores), ids[0], marker or KeyMarker())
         for damage in store.damage:
             typer.echo(printable(damage), err=True)
         opened = open_kept(store, ED25519, recovery) if recovery else []

@@ -8,13 +8,13 @@ import textwrap
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 import typer
 from msgspec.structs import asdict
 
 from cmkms.cli.options import HomeDir, Output, OutputFormat, StatusAddr, argument, flag
-from cmkms.cli.replica_client import ask_status, home_at
+from cmkms.cli.replica_client import ask_status, fetch_status, home_at
 from cmkms.cli.tables import aligned
 from cmkms.cli.terminal import EXIT_FAILED, print_json, printable
 from cmkms.core.errors import OperatorError, UnavailableError
@@ -37,23 +37,21 @@ from cmkms.monitoring.troubleshooting import rows as manual_rows
 EXIT_DANGER: Final = 3
 """Exit code of `--check` if another signer uses the key, or may use it."""
 
-_LABEL: Final = 11
+_LABEL_WIDTH: Final = 11
 """Columns of the labels of the page: "last signed"."""
 
-_NAME: Final = 24
-_FEWEST: Final = 3
+_CHAIN_WIDTH: Final = 24
+_MIN_CHAINS: Final = 3
 """Chains that are shown even on a low terminal."""
-_BELOW: Final = 2
+_LINES_BELOW: Final = 2
 """Lines below the page: one for the chains that are left out, and one for the prompt."""
 
-_MOST_ROWS: Final = 3
-"""Of the manual. A short word is in many."""
+_MAX_EXPLANATIONS: Final = 3
+"""A short word is in many rows of the manual."""
 
 _CLEARED: Final = "\x1b[H\x1b[2J"
-_GOOD, _DOUBTFUL, _BAD = "green", "yellow", "red"
-_COLOURS: Final = {"good": _GOOD, "doubt": _DOUBTFUL, "bad": _BAD}
-_TONES: Final = {"bad": _BAD, "soft": _DOUBTFUL}
-
+_DOUBTFUL, _BAD = "yellow", "red"
+_COLOURS: Final = {"good": "green", "doubt": _DOUBTFUL, "soft": _DOUBTFUL, "bad": _BAD}
 
 ChainName = Annotated[str | None, argument("[CHAIN]", "Only this chain, by its id.")]
 
@@ -79,11 +77,11 @@ def status(
     """
     if check and watch is not None:
         raise OperatorError("--check and --watch: expected one of them; `cmkms cluster wait` waits until it can sign")
-    if not check and watch is None:
-        _show(chain, home, http_addr, output)
-        return
     if check:
         _check(chain, home, http_addr)
+        return
+    if watch is None:
+        _show(chain, home, http_addr, output)
         return
     with suppress(KeyboardInterrupt):
         while True:
@@ -91,11 +89,11 @@ def status(
                 _show(chain, home, http_addr, output, clear=sys.stdout.isatty())
             except UnavailableError as error:
                 typer.echo(printable(error), err=True)
-            time.sleep(watch or 0)
+            time.sleep(watch)
 
 
 def _check(chain: str | None, home: str | None, http_addr: str | None) -> None:
-    body = ask_status(home, http_addr)[0].only(chain)
+    body = ask_status(home, http_addr).only(chain)
     dangers = body.dangers
     for danger in dangers:
         typer.echo(f"DANGER: {printable(danger)}", err=True)
@@ -112,7 +110,7 @@ def _check(chain: str | None, home: str | None, http_addr: str | None) -> None:
 def _show(
     chain: str | None, home: str | None, http_addr: str | None, output: OutputFormat, *, clear: bool = False
 ) -> None:
-    body, text = ask_status(home, http_addr)
+    body, text = fetch_status(home, http_addr)
     body = body.only(chain)
     if output is OutputFormat.JSON:
         typer.echo(text if chain is None else status_json(body))
@@ -164,12 +162,20 @@ def explain(words: Annotated[list[str], argument("MESSAGE...", "A message, an al
     fitting = sorted(((fit, row) for row in manual_rows() if (fit := row.fit(text))), key=lambda row: -row[0])
     if not fitting:
         raise OperatorError(f"{printable(text)}: not found. Try one word of the message, or run `cmkms doctor`")
-    for _, row in fitting[:_MOST_ROWS]:
+    for _, row in fitting[:_MAX_EXPLANATIONS]:
         typer.secho(row.see, bold=True)
         typer.echo(f"  {row.means}\n  What to do: {row.run or 'nothing'}")
 
 
 # ------------------------------------------------------------------------------------------------------------ the page
+
+
+class _Line(NamedTuple):
+    """A line of the page. With a `label`, the text is indented."""
+
+    text: str = ""
+    colour: str | None = None
+    label: str = ""
 
 
 def print_status(body: NodeStatus) -> None:
@@ -179,60 +185,57 @@ def print_status(body: NodeStatus) -> None:
     """
     columns, height = shutil.get_terminal_size() if sys.stdout.isatty() else (sys.maxsize, sys.maxsize)
     lines = [*_wrapped(_lines(body, len(body.chains)), columns)]
-    if (excess := len(lines) + _BELOW - height) > 0:
+    if (excess := len(lines) + _LINES_BELOW - height) > 0:
         lines = [*_wrapped(_lines(body, len(body.chains) - excess), columns)]
     for line in lines:
         typer.echo(line)
 
 
-def _wrapped(lines: Iterable[tuple[str, str, str | None]], columns: int) -> Iterator[str]:
-    for name, text, colour in lines:
-        label = printable(name).ljust(_LABEL + 2) if text else ""
-        width = max(columns - len(label), _LABEL)
+def _wrapped(lines: Iterable[_Line], columns: int) -> Iterator[str]:
+    for text, colour, name in lines:
+        label = printable(name).ljust(_LABEL_WIDTH + 2) if text and name else ""
+        width = max(columns - len(label), _LABEL_WIDTH)
         for line in textwrap.wrap(printable(text or name), width, break_on_hyphens=False) or [""]:
             yield label + typer.style(line, fg=colour)
             label = " " * len(label)
 
 
-def _lines(body: NodeStatus, most: int) -> Iterator[tuple[str, str, str | None]]:
-    """Return label, text and colour of each line. A line without a text has only a label.
-
-    The cluster comes first, which all replicas show alike, then this replica.
-    """
+def _lines(body: NodeStatus, max_chains: int) -> Iterator[_Line]:
+    """Yield the lines of the page: first the cluster, which all replicas show alike, then this replica."""
     yield from _headline(body)
-    yield "", "", None
+    yield _Line()
     yield from _replicas(body)
-    yield "", "", None
+    yield _Line()
     if len(body.chains) > 1:
-        yield from _chains(body, most)
-        yield "", "", None
-        yield "`cmkms status CHAIN` shows more of one chain.", "", None
+        yield from _chains(body, max_chains)
+        yield _Line()
+        yield _Line("`cmkms status CHAIN` shows more of one chain.")
     else:
         yield from _chain(body.chains[0])
-        yield "", "", None
-    yield f"This replica: {body.id}, cmkms {body.version}, up {duration(body.uptime_seconds)}", "", None
+        yield _Line()
+    yield _Line(f"This replica: {body.id}, cmkms {body.version}, up {duration(body.uptime_seconds)}")
     if len(body.chains) == 1:
-        yield from _own_part(body, body.chains[0])
+        yield from _own_lines(body, body.chains[0])
 
 
-def _headline(body: NodeStatus) -> Iterator[tuple[str, str, str | None]]:
+def _headline(body: NodeStatus) -> Iterator[_Line]:
     shown = headline(body)
     verdict = f"{shown.verdict.upper()} {shown.count}".strip()
-    yield ", ".join(filter(None, (verdict, shown.prospects))), "", _COLOURS[shown.tone]
+    yield _Line(", ".join(filter(None, (verdict, shown.prospects))), _COLOURS[shown.tone])
     for line in shown.lines:
-        yield f"- {line}", "", _COLOURS[shown.tone]
+        yield _Line(f"- {line}", _COLOURS[shown.tone])
     for chains, run in advice(body, shown):
-        yield f"What to do{' for ' * bool(chains)}{chains}: {run}", "", None
+        yield _Line(f"What to do{' for ' * bool(chains)}{chains}: {run}")
     if (since := unix(shown.since)) is not None:
-        yield f"since {to_second(shown.since)} UTC, {duration(max(0.0, time.time() - since))}", "", None
+        yield _Line(f"since {to_second(shown.since)} UTC, {duration(max(0.0, time.time() - since))}")
 
 
-def _chains(body: NodeStatus, most: int) -> Iterator[tuple[str, str, str | None]]:
-    rows = chain_rows(body, time.time())[: max(most, _FEWEST)]
+def _chains(body: NodeStatus, max_chains: int) -> Iterator[_Line]:
+    rows = chain_rows(body, time.time())[: max(max_chains, _MIN_CHAINS)]
     names = ("chain", "state", "last signed", "nodes", "missed")
     shown = [
         (
-            row.id if len(row.id) <= _NAME else f"{row.id[: _NAME - 1]}\u2026",
+            row.id if len(row.id) <= _CHAIN_WIDTH else f"{row.id[: _CHAIN_WIDTH - 1]}\u2026",
             row.state,
             ", ".join(filter(None, (row.height, row.ago))),
             row.nodes,
@@ -241,12 +244,12 @@ def _chains(body: NodeStatus, most: int) -> Iterator[tuple[str, str, str | None]
         for row in rows
     ]
     for line, row in zip(aligned(names, shown), (None, *rows), strict=True):
-        yield line, "", None if row is None or row.tone == "good" else _COLOURS[row.tone]
+        yield _Line(line, None if row is None or row.tone == "good" else _COLOURS[row.tone])
     if others := len(body.chains) - len(rows):
-        yield f"{others} more chains. `cmkms chain list` shows all.", "", None
+        yield _Line(f"{others} more chains. `cmkms chain list` shows all.")
 
 
-def _replicas(body: NodeStatus) -> Iterator[tuple[str, str, str | None]]:
+def _replicas(body: NodeStatus) -> Iterator[_Line]:
     leader = f"leader (term {body.lease.epoch})" if body.lease else "leader"
     names = ("replica", "role", "node", "guard")
     rows = table(body)
@@ -255,52 +258,45 @@ def _replicas(body: NodeStatus) -> Iterator[tuple[str, str, str | None]]:
         for row in rows
     ]
     for line, row in zip(aligned(names, shown), (None, *rows), strict=True):
-        yield line, "", None if row is None else _TONES.get(row.tone)
+        yield _Line(line, None if row is None else _COLOURS.get(row.tone))
         for note in () if row is None else row.notes:
-            yield f"  {note}", "", _DOUBTFUL
+            yield _Line(f"  {note}", _DOUBTFUL)
 
 
-def _chain(chain: ChainStatus) -> Iterator[tuple[str, str, str | None]]:
-    yield "chain", chain.chain_id, None
-    yield "validator", chain.address or "not known", None
+def _chain(chain: ChainStatus) -> Iterator[_Line]:
+    yield _Line(chain.chain_id, label="chain")
+    yield _Line(chain.address or "not known", label="validator")
     if chain.rotation:
-        yield "rotation", chain.rotation, None
+        yield _Line(chain.rotation, label="rotation")
     last = chain.last_signed
-    yield "last signed", f"{last.height}/{last.round} {last.kind}" if last else "nothing", None
+    yield _Line(f"{last.height}/{last.round} {last.kind}" if last else "nothing", label="last signed")
     if chain.roster is not None:
-        yield "members", chain.roster.summary, None
+        yield _Line(chain.roster.summary, label="members")
     if chain.heights_missed:
-        yield "missed", f"{chain.heights_missed} of the last {chain.heights_counted} heights", _DOUBTFUL
-    if (reported := chain.on_chain) is not None:
-        missed = (
-            f"missed {reported.missed} of {reported.window} blocks, may miss {reported.may_miss}"
-            if reported.window
-            else ""
-        )
-        heights = f"at height {reported.height}, our last signature at {reported.signed or '?'}"
-        yield (
-            "on chain",
-            reported.trouble or "; ".join(filter(None, (heights, missed))),
-            _DOUBTFUL if reported.trouble else None,
-        )
+        yield _Line(f"{chain.heights_missed} of the last {chain.heights_counted} heights", _DOUBTFUL, label="missed")
+    if (on_chain := chain.on_chain) is not None:
+        missed = f"missed {on_chain.missed} of {on_chain.window} blocks, may miss {on_chain.may_miss}"
+        heights = f"at height {on_chain.height}, our last signature at {on_chain.signed or '?'}"
+        text = f"{heights}; {missed}" if on_chain.window else heights
+        yield _Line(on_chain.trouble or text, _DOUBTFUL if on_chain.trouble else None, label="on chain")
 
 
-def _own_part(body: NodeStatus, chain: ChainStatus) -> Iterator[tuple[str, str, str | None]]:
+def _own_lines(body: NodeStatus, chain: ChainStatus) -> Iterator[_Line]:
     guard = chain.guard
     if chain.key_notice:
-        yield "key", chain.key_notice, _BAD
+        yield _Line(chain.key_notice, _BAD, label="key")
     # Every new guard is blocked at 0/0/0, where nothing can be signed anyway.
     blocked = f", blocked up to {guard.height}" if guard.sealed and guard.height else ""
     of = f": {', '.join(guard.members)}" if len(guard.members) > 1 else ""
     state = describe_guard(guard.state)
     at = f"{state} at {guard.height}/{guard.round}/{guard.step}{blocked}; member list {guard.generation}{of}"
-    yield "guard", at, None if guard.state == "armed" else _BAD
+    yield _Line(at, None if guard.state == "armed" else _BAD, label="guard")
     if guard.fuse:
-        yield "disabled", f"since {guard.fuse.since}: {guard.fuse.reason}", _BAD
+        yield _Line(f"since {guard.fuse.since}: {guard.fuse.reason}", _BAD, label="disabled")
     if guard.reason:
-        yield "to do", guard.reason, _DOUBTFUL
+        yield _Line(guard.reason, _DOUBTFUL, label="to do")
     if chain.refusals:
-        yield "refused", ", ".join(f"{reason} {count}" for reason, count in chain.refusals.items()), None
+        yield _Line(", ".join(f"{reason} {count}" for reason, count in chain.refusals.items()), label="refused")
     for node in chain.connections:
         tone, text = body.describe(node, chain)
-        yield "node", f"{node.address} {node.state}: {text}", _COLOURS[tone]
+        yield _Line(f"{node.address} {node.state}: {text}", _COLOURS[tone], label="node")

@@ -23,12 +23,12 @@ SHARE_STATE: Final = "_share_sign_state.json"
 """The state of one cosigner of Horcrux. Its signature is partial."""
 
 _NO_KEY: Final = "no key is configured for it. Also name a file with the key"
-_BY_HAND: Final = 'Make the homes with `cmkms cluster init`, and write key = "{}" into each config.toml'
+_MANUAL_STEPS: Final = 'Make the homes with `cmkms cluster init`, and write key = "{}" into each config.toml'
 _DEVICES: Final = {
-    "yubihsm": f"a YubiHSM. {_BY_HAND.format('pkcs11:LABEL')}",
+    "yubihsm": f"a YubiHSM. {_MANUAL_STEPS.format('pkcs11:LABEL')}",
     "ledgertm": "a Ledger, which cmkms does not support. Also name a file with the key, if there is one",
-    "fortanixdsm": f"Fortanix DSM. {_BY_HAND.format('pkcs11:LABEL')}",
-    "hashicorp": f"HashiCorp Vault. {_BY_HAND.format('vault-transit:KEY')}",
+    "fortanixdsm": f"Fortanix DSM. {_MANUAL_STEPS.format('pkcs11:LABEL')}",
+    "hashicorp": f"HashiCorp Vault. {_MANUAL_STEPS.format('vault-transit:KEY')}",
 }
 """The providers of tmkms that do not release a key (its src/keyring/providers), and what to do."""
 
@@ -38,7 +38,7 @@ _YUBIHSM: Final = {"module": "/usr/lib/x86_64-linux-gnu/pkcs11/yubihsm_pkcs11.so
 _USUAL_REPLICAS: Final = 3
 """Replicas of the Go CometKMS, if its peer list is on the command line, not in the file."""
 
-_KEPT: Final[dict[str, Callable[[str], object]]] = {
+_KEPT_SETTINGS: Final[dict[str, Callable[[str], object]]] = {
     "http_addr": parse_listen_addr,
     "log_format": parse_log_format,
     "log_level": parse_log_level,
@@ -251,7 +251,7 @@ def _node_035(path: Path, document: Document) -> list[ForeignChain]:
 def _cometkms(path: Path, document: Document) -> list[ForeignChain]:
     """One home of the Go CometKMS. Only former leaders have a state, and it may be old, so all homes are needed."""
     priv, settings = path.parent / "priv", dict[str, str]()
-    for name, parse in _KEPT.items():
+    for name, parse in _KEPT_SETTINGS.items():
         with suppress(ValueError):
             parse(text := str(document.get(name, "")))
             settings[name] = text

@@ -44,16 +44,17 @@ def read_last_signature(paths: Sequence[Path], chain_id: str, pub_key: bytes) ->
     `hrs` is NEVER if all files have height 0, which shows nothing. Raises OperatorError if there is no state, if a
     state is damaged or of another key, or if the signer keeps its state in more homes than were named.
     """
-    named, of_it = ", ".join(map(str, paths)), [chain for chain in find_chains(paths) if chain.id in {None, chain_id}]
-    if not of_it:
+    named = ", ".join(map(str, paths))
+    homes_of_chain = [chain for chain in find_chains(paths) if chain.id in {None, chain_id}]
+    if not homes_of_chain:
         raise OperatorError(f"{named}: has no chain {chain_id!r}")
-    reported = [chain for chain in of_it if chain.state_files]
-    if not reported:
+    with_state = [chain for chain in homes_of_chain if chain.state_files]
+    if not with_state:
         raise OperatorError(f"{named}: is a key, not a state. Name the state file, or, {_OTHERWISE}")
-    found = [chain for chain in reported if any(path.exists() for path in chain.state_files)]
+    found = [chain for chain in with_state if any(path.exists() for path in chain.state_files)]
     if not found:
         raise OperatorError(
-            f"{reported[0].state_files[0]}: no such file, so the last signed height is not known. For a new key, use "
+            f"{with_state[0].state_files[0]}: no such file, so the last signed height is not known. For a new key, use "
             f"--never-signed; {_OTHERWISE}"
         )
     homes = Counter(chain.signer for chain in found)

@@ -67,16 +67,16 @@ def approve(
 
     Raises UnavailableError after `seconds`, with what it waits for, such as other approvals.
     """
-    asked = {"members": members, "identities": identities, "lower_to": lower_to, "threshold": threshold}
-    replica.ask("change", **{"from": plan["from"]}, **asked)
+    request = {"members": members, "identities": identities, "lower_to": lower_to, "threshold": threshold}
+    replica.ask("change", **{"from": plan["from"]}, **request)
     if not plan.get("changes", True):
         sign = f"{plan['together']} of {', '.join(plan['members'])} sign together"
         typer.echo(f"done: {sign}, as before. Earlier approvals on this replica are void")
         return
-    followed = 0.0
+    follow_until = 0.0
 
     def pending(progress: Fields) -> str:
-        nonlocal followed
+        nonlocal follow_until
         if progress["generation"] == plan["from"]:
             return progress["why"] or "the members vote"
         if ({*progress["members"]}, progress["together"]) != ({*plan["members"]}, plan["together"]):
@@ -84,9 +84,9 @@ def approve(
                 f"nothing was changed: {', '.join(progress['members'])} sign, {progress['together']} together. A new "
                 f"member may have been offline. Run the command again"
             )
-        followed = followed or time.monotonic() + _FOLLOW_SECONDS
+        follow_until = follow_until or time.monotonic() + _FOLLOW_SECONDS
         behind = ", ".join(progress["left_behind"])
-        return f"in force; not ready yet: {behind}" if behind and time.monotonic() < followed else ""
+        return f"in force; not ready yet: {behind}" if behind and time.monotonic() < follow_until else ""
 
     late = "Your approval counts for a day. Run this again to see how far the change is"
     done = wait_for(seconds, partial(replica.ask, "progress"), pending, late)
@@ -148,33 +148,31 @@ def show_plan(plan: Fields) -> None:
         typer.echo(f"needs        this command on {plan['approvals']} of {', '.join(plan['before'])}")
 
 
-def shares_to_come(reported: Fields) -> str:
+def pending_shares(info: Fields) -> str:
     """Return what new shares wait for. Raises UnavailableError if no session makes them any more."""
-    if not reported["under_way"] and reported["why"]:
-        raise UnavailableError(f"nothing was changed: {reported['why']}")
-    return reported["why"] or "new shares are being made"
+    if not info["under_way"] and info["why"]:
+        raise UnavailableError(f"nothing was changed: {info['why']}")
+    return info["why"] or "new shares are being made"
 
 
 def _split_key(replica: ReplicaClient, seconds: float, *, yes: bool, plan_only: bool) -> None:
     """Split the key that each replica has now, and print what the operator has to delete."""
-    reported = replica.ask("shares")
-    if not reported["whole"]:
-        raise OperatorError(f"the key of chain {reported['chain']} has shares already: `cmkms shares show`")
-    names = ", ".join(reported["holders"])
-    typer.echo(
-        f"{names} get a share each of the key of chain {reported['chain']}; {reported['next_threshold']} sign together."
-    )
+    info = replica.ask("shares")
+    if not info["whole"]:
+        raise OperatorError(f"the key of chain {info['chain']} has shares already: `cmkms shares show`")
+    names = ", ".join(info["holders"])
+    typer.echo(f"{names} get a share each of the key of chain {info['chain']}; {info['next_threshold']} sign together.")
     typer.echo("Run the same command on each of them. Each then continues with its share.")
     if plan_only:
         return
     confirm("Continue?", yes=yes)
     replica.ask("share the key")
-    reported = wait_for(
+    info = wait_for(
         seconds,
         partial(replica.ask, "shares"),
-        lambda reported: "" if reported["epoch"] else reported["why"] or "new shares are being made",
+        lambda info: "" if info["epoch"] else info["why"] or "new shares are being made",
         "`cmkms shares show` shows the progress",
     )
-    typer.echo(f"done: {reported['threshold']} of {len(reported['holders'])} replicas sign together")
+    typer.echo(f"done: {info['threshold']} of {len(info['holders'])} replicas sign together")
     typer.echo("Keep one copy of the whole key offline. Then remove it from every machine, and from its backups:")
     typer.echo("  shred -u priv_validator_key.json")

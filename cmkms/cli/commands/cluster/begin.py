@@ -49,7 +49,7 @@ from cmkms.keys.types import address_of
 from cmkms.monitoring.status import group_by_text, name_some, summarise_troubles
 from cmkms.nodes.rpc import NodeRpc
 
-_HOW_WITHOUT: Final = (
+_ABSENT_HINT: Final = (
     "start it. If it does not serve the chain, run `cmkms chain add` there. To activate the cluster without it, add "
     "--without ID, and --above now or --from its state. If the others sign already, run `cmkms cluster add LINE` there"
 )
@@ -71,6 +71,10 @@ class _Options(Struct, frozen=True):
     home: str | None
     yes: bool
     confirm: str | None
+
+    @property
+    def is_unattended(self) -> bool:
+        return self.yes and self.confirm is None
 
 
 def begin(
@@ -110,9 +114,8 @@ def begin(
 
     Several chains are activated together, after one question. Name a chain to activate it in spite of a warning.
     """
-    given = _Options(
-        source or [], above and above.strip().lower(), never_signed, without or [], chain_waits, home, yes, confirm
-    )
+    above = above and above.strip().lower()
+    given = _Options(source or [], above, never_signed, without or [], chain_waits, home, yes, confirm)
     _check(given)
     replica = ReplicaClient(home, chain)
     chains = wait_for(seconds, lambda: PendingChains(replica, seconds, ASKING_SECONDS), lambda _: "")
@@ -121,11 +124,11 @@ def begin(
         typer.echo(f"{chains.active} of {len(chains.addresses)} chains are active already. {since}")
     if not chains.is_single:
         _check_for_many(given, chains.ready)
-    chains.wait(partial(_missing, without=given.without))
+    chains.wait(partial(_why_incomplete, without=given.without))
     if chains.is_single:
-        (known,) = chains.known.values()
-        if known.begun:
-            _resume_active_chain(ReplicaClient(home, known.chain), known, given, seconds)
+        (history,) = chains.histories.values()
+        if history.begun:
+            _resume_active_chain(ReplicaClient(home, history.chain), history, given, seconds)
             return
     if given.above != NOW:
         chains.each(partial(_starting_point, given))  # A wrong file is reported before anybody waits for a node.
@@ -133,9 +136,9 @@ def begin(
     chains.wait(pending)
     points = chains.each(partial(_starting_point, given))
     if chains.is_single:
-        (known,) = chains.known.values()
-        _show(known, points[known.chain], given.without)
-        _confirm_doubts(known.chain, points[known.chain], given)
+        (history,) = chains.histories.values()
+        _show(history, points[history.chain], given.without)
+        _confirm_doubts(history.chain, points[history.chain], given)
     else:
         _leave_out_doubtful(chains, points, given)
         _show_all(chains, points)
@@ -179,55 +182,54 @@ def _check_for_many(given: _Options, names: list[str]) -> None:
 # ------------------------------------------------------------------------------------------- what the command waits for
 
 
-def _missing(known: KeyHistory, without: list[str]) -> str:
+def _why_incomplete(history: KeyHistory, without: list[str]) -> str:
     """Return which replicas are missing, and why guards refuse to start."""
-    if known.begun:
+    if history.begun:
         return ""
-    if unknown := sorted(set(without) - set(known.members)):
-        raise OperatorError(f"--without {unknown[0]}: no such replica; there are {', '.join(known.members)}")
-    if present := [member for member in without if member not in known.absent]:
+    if unknown := sorted(set(without) - set(history.members)):
+        raise OperatorError(f"--without {unknown[0]}: no such replica; there are {', '.join(history.members)}")
+    if present := [member for member in without if member not in history.absent]:
         raise OperatorError(f"--without {present[0]}: that replica is online. Leave the option out")
-    absent = [f"{one} is {why}" for one, why in known.absent.items() if one not in without]
-    hint = [_HOW_WITHOUT] if absent else []
-    return "; ".join(absent + hint + [f"{member}: {why}" for member, why in known.refused.items()])
+    absent = [f"{one} is {why}" for one, why in history.absent.items() if one not in without]
+    hint = [_ABSENT_HINT] if absent else []
+    return "; ".join(absent + hint + [f"{member}: {why}" for member, why in history.refused.items()])
 
 
-def _why_no_request_yet(given: _Options, patient_until: float, known: KeyHistory) -> str:
+def _why_no_request_yet(given: _Options, deadline: float, history: KeyHistory) -> str:
     """Return why no node shows yet how far the chain is; empty if a node does, or if none is connected."""
-    unattended = given.yes and given.confirm is None
-    if given.above == NOW and unattended and known.asks and known.asked_seconds > UNATTENDED_SECONDS:
+    if given.above == NOW and given.is_unattended and history.asks and history.asked_seconds > UNATTENDED_SECONDS:
         return (
             f"the node has waited for over {UNATTENDED_SECONDS:.0f} s, and another signer may have signed more. "
             f"Restart the node now, and this command continues. If every other signer was stopped before, add "
-            f"--confirm {known.chain}"
+            f"--confirm {history.chain}"
         )
-    is_late, is_there = time.monotonic() >= patient_until, known.nodes or known.elsewhere
+    is_late, is_there = time.monotonic() >= deadline, history.nodes or history.elsewhere
     # Replicas report once a second which nodes they serve, so `elsewhere` may be older than the request.
-    if known.asks and (is_late or not known.elsewhere):
+    if history.asks and (is_late or not history.elsewhere):
         return ""
     needs_it = given.chain_waits or given.above == NOW
-    return "" if not needs_it and (is_late or not is_there) else why_other_signer(known) or why_silent(known)
+    return "" if not needs_it and (is_late or not is_there) else why_other_signer(history) or why_silent(history)
 
 
 # ------------------------------------------------------------------------------------------------- where signing starts
 
 
-def _starting_point(given: _Options, known: KeyHistory) -> StartingPoint:
+def _starting_point(given: _Options, history: KeyHistory) -> StartingPoint:
     """Find where signing starts, with a doubt if the chain waits for a height that would be skipped.
 
     Raises OperatorError if the chain would halt.
     """
-    unattended = given.yes and given.confirm is None
-    point = find(known, given.source, given.above, never_signed=given.never_signed, unattended=unattended)
-    hrs, asked = point.initial.hrs, known.asked
-    if given.chain_waits or given.never_signed or not known.asks or (asked == hrs.height and hrs.step < Step.PRECOMMIT):
+    point = find(history, given.source, given.above, never_signed=given.never_signed, unattended=given.is_unattended)
+    hrs, asked = point.initial.hrs, history.asked
+    is_open = asked == hrs.height and hrs.step < Step.PRECOMMIT
+    if given.chain_waits or given.never_signed or not history.asks or is_open:
         return point
-    chain = _configured(given.home, known.chain)
-    if chain is None or not _is_needed(chain, known):
+    chain = _chain_config(given.home, history.chain)
+    if chain is None or not _is_needed(chain, history):
         return point
     halts = f"The chain makes no block without this validator, and waits for it at height {asked}"
     if asked > hrs.height:
-        if known.rpc or chain.rpc:
+        if history.rpc or chain.rpc:
             return point  # The guards see there that the chain waits, and skip nothing.
         why = f"{halts}, so signing starts there. If another signer has signed there, the validator double-signs"
         others = {doubt: text for doubt, text in point.doubts.items() if doubt is not Doubt.TOO_LOW}
@@ -242,7 +244,7 @@ def _starting_point(given: _Options, known: KeyHistory) -> StartingPoint:
     )
 
 
-def _configured(home: str | None, chain_id: str) -> ChainConfig | None:
+def _chain_config(home: str | None, chain_id: str) -> ChainConfig | None:
     """Return the settings of a chain; None if they came from flags of `cmkms start`."""
     with suppress(ConfigError):
         chains = load_running_config(Flags(home=home), os.environ).chains
@@ -250,28 +252,28 @@ def _configured(home: str | None, chain_id: str) -> ChainConfig | None:
     return None
 
 
-def _is_needed(chain: ChainConfig, known: KeyHistory) -> bool:
+def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool:
     """Ask the RPC of a node whether the other validators have too little power for a block."""
     hosts = dict.fromkeys(addr.host or "localhost" for addr in chain.validator_addrs)
     usual = [f"http://{f'[{host}]' if ':' in host else host}:{_NODE_RPC_PORT}" for host in hosts]
     for node in map(NodeRpc, chain.rpc or usual):
         with suppress(UnavailableError, KeyError, TypeError, ValueError):
-            if node.ask("/status", _NODE_RPC_SECONDS)["node_info"]["network"] == known.chain:
+            if node.ask("/status", _NODE_RPC_SECONDS)["node_info"]["network"] == history.chain:
                 powers = node.powers(_NODE_RPC_SECONDS)
-                return 3 * powers.get(address_of(bytes.fromhex(known.pub_key)), 0) >= sum(powers.values())
+                return 3 * powers.get(address_of(bytes.fromhex(history.pub_key)), 0) >= sum(powers.values())
     return False
 
 
 # -------------------------------------------------------------------------------------------- what the operator decides
 
 
-def _show(known: KeyHistory, point: StartingPoint, without: list[str]) -> None:
-    typer.echo(f"chain      {known.chain}")
-    for member in known.members:
-        state = known.states.get(member)
+def _show(history: KeyHistory, point: StartingPoint, without: list[str]) -> None:
+    typer.echo(f"chain      {history.chain}")
+    for member in history.members:
+        state = history.states.get(member)
         knows = "no state in its home" if state is None else f"knows of {state.hrs.words}"
         typer.echo(f"{member:10} {'left out' if member in without else knows}")
-    typer.echo(f"node       {f'asks for height {known.asked}' if known.asked else 'has not asked yet'}")
+    typer.echo(f"node       {f'asks for height {history.asked}' if history.asked else 'has not asked yet'}")
     hrs = point.initial.hrs
     typer.echo(f"begins     {f'after {hrs.words}' if hrs.height else 'as a key that has never signed'}")
 
@@ -282,7 +284,7 @@ def _show_all(chains: PendingChains, points: Mapping[str, StartingPoint]) -> Non
         (
             chain,
             short_address(chains.addresses[chain]),
-            _last_known(chains.known.get(chain), points.get(chain)),
+            _last_known(chains.histories.get(chain), points.get(chain)),
             "left out" if chain in chains.troubles else _first_height(points[chain]),
         )
         for chain in [*chains.troubles, *chains.ready]
@@ -293,13 +295,13 @@ def _show_all(chains: PendingChains, points: Mapping[str, StartingPoint]) -> Non
         typer.echo(printable(line), err=True)
 
 
-def _last_known(known: KeyHistory | None, point: StartingPoint | None) -> str:
+def _last_known(history: KeyHistory | None, point: StartingPoint | None) -> str:
     """Return what a state file or the chain shows of the last signature, whichever counts."""
     if point is not None and (hrs := point.initial.hrs).step is not Step.NONE and hrs.round != MAX_ROUND:
         return hrs.words
-    if known is None or not (known.asked or known.newest):
-        return "no request yet" if known else ""
-    return f"height {known.asked} asked" if known.asks else f"block {max(known.newest, known.asked - 1)}"
+    if history is None or not (history.asked or history.newest):
+        return "no request yet" if history else ""
+    return f"height {history.asked} asked" if history.asks else f"block {max(history.newest, history.asked - 1)}"
 
 
 def _first_height(point: StartingPoint) -> str:
@@ -311,7 +313,7 @@ def _confirm_doubts(chain: str, point: StartingPoint, given: _Options) -> None:
     if not (doubts := _open_doubts(point, given)):
         return
     why = ". ".join(point.doubts[doubt] for doubt in doubts)
-    if given.yes and given.confirm is None:
+    if given.is_unattended:
         raise OperatorError(f"{why}. To begin all the same, give --confirm {chain}, too")
     typer.echo(printable(why), err=True)
     confirm_by_chain_id(chain, given.confirm, "begin all the same")
@@ -333,7 +335,7 @@ def _confirm_stopped(chains: PendingChains, points: Mapping[str, StartingPoint],
     old, when = [chain for chain in chains.ready if Doubt.OLD in points[chain].doubts], ""
     if old and not given.yes:
         # If all signers were stopped before the oldest request, they were stopped before the others, too.
-        oldest = max(old, key=lambda chain: chains.known[chain].asked_seconds)
+        oldest = max(old, key=lambda chain: chains.histories[chain].asked_seconds)
         typer.echo(f"{oldest}: {points[oldest].doubts[Doubt.OLD]}", err=True)
         when = " before that"
     keys = "this key" if chains.is_single else "one of these keys"
@@ -350,55 +352,57 @@ def _activate(
     """Activate each chain, above what was signed since the operator was asked, and wait until all are active."""
     raised: dict[str, str] = {}
 
-    def activate(known: KeyHistory) -> str:
-        if why := pending(known):
+    def activate(history: KeyHistory) -> str:
+        if why := pending(history):
             return why
-        point, before = _starting_point(given, known), shown[known.chain]
+        chain, point = history.chain, _starting_point(given, history)
+        before = shown[chain]
         if new := [doubt.value for doubt in point.doubts if doubt not in before.doubts and doubt is not Doubt.OLD]:
             raise OperatorError(f"{', '.join(new)}, since you answered. Run the command again")
         if point.initial != before.initial:
-            raised[known.chain] = f"more was signed since you answered. Signing starts after {point.initial.hrs.words}"
-        initial = starting_at(known.asked) if Doubt.NEEDED in point.doubts else point.initial
+            raised[chain] = f"more was signed since you answered. Signing starts after {point.initial.hrs.words}"
+        initial = starting_at(history.asked) if Doubt.NEEDED in point.doubts else point.initial
         if given.chain_waits:
-            initial = _requested_height(known, point, given.confirm)
-        members = [member for member in known.members if member not in given.without]
-        replica.ask("begin", chain=known.chain, initial=to_builtins(initial), members=members)
+            initial = _requested_height(history, point, given.confirm)
+        members = [member for member in history.members if member not in given.without]
+        replica.ask("begin", chain=chain, initial=to_builtins(initial), members=members)
         return ""
 
     chains.wait(activate)
-    for line in summarise_troubles(raised.items(), total=len(chains.known)):
+    for line in summarise_troubles(raised.items(), total=len(chains.histories)):
         typer.echo(printable(line))
-    chains.wait(lambda known: known.why or ("" if known.begun else "its guards are not ready yet"))
-    signing = ((", ".join(chains.known[chain].signing), chain) for chain in chains.ready)
+    chains.wait(lambda history: history.why or ("" if history.begun else "its guards are not ready yet"))
+    signing = ((", ".join(chains.histories[chain].signing), chain) for chain in chains.ready)
     for members, names in group_by_text(signing).items():
         typer.echo(f"done: {members} can sign for {name_some(names)}")
 
 
-def _requested_height(known: KeyHistory, point: StartingPoint, confirm: str | None) -> InitialWatermark:
+def _requested_height(history: KeyHistory, point: StartingPoint, confirm: str | None) -> InitialWatermark:
     """Return the start of the height that the node asks for, if the operator confirms that nobody has signed there."""
-    if not known.asks or known.asked <= point.height:
+    if not history.asks or history.asked <= point.height:
         raise OperatorError(f"--chain-waits: no node waits for a height above {point.height}. Start the node first")
-    confirm_by_chain_id(known.chain, confirm, f"sign height {known.asked}: no other signer has signed anything there")
-    return starting_at(known.asked)
+    what = f"sign height {history.asked}: no other signer has signed anything there"
+    confirm_by_chain_id(history.chain, confirm, what)
+    return starting_at(history.asked)
 
 
 # ------------------------------------------------------------------------------------------- a chain that is active
 
 
-def _resume_active_chain(replica: ReplicaClient, known: KeyHistory, given: _Options, seconds: float) -> None:
+def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Options, seconds: float) -> None:
     """Raise the guards if another signer has used the key since, and sign a skipped height if nobody has signed it."""
-    if known.left:
-        known = _take_back(replica, known, seconds, given.confirm)
-    chain, last, above = known.chain, known.stands, given.above
+    if history.left:
+        history = _reclaim_key(replica, history, seconds, given.confirm)
+    chain, last, above = history.chain, history.stands, given.above
     if above is not None and above != NOW and parse_above(above, 0) > last:
         raise OperatorError(
             f"chain {chain} is active already, after {last.words}, and --above does not raise that. If another signer "
             f"has used the key since, give its state with --from"
         )
-    state = last_signature(known, given.source).state if given.source else None
+    state = last_signature(history, given.source).state if given.source else None
     if state is None or state.hrs <= last:
-        if known.skipped and above is None:
-            open_skipped(replica, chain, known.skipped, given.confirm)
+        if history.skipped and above is None:
+            open_skipped(replica, chain, history.skipped, given.confirm)
         else:
             typer.echo(f"chain {chain} is active already, after {last.words}: nothing was changed")
         return
@@ -408,38 +412,38 @@ def _resume_active_chain(replica: ReplicaClient, known: KeyHistory, given: _Opti
             f"{since}. No signature in the file proves that. Start no node yet: on every replica, one after the "
             f"other, stop it, run `cmkms state import {chain} {given.source[0]}`, and start it again"
         )
-    if known.asked > state.hrs.height + 1:
+    if history.asked > state.hrs.height + 1:
         raise OperatorError(
-            f"{since}. But the chain has a signature of this key at height {known.asked - 1}, so this state is too "
+            f"{since}. But the chain has a signature of this key at height {history.asked - 1}, so this state is too "
             f"old. Start no node yet: copy the state again, now that the other signer is stopped"
         )
     typer.echo(since)
     # The replica finds the file, raises its guard, and informs the others.
-    file, signed = Path(known.state_file), state.hrs
+    file, signed = Path(history.state_file), state.hrs
     write_durably(file, render_state(state))
 
-    def pending(known: KeyHistory) -> str:
-        is_known = not file.exists() and known.stands >= signed
-        return "" if is_known else known.why or "not all guards know of it"
+    def pending(history: KeyHistory) -> str:
+        is_known = not file.exists() and history.stands >= signed
+        return "" if is_known else history.why or "not all guards know of it"
 
-    known = wait_for(seconds, partial(_ask, replica, known.chain), pending, "Start no node before")
-    typer.echo(f"done: {', '.join(known.signing)} continue from there")
+    history = wait_for(seconds, partial(_ask_history, replica, history.chain), pending, "Start no node before")
+    typer.echo(f"done: {', '.join(history.signing)} continue from there")
 
 
-def _take_back(replica: ReplicaClient, known: KeyHistory, seconds: float, confirm: str | None) -> KeyHistory:
+def _reclaim_key(replica: ReplicaClient, history: KeyHistory, seconds: float, confirm: str | None) -> KeyHistory:
     """Sign again after the state was exported, or after this replica saw others that sign with the key."""
     typer.echo("this key has gone to another signer, or other replicas sign with it", err=True)
     confirm_by_chain_id(
-        known.chain, confirm, "sign here again: each other signer is stopped, and will never start again"
+        history.chain, confirm, "sign here again: each other signer is stopped, and will never start again"
     )
     replica.ask("come back")
-    known = wait_for(
+    history = wait_for(
         seconds,
-        partial(_ask, replica, known.chain),
-        lambda known: "some replicas do not know it yet" if known.left else "",
+        partial(_ask_history, replica, history.chain),
+        lambda history: "some replicas do not know it yet" if history.left else "",
     )
-    typer.echo(f"{', '.join(known.signing)} sign again, but not the first height that the node asks for")
-    return known
+    typer.echo(f"{', '.join(history.signing)} sign again, but not the first height that the node asks for")
+    return history
 
 
 # ----------------------------------------------------------------------------------------------- the chains to activate
@@ -448,11 +452,11 @@ def _take_back(replica: ReplicaClient, known: KeyHistory, seconds: float, confir
 _Found = TypeVar("_Found")
 
 
-def _ask(replica: ReplicaClient, chain: str) -> KeyHistory:
+def _ask_history(replica: ReplicaClient, chain: str) -> KeyHistory:
     return convert(replica.ask("known", chain=chain), KeyHistory)
 
 
-class _Configured(Struct):
+class _ChainSummary(Struct):
     """What the status of every release reports of a chain."""
 
     chain_id: str
@@ -461,14 +465,14 @@ class _Configured(Struct):
 
 
 class _Status(Struct):
-    chains: tuple[_Configured, ...]
+    chains: tuple[_ChainSummary, ...]
 
 
 class PendingChains:
     """The chain that was named, or all that are not active. One in trouble delays no other.
 
-    `known`: what the replica knows of each; `troubles`: why some are left out; `active`: how many need no activation.
-    The trouble of a single chain is raised instead.
+    `histories`: what the replica knows of each; `troubles`: why some are left out; `active`: how many need no
+    activation. The trouble of a single chain is raised instead.
     """
 
     def __init__(self, replica: ReplicaClient, seconds: float, patience: float) -> None:
@@ -477,48 +481,48 @@ class PendingChains:
         Raises UnavailableError while the replica does not run.
         """
         self._replica, self._seconds, self._patience = replica, seconds, patience
-        named = None if replica.chain is None else (_Configured(replica.chain),)
+        named = None if replica.chain is None else (_ChainSummary(replica.chain),)
         configured = named or read_json_as(str(replica.ask("status")["status"]), _Status).chains
         self.addresses: Final = {chain.chain_id: chain.address for chain in configured}
         self.is_single = len(configured) == 1
-        self.known: dict[str, KeyHistory] = {}
+        self.histories: dict[str, KeyHistory] = {}
         self.troubles: Final[dict[str, str]] = {}
         for chain in configured:
             try:
-                self.known[chain.chain_id] = _ask(self._replica, chain.chain_id)
+                self.histories[chain.chain_id] = _ask_history(self._replica, chain.chain_id)
             except OperatorError as error:
                 # The replica does not serve it, such as for a mistake in its settings. The status shows why.
                 self._leave_out(chain.chain_id, OperatorError(chain.waiting_for or str(error)))
-        self.active = sum(known.begun for known in self.known.values())
+        self.active = sum(history.begun for history in self.histories.values())
         if not self.is_single:
-            self.known = {chain: known for chain, known in self.known.items() if not known.begun}
-            self.is_single = len(self.known) == 1 and not self.troubles
+            self.histories = {chain: history for chain, history in self.histories.items() if not history.begun}
+            self.is_single = len(self.histories) == 1 and not self.troubles
 
     @property
     def ready(self) -> list[str]:
-        return [chain for chain in self.known if chain not in self.troubles]
+        return [chain for chain in self.histories if chain not in self.troubles]
 
     def each(self, do: Callable[[KeyHistory], _Found]) -> dict[str, _Found]:
         """Do this for every chain that is ready. A chain for which it is refused is left out."""
         found: dict[str, _Found] = {}
         for chain in self.ready:
             try:
-                found[chain] = do(self.known[chain])
+                found[chain] = do(self.histories[chain])
             except OperatorError as error:
                 self._leave_out(chain, error)
         return found
 
     def wait(self, pending: Callable[[KeyHistory], str]) -> None:
         """Ask about each chain until `pending` returns nothing. A chain for which that takes too long is left out."""
-        patient_until, waiting = time.monotonic() + self._patience, dict.fromkeys(self.ready, "")
+        deadline, waiting = time.monotonic() + self._patience, dict.fromkeys(self.ready, "")
 
         def poll() -> bool:
             """Return whether the chains that are ready have waited long enough for the others."""
-            is_late = time.monotonic() >= patient_until
+            is_late = time.monotonic() >= deadline
             for chain in tuple(waiting):
                 try:
-                    self.known[chain] = _ask(self._replica, chain)
-                    waiting[chain] = pending(self.known[chain])
+                    self.histories[chain] = _ask_history(self._replica, chain)
+                    waiting[chain] = pending(self.histories[chain])
                 except OperatorError as error:
                     self._leave_out(chain, error)
                 if chain in self.troubles or not waiting[chain]:

@@ -100,9 +100,9 @@ def init(
     content, last = (None, "") if state is None else _read_state(state, flags.chain_id, None if new_key else whole)
     flags = fit_ttl(flags, nodes)
     chains = (HomeChain(flags.chain_id or "", flags.validator_addr, whole),)
-    wanted = HomeSet(out.absolute(), nodes, flags, chains, content, threshold, recovery_key=recovery or "")
-    members = make_homes(wanted)
-    typer.echo(f"Made {len(members)} homes in {wanted.out}, with this peer list:")
+    homes = HomeSet(out.absolute(), nodes, flags, chains, content, threshold, recovery_key=recovery or "")
+    members = make_homes(homes)
+    typer.echo(f"Made {len(members)} homes in {homes.out}, with this peer list:")
     for member in members:
         typer.echo(f"  {member}")
     if whole is not None:
@@ -114,9 +114,9 @@ def init(
     if last:
         typer.echo(f"Each has the last signed height, {last} (height/round/step). `cmkms cluster begin` uses it.")
     with suppress(ConfigError):  # A setting is missing. The next steps name it.
-        for warning in load_config(Flags(home=str(wanted.path(nodes[0]))), {}).warnings:
+        for warning in load_config(Flags(home=str(homes.path(nodes[0]))), {}).warnings:
             typer.echo(f"Warning: {warning}", err=True)
-    _print_next_steps(wanted, new_key=new_key)
+    _print_next_steps(homes, new_key=new_key)
 
 
 def _if_homes_are_lost(spare: int, key: Path | None, recovery: str | None) -> str:
@@ -165,18 +165,18 @@ def _read_state(path: Path, chain_id: str | None, key: WholeKey | None) -> tuple
     return content, str(parse_state(content, str(path), chain_id, partial(signed_by, key.pub_key)).hrs)
 
 
-def _print_next_steps(wanted: HomeSet, *, new_key: bool) -> None:
-    replicas_make_key = wanted.threshold > 0 and wanted.key is None
-    missing = [name for name in ("chain_id", "validator_addr") if not getattr(wanted.flags, name)]
+def _print_next_steps(homes: HomeSet, *, new_key: bool) -> None:
+    replicas_make_key = homes.threshold > 0 and homes.key is None
+    missing = [name for name in ("chain_id", "validator_addr") if not getattr(homes.flags, name)]
     before = [f"Write {' and '.join(missing)} into the config.toml of every home."] if missing else []
     if new_key:
-        shown = f"cmkms key show --home {shlex.quote(str(wanted.path(wanted.nodes[0])))}"
+        shown = f"cmkms key show --home {shlex.quote(str(homes.path(homes.nodes[0])))}"
         before.append(f"Register the new key on the chain, in its genesis file or as a new validator:\n{shown}")
-    elif wanted.key is None and not replicas_make_key:
+    elif homes.key is None and not replicas_make_key:
         before.append(
             "Copy the same priv_validator_key.json (mode 0600) into priv/ of every home, because they have no key yet."
         )
-    chain = shlex.quote(wanted.flags.chain_id) if wanted.flags.chain_id else "CHAIN"
+    chain = shlex.quote(homes.flags.chain_id) if homes.flags.chain_id else "CHAIN"
 
     def begin(home: str) -> str:
         if replicas_make_key:
@@ -187,7 +187,7 @@ def _print_next_steps(wanted: HomeSet, *, new_key: bool) -> None:
             return f"{once}\n{command_for_home(home, f'cluster begin {chain} --never-signed')}"
         return begin_step(f"{command_for_home(home, f'cluster begin {chain}')} {FROM_STATE}")
 
-    print_next(wanted, before, begin)
+    print_next(homes, before, begin)
 
 
 def wait(
@@ -204,13 +204,13 @@ def wait(
     It asks the replica of this home. Exit code 0: it can sign. 1: it cannot, and the message shows why.
     """
 
-    def pending(body: NodeStatus) -> str:
-        more = body.missing() + body.unserved() if every else []
-        return "; ".join(body.obstacles() + _newer_states(home, body) + more)
+    def pending(status: NodeStatus) -> str:
+        more = status.missing() + status.unserved() if every else []
+        return "; ".join(status.obstacles() + _newer_states(home, status) + more)
 
-    body = wait_for(seconds, lambda: ask_status(home, http_addr)[0].only(chain), pending)
-    print_can_sign(body)
-    for what in body.left_to_do():
+    status = wait_for(seconds, lambda: ask_status(home, http_addr).only(chain), pending)
+    print_can_sign(status)
+    for what in status.left_to_do():
         typer.echo(printable(what), err=True)
 
 
@@ -219,18 +219,18 @@ def handover(
     home: HomeDir = None,
 ) -> None:
     """Make another replica the leader. Run this on any replica."""
-    before = ask_status(home, None)[0].leader_id
-    ReplicaClient(home, None).ask("hand over", to=to)
+    before = ask_status(home).leader_id
+    ReplicaClient(home).ask("hand over", to=to)
 
-    def pending(body: NodeStatus) -> str:
-        is_done = body.leader_id == to if to else body.leader_id not in {"", before}
+    def pending(status: NodeStatus) -> str:
+        is_done = status.leader_id == to if to else status.leader_id not in {"", before}
         return "" if is_done else "there is no new leader yet"
 
-    body = wait_for(_HANDOVER_SECONDS, lambda: ask_status(home, None)[0], pending)
-    typer.echo(can_sign_sentence(body))
+    status = wait_for(_HANDOVER_SECONDS, lambda: ask_status(home), pending)
+    typer.echo(can_sign_sentence(status))
 
 
-def _newer_states(home: str | None, body: NodeStatus) -> list[str]:
+def _newer_states(home: str | None, status: NodeStatus) -> list[str]:
     """Return which state files in this home are newer than the guards. The guards would sign those heights again."""
     try:
         config = load_config(Flags(home=home), os.environ)
@@ -239,7 +239,7 @@ def _newer_states(home: str | None, body: NodeStatus) -> list[str]:
         return []
     files = {chain.id: chain.state_file for chain in config.chains}
     newer: list[str] = []
-    for chain in body.chains:
+    for chain in status.chains:
         guard, path = chain.guard, files.get(chain.chain_id)
         if path is None:
             continue

@@ -46,12 +46,12 @@ def history(
     """
     identities = dict(parse_given("--verify", line, _parse_key) for text in verify or () for line in text.split())
     files = load_one(home, chain).files
-    kept = roster_history(read_rosters(files), _current_roster(files))
-    if not kept:
+    rosters = roster_history(read_rosters(files), _current_roster(files))
+    if not rosters:
         raise OperatorError(
             f"chain {files.chain_id} has no member list in this home. Activate it with `cmkms cluster begin`"
         )
-    checked = check_history(kept, identities) if verify else ((roster, None) for roster in kept)
+    checked = check_history(rosters, identities) if verify else ((roster, None) for roster in rosters)
     found: list[tuple[KeptRoster, str | None]] = [*checked]
     if output is OutputFormat.JSON:
         print_json([_fields(*roster) for roster in found])
@@ -85,31 +85,31 @@ def _parse_key(text: str) -> tuple[str, bytes]:
     return parse_replica_id(name), hashlib.sha256(key).digest()
 
 
-def _show(kept: KeptRoster, why: str | None) -> None:
-    roster = kept.roster
+def _show(entry: KeptRoster, why: str | None) -> None:
+    roster = entry.roster
     members = ", ".join(member.id for member in roster.members)
     together = (
         f"; {roster.needed} of {len(roster.members)} sign together" if len(roster.members) > 1 else " signs alone"
     )
-    since = "" if kept.since is None else f"since {to_second(rfc3339(kept.since))} UTC, "
+    since = "" if entry.since is None else f"since {to_second(rfc3339(entry.since))} UTC, "
     typer.echo(f"\nmember list {roster.number}  {printable(members)}{together}")
-    typer.echo(f"  {printable(since + kept.origin)}")
+    typer.echo(f"  {printable(since + entry.origin)}")
     if roster.lowered and roster.begins is not None:
         typer.echo(f"  the guards were lowered to {roster.begins.hrs}")
     if why is not None:
-        proof = "the members have the keys that you gave" if kept.elected is None else "the proof is right"
+        proof = "the members have the keys that you gave" if entry.elected is None else "the proof is right"
         typer.secho(f"  WRONG: {printable(why)}" if why else f"  ok: {proof}", fg="red" if why else "green")
 
 
-def _fields(kept: KeptRoster, why: str | None) -> dict[str, Any]:
-    roster = kept.roster
+def _fields(entry: KeptRoster, why: str | None) -> dict[str, Any]:
+    roster = entry.roster
     fields: dict[str, Any] = {
         "roster": roster.number,
         "hash": roster.id.hash.hex(),
-        "since": None if kept.since is None else rfc3339(kept.since),
-        "approved_by": [*kept.approvals],
+        "since": None if entry.since is None else rfc3339(entry.since),
+        "approved_by": [*entry.approvals],
         "members": [member.id for member in roster.members],
         "together": roster.needed,
-        "origin": kept.origin,
+        "origin": entry.origin,
     }
     return fields if why is None else fields | {"ok": not why, "why": why}

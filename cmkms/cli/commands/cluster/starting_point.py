@@ -105,47 +105,52 @@ class StartingPoint(Struct, frozen=True):
 
 
 def find(
-    known: KeyHistory, source: Sequence[str], above: str | None, *, never_signed: bool = False, unattended: bool = False
+    history: KeyHistory,
+    source: Sequence[str],
+    above: str | None,
+    *,
+    never_signed: bool = False,
+    unattended: bool = False,
 ) -> StartingPoint:
     """Find the starting point, by the options of `cmkms cluster begin`. Raises OperatorError.
 
     `unattended`: nobody confirms that the old signer was stopped before the node asked.
     """
-    is_late = unattended and known.asked_seconds > FRESH_SECONDS
+    is_late = unattended and history.asked_seconds > FRESH_SECONDS
     unproven = ""
     if never_signed:
         initial = NEVER_SIGNED
     elif above is not None:
         margin = UNATTENDED_MARGIN if is_late else MARGIN
-        initial = InitialWatermark(WatermarkKind.STATE, parse_above(above, max(known.asked, known.newest), margin))
+        initial = InitialWatermark(WatermarkKind.STATE, parse_above(above, max(history.asked, history.newest), margin))
         unproven = f"height {above}"
     else:
-        last = _read(known, source) if source else None
-        given = _by_chain(known) if last is None else initial_watermark(last.state)
-        initial = max((*known.states.values(), given), key=lambda state: state.hrs)
+        last = _read_source(history, source) if source else None
+        given = _by_chain(history) if last is None else initial_watermark(last.state)
+        initial = max((*history.states.values(), given), key=lambda state: state.hrs)
         if initial == UNKNOWN:
             raise OperatorError(
-                f"no replica can ask a node what the key of {known.chain} has signed: write a node's RPC into `rpc` of "
-                f"every config.toml, or give --from PATH with the old signer's state, --above now, or, for a "
+                f"no replica can ask a node what the key of {history.chain} has signed: write a node's RPC into `rpc` "
+                f"of every config.toml, or give --from PATH with the old signer's state, --above now, or, for a "
                 f"new key, --never-signed"
             )
-        is_by_chain = last is None and known.rpc
+        is_by_chain = last is None and history.rpc
         is_proven = initial.sign_bytes is not None or (last is not None and last.is_proven and initial == given)
         is_proven = is_proven or is_by_chain
         unproven = "" if is_proven else f"the state without a signature, {initial.hrs.words},"
-    doubts = dict(_doubts(known, initial.hrs.height, above, unproven))
-    if is_late and known.asked_seconds <= UNATTENDED_SECONDS:
+    doubts = dict(_doubts(history, initial.hrs.height, above, unproven))
+    if is_late and history.asked_seconds <= UNATTENDED_SECONDS:
         doubts.pop(Doubt.OLD, None)
-    if never_signed and known.asked > 1:
+    if never_signed and history.asked > 1:
         # An operator who accepts that doubt confirms that the key is new there, so no height is skipped.
-        initial = starting_at(known.asked)
+        initial = starting_at(history.asked)
     return StartingPoint(initial, doubts)
 
 
-def _by_chain(known: KeyHistory) -> InitialWatermark:
+def _by_chain(history: KeyHistory) -> InitialWatermark:
     """Return the newest block, if the RPC of a node reports it. The guards ask that node before they sign."""
-    reached = max(known.newest, known.asked - 1)
-    if not known.rpc or (known.behind and not reached):
+    reached = max(history.newest, history.asked - 1)
+    if not history.rpc or (history.behind and not reached):
         return UNKNOWN
     return InitialWatermark(WatermarkKind.STATE, end_of(reached)) if reached > 0 else NEVER_SIGNED
 
@@ -155,48 +160,49 @@ def starting_at(height: int) -> InitialWatermark:
     return InitialWatermark(WatermarkKind.STATE, HRS(height, 0, Step.NONE))
 
 
-def _doubts(known: KeyHistory, height: int, above: str | None, unproven: str) -> list[tuple[Doubt, str]]:
+def _doubts(history: KeyHistory, height: int, above: str | None, unproven: str) -> list[tuple[Doubt, str]]:
     doubts: list[tuple[Doubt, str]] = []
-    if known.asked > height + 1:
+    if history.asked > height + 1:
         why = (
-            f"The node is {known.asked - height - 1} heights further. If any signer has signed there with this key, "
+            f"The node is {history.asked - height - 1} heights further. If any signer has signed there with this key, "
             f"starting here would sign twice. --above now is safe"
         )
         doubts.append((Doubt.TOO_LOW, why))
-    reached = min(filter(None, (known.asked, known.newest)), default=0)
+    reached = min(filter(None, (history.asked, history.newest)), default=0)
     if unproven and reached and (unsigned := height + 1 - reached) > _MANY_HEIGHTS:
         why = f"The chain is at height {reached}: {unsigned} blocks would stay unsigned"
         doubts.append((Doubt.TOO_HIGH, f"{why}. --above now leaves only {MARGIN} unsigned"))
-    if unproven and not known.asks:
+    if unproven and not history.asks:
         why = (
             f"Nothing proves that {unproven} is what this key signed last, or higher. Start the node: its next request "
             f"proves it"
         )
         doubts.append((Doubt.UNPROVEN, why))
-    if above == NOW and known.behind:
-        doubts.append((Doubt.BEHIND, f"{known.behind}. A node that is behind asks for heights that may be signed"))
-    if above == NOW and known.asked_seconds > FRESH_SECONDS:
+    if above == NOW and history.behind:
+        doubts.append((Doubt.BEHIND, f"{history.behind}. A node that is behind asks for heights that may be signed"))
+    if above == NOW and history.asked_seconds > FRESH_SECONDS:
         why = (
-            f"The node asked for height {known.asked} {known.asked_seconds:.0f} s ago, and has waited since. A signer "
-            f"that was stopped later may have signed more, for another node. Then restart the node, and run this again"
+            f"The node asked for height {history.asked} {history.asked_seconds:.0f} s ago, and has waited since. A "
+            f"signer that was stopped later may have signed more, for another node. Then restart the node, and run "
+            f"this again"
         )
         doubts.append((Doubt.OLD, why))
-    if why := why_other_signer(known):
+    if why := why_other_signer(history):
         doubts.append((Doubt.IN_USE, why))
     return doubts
 
 
-def why_other_signer(known: KeyHistory) -> str:
+def why_other_signer(history: KeyHistory) -> str:
     """Return that a node uses another signer; empty if none seems to."""
-    why = f"the node at {known.elsewhere} uses none of the replicas: it uses another signer, or does not respond"
-    return f"{why}. Stop that signer first" if known.elsewhere else ""
+    why = f"the node at {history.elsewhere} uses none of the replicas: it uses another signer, or does not respond"
+    return f"{why}. Stop that signer first" if history.elsewhere else ""
 
 
-def why_silent(known: KeyHistory) -> str:
+def why_silent(history: KeyHistory) -> str:
     """Return why no node shows how far the chain is, and what to do."""
-    if not known.nodes or known.served == 0:
-        if known.node_troubles:
-            return f"no node is connected: {'; '.join(known.node_troubles)}"
+    if not history.nodes or history.served == 0:
+        if history.node_troubles:
+            return f"no node is connected: {'; '.join(history.node_troubles)}"
         return "no node is connected: start the node. Its first request shows how far the chain is"
     return (
         f"the node is connected, and asks for no signature: it is still catching up, or its validator is jailed or not "
@@ -215,13 +221,13 @@ def parse_above(text: str, reached: int, margin: int = MARGIN) -> HRS:
     return end_of(height)
 
 
-def last_signature(known: KeyHistory, source: Sequence[str]) -> LastSignature:
+def last_signature(history: KeyHistory, source: Sequence[str]) -> LastSignature:
     """Read the highest state at these paths. Raises OperatorError."""
-    return read_last_signature([Path(path) for path in source], known.chain, bytes.fromhex(known.pub_key))
+    return read_last_signature([Path(path) for path in source], history.chain, bytes.fromhex(history.pub_key))
 
 
-def _read(known: KeyHistory, source: Sequence[str]) -> LastSignature:
-    last = last_signature(known, source)
+def _read_source(history: KeyHistory, source: Sequence[str]) -> LastSignature:
+    last = last_signature(history, source)
     if last.state.hrs == NEVER:
         raise OperatorError(
             f"{source[0]}: it has height 0, so it does not show what was signed. A node with a remote signer "

@@ -56,8 +56,6 @@ _Passphrase = Annotated[
         "--passphrase SOURCE", "Where to read the passphrase of the shares: file:PATH, fd:N, credential:NAME or prompt."
     ),
 ]
-
-
 _Home = Annotated[
     Path | None, setting("--home DIR", "Directory of the key server. Default: ~/.cmkms-kms/CHAIN/node-N.")
 ]
@@ -74,7 +72,7 @@ def _port(text: object) -> int:
     return int(str(text))
 
 
-class _Place(Struct, kw_only=True):
+class _Location(Struct, kw_only=True):
     """Where the files of a key server are."""
 
     node_id: _NodeId = 1
@@ -82,14 +80,14 @@ class _Place(Struct, kw_only=True):
     home: _Home = None
 
 
-def _options(place: _Place | _Served, **more: Any) -> Options:
-    chain = place.chain_id or _USUAL_CHAIN
-    usual = Path.home() / ".cmkms-kms" / str(chain) / f"node-{place.node_id}"
-    return Options(place.node_id, chain, place.home or usual, **more)
+def _options(given: _Location | _ServeOptions, **more: Any) -> Options:
+    chain = given.chain_id or _USUAL_CHAIN
+    usual = Path.home() / ".cmkms-kms" / str(chain) / f"node-{given.node_id}"
+    return Options(given.node_id, chain, given.home or usual, **more)
 
 
-class _Served(KeyServers, kw_only=True):
-    """What `Options` has, as it is typed."""
+class _ServeOptions(KeyServers, kw_only=True):
+    """The flags for `Options`."""
 
     chain_id: _ChainId = None
     node_id: _NodeId = 1
@@ -125,8 +123,8 @@ class _Served(KeyServers, kw_only=True):
 
 
 @kms_server.callback(invoke_without_command=True)
-@takes(_Served, without=("url",))
-def serve(given: _Served, context: typer.Context) -> None:
+@takes(_ServeOptions, without=("url",))
+def serve(given: _ServeOptions, context: typer.Context) -> None:
     """Run a key server. It has a share of the master key, and gives applications parts of their keys."""
     if context.invoked_subcommand:
         return
@@ -135,7 +133,7 @@ def serve(given: _Served, context: typer.Context) -> None:
     contract, make_at = given.contract, given.make_at
     if make_at and not re.fullmatch(r"[0-9]{1,10}", make_at):
         raise ConfigError(f"--dkg-at {make_at}: expected Unix seconds, as `date +%s` prints them, or 0")
-    more = {name: value for name, value in asdict(given).items() if name not in {"url", *_Place.__struct_fields__}}
+    more = {name: value for name, value in asdict(given).items() if name not in {"url", *_Location.__struct_fields__}}
     more |= {"make_at": int(make_at) if make_at else None, "registry": contract[1] if contract else ""}
     raise typer.Exit(run(_options(given, **more), create_app))
 
@@ -158,12 +156,12 @@ def dev(
 @takes(KeyServers, without=("url",))
 def status(servers: KeyServers, output: Output = OutputFormat.TEXT) -> None:
     """Show the share of each key server. Exits with 1 if too few have one."""
-    reported = servers.client().get_status()
+    statuses = servers.client().get_status()
     if output is OutputFormat.JSON:
-        print_json(to_builtins(reported))
+        print_json(to_builtins(statuses))
     else:
-        typer.echo("\n".join(printable(f"{url}  {_summary(standing)}") for url, standing in reported.items()))
-    having, needed = count_shares(reported)
+        typer.echo("\n".join(printable(f"{url}  {_summary(state)}") for url, state in statuses.items()))
+    having, needed = count_shares(statuses)
     if having < needed:
         raise typer.Exit(EXIT_FAILED)
 
@@ -174,29 +172,28 @@ def _summary(server: ServerStatus | str) -> str:
     why = "".join(f"; {text}" for text in (server.loss or server.why, server.trouble) if text)
     if not server.epoch:
         return f"key server {server.operator}: has no share{why}"
-    age, needed = (
-        duration(max(0, time.time() - server.since)),
-        f"{server.threshold} of {len(server.holders)} open a key",
-    )
+    age = duration(max(0, time.time() - server.since))
+    needed = f"{server.threshold} of {len(server.holders)} open a key"
     others = "".join(
-        f"; {other} {'is offline' if standing == 'away' else standing}"
-        for other, standing in server.holders.items()
-        if standing != "has a share"
+        f"; {other} {'is offline' if state == 'away' else state}"
+        for other, state in server.holders.items()
+        if state != "has a share"
     )
     return f"key server {server.operator}: share {server.epoch}, {age} old; {needed}{others}{why}"
 
 
 @kms_server.command()
-@takes(_Place)
+@takes(_Location)
 def entry(
-    place: _Place, url: Annotated[str, flag("--url URL", "Address for the other key servers and the applications.")]
+    given: _Location,
+    url: Annotated[str, flag("--url URL", "Address for the other key servers and the applications.")],
 ) -> None:
     """Print the entry of this key server for the file of all key servers. Makes its key if it has none."""
     try:
         address = http_address(url)
     except ValueError as error:
         raise ConfigError(f"--url {url}: {error}") from None
-    typer.echo(entry_of(_options(place), address))
+    typer.echo(entry_of(_options(given), address))
 
 
 @kms_server.command()
@@ -208,12 +205,10 @@ def wait(
     """Wait until all key servers have a share, so that you can restart one of them. Exits with 1 after the timeout."""
     client, end = servers.client(), time.monotonic() + timeout
     while missing := [
-        standing
-        for standing in client.get_status().values()
-        if not isinstance(standing, ServerStatus) or not standing.epoch
+        state for state in client.get_status().values() if not isinstance(state, ServerStatus) or not state.epoch
     ]:
         if time.monotonic() > end:
-            typer.echo("\n".join(printable(_summary(standing)) for standing in missing), err=True)
+            typer.echo("\n".join(printable(_summary(state)) for state in missing), err=True)
             raise typer.Exit(EXIT_FAILED)
         time.sleep(1)
     typer.echo("All key servers have a share.")
@@ -242,15 +237,17 @@ def check(
 
 
 @kms_server.command()
-@takes(_Place)
+@takes(_Location)
 def accept_developer(
-    place: _Place, app_id: Annotated[str, argument("APP", "The application with a new developer's key.")], config: _File
+    given: _Location,
+    app_id: Annotated[str, argument("APP", "The application with a new developer's key.")],
+    config: _File,
 ) -> None:
     """Accept a new key for an application's developer, though the old key has not signed it.
 
     It counts on this machine only. As many operators must run it as key servers are needed for a secret.
     """
-    options = _options(place)
+    options = _options(given)
     key, home = read_service(config, options.chain_id).developers.get(app_id, b""), Home(options.home)
     if is_missing(home.key_servers_file):
         raise OperatorError(f"{home.path}: is not the home of a key server. Add --home")
