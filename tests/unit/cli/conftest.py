@@ -15,13 +15,22 @@ from cmkms.config.setting_reader import Flags
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.replica.chain_loading import load_chain
 from tests.guards import ACTIVATED, kind_of, open_alone
+from tests.unit.cli.served import Served
 
 CHAIN = "testnet-1"
 
 
+def config_of(home, **environ):
+    return load_config(Flags(home=str(home)), environ)
+
+
+def replace_in(file, old, new):
+    file.write_text(file.read_text().replace(old, new))
+
+
 @dataclass(frozen=True)
 class Ran:
-    """How a command ended, and what it said."""
+    """The exit code and output of a command."""
 
     code: int
     out: str
@@ -29,13 +38,13 @@ class Ran:
 
     @property
     def refused(self):
-        """What it said, after a check that it ended with 2."""
+        """Standard error, after a check that the exit code is 2."""
         assert self.code == 2, self
         return self.err
 
     @property
     def failed(self):
-        """What it said, after a check that it ended with 1."""
+        """Standard error, after a check that the exit code is 1."""
         assert self.code == 1, self
         return self.err
 
@@ -65,12 +74,34 @@ class Operator:
     def key_file(self):
         return self.home / "priv" / "priv_validator_key.json"
 
+    @property
+    def config_file(self):
+        return self.home / "config.toml"
+
+    def append(self, text):
+        self.config_file.write_text(f"{self.config_file.read_text()}\n{text}")
+
+    def prepend(self, line):
+        self.config_file.write_text(f"{line}\n{self.config_file.read_text()}")
+
+    def edit(self, old, new):
+        replace_in(self.config_file, old, new)
+
+    def write_secret(self, name, text):
+        path = self.home / "priv" / name
+        path.write_text(text)
+        path.chmod(0o600)
+        return path
+
+    def config(self, **environ):
+        return config_of(self.home, **environ)
+
     def loaded(self):
-        config = load_config(Flags(home=str(self.home)), {})
+        config = self.config()
         return load_chain(config, config.chains[0])
 
-    def give_activation(self):
-        """Let the guard be activated as by `start --never-signed`, and stop at once."""
+    def activate(self):
+        """Activate the guard as `start --never-signed`, and stop at once."""
         loaded = self.loaded()
         opened = open_alone(loaded.files, Disk(), never_signed=True)
         assert kind_of(opened) == ACTIVATED
@@ -88,6 +119,12 @@ def _no_settings_from_elsewhere(monkeypatch):
 @pytest.fixture
 def operator(tmp_path):
     return Operator(tmp_path / "home")
+
+
+@pytest.fixture
+def served():
+    with Served() as running:
+        yield running
 
 
 @pytest.fixture

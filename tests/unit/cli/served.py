@@ -1,4 +1,4 @@
-"""A replica's HTTP side without the replica: the real server, telling whatever status a test sets."""
+"""A replica's HTTP side without the replica: the real server, with a status that the test sets."""
 
 from pathlib import Path
 
@@ -22,13 +22,13 @@ class Served:
     def __init__(self, home=None):
         self.status = STATUS
         self.address = HostPort("127.0.0.1", 0)
-        self._beside = loop_in_a_thread()
+        self._thread = loop_in_a_thread()
         self._control = home and ControlServer(Home(home).control_socket, self._answer, print)
-        reported = Metrics([]), RecentRequests("a", []), History(Path("/nowhere"))
-        self._server = HttpServer(create_app(lambda: self.status, *reported, self.address))
+        sources = Metrics([]), RecentRequests("a", []), History(Path("/nowhere"))
+        self._server = HttpServer(create_app(lambda: self.status, *sources, self.address))
 
     def __enter__(self):
-        self._run = self._beside.__enter__()
+        self._run = self._thread.__enter__()
         self.address = self._run(self._server.start(self._run(listen(self.address))))
         if self._control:
             self._run(self._control.start())
@@ -41,4 +41,4 @@ class Served:
     def __exit__(self, *error):
         for server in filter(None, (self._server, self._control)):
             self._run(server.stop())
-        self._beside.__exit__(*error)
+        self._thread.__exit__(*error)

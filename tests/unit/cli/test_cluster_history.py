@@ -67,7 +67,7 @@ def test_a_member_list_without_enough_votes_has_no_proof(kept):
 
 
 def test_a_single_replica_proves_its_new_guard_with_its_signature(ready):
-    ready.give_activation()
+    ready.activate()
     assert ready.at_home("guard", "replace", "testnet-1", "--above", "100", "--confirm", "testnet-1").code == 0
     line = ready.at_home("identity", "show").out
     checked = ready.at_home("cluster", "history", "--verify", line)

@@ -7,13 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from cmkms.config.home import Home
-from cmkms.config.load import load_config
-from cmkms.config.setting_reader import Flags
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.keys.identity import load_identity
 from cmkms.keys.state_file import render_state
 from cmkms.replica.doctor.home import check_own_pin
-from tests.unit.cli.conftest import CHAIN
+from tests.unit.cli.conftest import CHAIN, config_of
 from tests.unit.cli.test_init import tree
 from tests.unit.core.guard.world import OTHER_KEY, precommit, signed
 
@@ -38,10 +36,6 @@ def make(operator, out, *words, nodes=NODES):
     return operator.run("cluster", "init", *nodes, "--out", str(out), *words)
 
 
-def config(out, name):
-    return load_config(Flags(home=str(out / name)), {})
-
-
 class TestTheHomes:
     def test_all_have_the_same_peer_list_with_fingerprints_and_no_guard(self, operator, out):
         assert make(operator, out, *SETTINGS).code == 0
@@ -53,20 +47,20 @@ class TestTheHomes:
         assert len({identity.seed for identity in identities}) == 3
         for name in "abc":
             assert list(tree(out / name)) == ["config.toml", "data", "priv", "priv/identity_key.json"]
-            assert [str(peer) for peer in config(out, name).peers] == expected
-            assert config(out, name).id == name
-            assert config(out, name).warnings == ()
-            check_own_pin(config(out, name))
+            assert [str(peer) for peer in config_of(out / name).peers] == expected
+            assert config_of(out / name).id == name
+            assert config_of(out / name).warnings == ()
+            check_own_pin(config_of(out / name))
 
     def test_the_key_is_in_every_home(self, operator, out, key_file):
         ran = make(operator, out, *SETTINGS, "--key", str(key_file))
         address = load_key_file(key_file).address
         assert f"Each has the key of validator {address}." in ran.out
-        assert {load_key_file(config(out, name).chains[0].key.path).address for name in "abc"} == {address}
+        assert {load_key_file(config_of(out / name).chains[0].key.path).address for name in "abc"} == {address}
 
     def test_a_new_key_has_the_type_that_was_given(self, operator, out):
         assert make(operator, out, *SETTINGS, "--generate-key", "--type", "secp256k1").code == 0
-        assert {load_key_file(config(out, name).chains[0].key.path).type_name for name in "abc"} == {"secp256k1"}
+        assert {load_key_file(config_of(out / name).chains[0].key.path).type_name for name in "abc"} == {"secp256k1"}
 
     def test_the_state_is_in_every_home(self, operator, out, key_file, tmp_path):
         state = tmp_path / "state.json"
@@ -74,7 +68,7 @@ class TestTheHomes:
         ran = make(operator, out, *SETTINGS, "--key", str(key_file), "--state", str(state))
         assert "Each has the last signed height, 100/0/3 (height/round/step)" in ran.out
         for name in "abc":
-            assert config(out, name).chains[0].state_file.read_bytes() == state.read_bytes()
+            assert config_of(out / name).chains[0].state_file.read_bytes() == state.read_bytes()
 
     def test_replicas_with_key_shares_have_one_identity_for_a_node(self, operator, out):
         node = "noise://12D3KooWBtg3aaRMjxwedh83aGiUkwSxDwUZkzuJcfaqUmo7R3pq@10.0.0.20:26659"
@@ -82,7 +76,7 @@ class TestTheHomes:
         assert len({Home(out / name).noise_key_file(CHAIN).read_bytes() for name in "abc"}) == 1
 
 
-class TestWhatItTells:
+class TestItsOutput:
     def test_no_private_key_is_shown(self, operator, out):
         ran = make(operator, out, *SETTINGS, "--generate-key")
         for path in out.rglob("*_key.json"):
@@ -133,7 +127,7 @@ class TestRefusals:
         (("a=127.0.0.1:1", "b=10.0.0.11:9430"), 0.01, (), None),
         (("a=10.0.0.10:9430", "b=10.0.0.11:9430"), 0.12, (), None),
     ],
-    ids=["far apart", "the operator has said it", "near", "made on a machine of its own"],
+    ids=["far apart", "given by a flag", "near", "made on a machine of its own"],
 )
 def test_default_ttl_fits_the_round_trip_time_to_the_replicas(
     operator, tmp_path, monkeypatch, nodes, seconds, given, written

@@ -8,15 +8,8 @@ from msgspec.structs import replace
 
 from cmkms.monitoring.status import PeerGuardStatus
 from tests.statuses import CHAIN, STATUS, peer
-from tests.unit.cli.served import Served
 
 UNABLE = replace(STATUS, chains=(replace(CHAIN, can_sign=False, waiting_for="c (never seen)"),))
-
-
-@pytest.fixture
-def served():
-    with Served() as running:
-        yield running
 
 
 def wait(operator, served, *words):

@@ -1,4 +1,4 @@
-"""The command line as a whole: its tree, its exit codes, its speed, and what it never says."""
+"""The command line as a whole: its tree, its exit codes, its speed, and the secrets that it never shows."""
 
 import base64
 import json
@@ -23,7 +23,7 @@ def process(*words, **more):
 
 def test_a_misspelt_signer_is_not_a_file_name_for_the_export(ready):
     """Its content would be in another signer's form."""
-    ready.give_activation()
+    ready.activate()
     for word, meant in (("tmmks", "tmkms"), ("Horcrux", "horcrux"), ("cosmoskms", "cosmos-kms")):
         assert f"did you mean {meant}?" in ready.refused("state", "export", "--to", word)
 
@@ -83,7 +83,7 @@ def test_a_command_in_the_wrong_group_shows_the_right_one(operator, typed, right
 
 @pytest.mark.parametrize("command", ["config show", "guard show", "state show", "key show", "history"])
 def test_every_command_with_json_output_has_the_flag_json(ready, command):
-    ready.give_activation()
+    ready.activate()
     assert json.loads(ready.at_home(*command.split(), "--json").out) == json.loads(
         ready.at_home(*command.split(), "-o", "json").out
     )
@@ -108,7 +108,7 @@ def test_home_can_come_before_the_command(ready, monkeypatch):
 def test_the_default_is_the_home_of_the_service(ready, monkeypatch, tmp_path):
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr("cmkms.config.setting_reader.SERVICE_HOME", str(ready.home))
-    ready.give_activation()
+    ready.activate()
     assert ready.run("guard", "verify").out.startswith(f"{CHAIN}: good")
     assert ready.run("config", "check").code == 0
     assert "there is no home at" in ready.run("guard", "verify", "--home", str(tmp_path / "slip")).err

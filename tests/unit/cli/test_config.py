@@ -13,8 +13,7 @@ def test_a_good_configuration_is_reported(ready):
 
 
 def test_problems_are_listed_on_standard_error(ready):
-    with (ready.home / "config.toml").open("a") as file:
-        file.write('log_levl = "debug"\n"\\u001b[2J" = 1\n')
+    ready.append('log_levl = "debug"\n"\\u001b[2J" = 1\n')
     ran = ready.at_home("config", "check", "--default-ttl", "x")
     assert (ran.code, ran.out) == (2, "")
     first, *rest = ran.err.splitlines()
@@ -33,10 +32,9 @@ def test_the_home_of_another_replica_is_refused(ready):
 
 
 def test_a_configured_state_file_must_exist_until_the_activation(ready):
-    with (ready.home / "config.toml").open("a") as file:
-        file.write('state = "~/data/state.json"\n')
+    ready.append('state = "~/data/state.json"\n')
     assert "~/data/state.json: no such file" in ready.refused("config", "check")
-    ready.give_activation()
+    ready.activate()
     assert ready.at_home("config", "check").code == 0
 
 
@@ -61,7 +59,7 @@ def test_config_check_finds_what_a_start_refuses(ready):
 
 
 def test_json_also_has_the_names_of_earlier_releases(ready):
-    config = ready.home / "config.toml"
+    config = ready.config_file
     one = 'validator_addr = "tcp://127.0.0.1:{0}"\nrpc = "http://127.0.0.1:9"\nkey = "priv/{0}/key.json"\n'
     table = '[[chain]]\nid = "{1}"\n' + one
     peer = 'peer = ["node-0=127.0.0.1:9430"]\n'

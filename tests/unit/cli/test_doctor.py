@@ -13,7 +13,7 @@ from cmkms.monitoring.can_sign import ReplicaHealth
 from cmkms.monitoring.status import ConnectionStatus, FuseStatus
 from tests.guards import open_alone
 from tests.ports import free_port
-from tests.statuses import STATUS
+from tests.statuses import STATUS, peer
 from tests.unit.cli.conftest import CHAIN
 from tests.unit.cli.served import Served
 from tests.web import web
@@ -23,6 +23,12 @@ def findings(operator, *words):
     """Exit code, and kind and text of what was found last of each thing."""
     ran = operator.at_home("doctor", "--allow-unsafe-disk", "-o", "json", *words)
     return ran.code, {finding["about"]: (finding["kind"], finding["text"]) for finding in json.loads(ran.out)}
+
+
+def findings_while_running(operator, status):
+    with Served(home=operator.home) as running:
+        running.status = status
+        return findings(operator)[1]
 
 
 def rpc(network, *validators):
@@ -64,9 +70,7 @@ def test_it_warns_of_a_python_without_optimisation(ready, monkeypatch):
 
 
 def test_it_shows_the_other_replicas_and_their_releases(ready):
-    with Served(home=ready.home) as running:
-        running.status = status_with_an_older_peer()
-        _, found = findings(ready)
+    found = findings_while_running(ready, replace(STATUS, peers=(peer("b", release="0.1.0"), peer("c"))))
     assert found["signing"] == ("good", "can sign, and 1 more replica can fail")
     assert found["b"] == ("doubt", "runs cmkms 0.1.0, and a runs 0.2.0. Upgrade the older one")
     assert found["c"][0] == "good"
@@ -90,10 +94,8 @@ def test_a_single_replica_with_a_disabled_guard_gets_the_command(ready):
     guard.disable("EIO")
     guard.close()
     fused = replace(STATUS.chains[0].guard, state="fused", fuse=FuseStatus("EIO", ""))
-    with Served(home=ready.home) as running:
-        chain = replace(STATUS.chains[0], guard=fused, can_sign=False, waiting_for="this guard is disabled: EIO")
-        running.status = replace(STATUS, peers=(), chains=(chain,))
-        _, found = findings(ready)
+    chain = replace(STATUS.chains[0], guard=fused, can_sign=False, waiting_for="this guard is disabled: EIO")
+    found = findings_while_running(ready, replace(STATUS, peers=(), chains=(chain,)))
     assert found[CHAIN][0] == "bad"
     assert f"cmkms guard replace --home {quote(str(ready.home))} {CHAIN} --above HEIGHT" in found[CHAIN][1]
 
@@ -117,11 +119,6 @@ def test_it_reports_each_trouble_once_with_its_remedy(ready):
     ]
 
 
-def status_with_an_older_peer():
-    older, other = STATUS.peers
-    return replace(STATUS, peers=(replace(older, release="0.1.0"), other))
-
-
 def test_it_looks_for_the_key_in_the_validator_set(ready):
     address = ready.loaded().key.address
     with rpc(CHAIN, "00" * 20, address) as url:
@@ -141,9 +138,7 @@ def test_it_reports_a_node_that_uses_another_signer(ready):
     waits = ConnectionStatus("tcp://10.0.0.20:26659", "waiting", "")
     [chain] = STATUS.chains
     for elsewhere, kind in (("", "doubt"), (waits.address, "bad")):
-        with Served(home=ready.home) as running:
-            running.status = replace(
-                STATUS, chains=(replace(chain, can_sign=False, elsewhere=elsewhere, connections=(waits,)),)
-            )
-            _, found = findings(ready)
+        found = findings_while_running(
+            ready, replace(STATUS, chains=(replace(chain, can_sign=False, elsewhere=elsewhere, connections=(waits,)),))
+        )
         assert found[waits.address] == (kind, "uses none of the replicas: it uses another signer, or does not respond")

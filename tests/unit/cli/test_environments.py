@@ -6,13 +6,13 @@ import sys
 
 import pytest
 
-from tests.unit.cli.test_commands import environment
+from tests.unit.cli.test_commands import environment, process
 
 CMKMS = f"{sys.executable} -m cmkms"
 
 
 @pytest.mark.parametrize(
-    ("typed", "code", "said"),
+    ("typed", "code", "message"),
     [
         (f"mkdir gone && cd gone && rmdir ../gone && {CMKMS} config check --home a", 2, "current folder was removed"),
         (f"{CMKMS} --help >/dev/full", 1, "the output cannot be written"),
@@ -24,19 +24,18 @@ CMKMS = f"{sys.executable} -m cmkms"
         (f"{CMKMS} relay --home r --log-format json", 2, "node is missing"),
     ],
 )
-def test_an_unusual_environment_ends_a_command_with_a_message(tmp_path, typed, code, said):
+def test_an_unusual_environment_ends_a_command_with_a_message(tmp_path, typed, code, message):
     more = environment(PYTHONIOENCODING="ascii", LANG="C")
     how = {"capture_output": True, "text": True, "timeout": 60, "cwd": tmp_path, "env": more}
     ran = subprocess.run(["bash", "-c", typed], check=False, **how)
-    assert (ran.returncode, said in ran.stderr, "Traceback" in ran.stderr) == (code, True, False), ran
+    assert (ran.returncode, message in ran.stderr, "Traceback" in ran.stderr) == (code, True, False), ran
 
 
 @pytest.mark.parametrize("mistake", ["", "id = ", "log_level = 'loud'"])
 @pytest.mark.parametrize("home", ["home", "home/slip"])
 def test_the_last_line_of_a_json_log_is_json(operator, mistake, home):
     operator.init("--log-format", "json")
-    config = operator.home / "config.toml"
-    config.write_text(f"{mistake}\n{config.read_text()}")
+    operator.prepend(mistake)
     ran = operator.run("start", "--home", str(operator.home.with_name("home") / home.removeprefix("home").strip("/")))
     assert (ran.code, json.loads(ran.err)["level"]) == (2, "critical")
 
@@ -50,8 +49,7 @@ def test_a_flag_with_a_typographic_dash_is_accepted(ready):
 def test_a_key_on_the_command_line_is_not_repeated(tmp_path):
     key = "PVfGCQx1jSRYmYP0vSLCFg8R9cCMuvxPyg0LXcNVpyU="
     for line in (f"import {key}", f"key move --to file:{key}", f"status --home {key}", f"cluster begin {key}"):
-        command = [sys.executable, "-m", "cmkms", *line.split()]
-        ran = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False, env=environment())
+        ran = process(*line.split())
         assert (ran.returncode, key in ran.stdout + ran.stderr) == (2, False), ran
 
 

@@ -8,7 +8,7 @@ import pytest
 from cmkms.config.home import Home
 from cmkms.config.home_detection import Kind, classify_folder
 from cmkms.secrets.server.key_server import Options, entry
-from tests.unit.cli.test_anothers_files import SERVICE, as_service
+from tests.unit.cli.test_other_users import SERVICE, as_service
 from tests.unit.core.guard.world import SIGNERS
 
 PIN = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a"

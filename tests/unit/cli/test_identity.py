@@ -51,6 +51,5 @@ def test_an_incomplete_address_is_not_shown(operator, listening):
 
 def test_an_incomplete_peer_list_does_not_prevent_the_line(operator):
     operator.init("--id", "a")
-    config = operator.home / "config.toml"
-    config.write_text('peer = ["a=10.0.0.10:1#PIN", "b=10.0.0.11:1#PIN"]\n' + config.read_text())
+    operator.prepend('peer = ["a=10.0.0.10:1#PIN", "b=10.0.0.11:1#PIN"]')
     assert operator.at_home("identity", "show").out == f"a=10.0.0.10:1#{pin_of(operator)}\n"

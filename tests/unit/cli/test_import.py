@@ -10,12 +10,11 @@ from shlex import quote
 import pytest
 
 from cmkms.cli.migration.states import read_last_signature
-from cmkms.config.load import load_config
-from cmkms.config.setting_reader import Flags
 from cmkms.core.errors import OperatorError
 from cmkms.keys.file import load_key_file
-from tests.unit.cli.test_anothers_files import as_service
+from tests.unit.cli.conftest import config_of, replace_in
 from tests.unit.cli.test_init import tree
+from tests.unit.cli.test_other_users import as_service
 from tests.unit.core.guard.world import GOLDEN_CHAIN, GOLDEN_PUB_KEY, SIGNERS
 from tests.unit.keys.test_types import GOLDEN as KEYS
 
@@ -34,7 +33,7 @@ def test_every_signer_is_recognised_and_taken_over(operator, tmp_path, source):
     for name in "abc":
         home = tmp_path / "homes" / name
         assert "priv/priv_validator_state.json" not in tree(home)
-        (chain,) = load_config(Flags(home=str(home)), {}).chains
+        (chain,) = config_of(home).chains
         assert (chain.id, load_key_file(chain.key.path).pub_key) == (GOLDEN_CHAIN, GOLDEN_PUB_KEY)
         assert str(chain.validator_addrs[0]).startswith("tcp://127.0.0.1:265")
 
@@ -43,7 +42,7 @@ def test_every_signer_is_recognised_and_taken_over(operator, tmp_path, source):
 def test_a_key_file_becomes_a_single_replica(operator, tmp_path, key):
     words = ("--chain-id", GOLDEN_CHAIN, "--validator-addr", "tcp://127.0.0.1:26659", "--out", str(tmp_path / "homes"))
     assert operator.run("import", str(SIGNERS / key), *words).code == 0
-    assert len(load_config(Flags(home=str(tmp_path / "homes" / "node-0")), {}).peers) == 1
+    assert len(config_of(tmp_path / "homes" / "node-0").peers) == 1
 
 
 def test_a_given_address_is_not_missing(operator):
@@ -90,12 +89,12 @@ def test_new_replicas_keep_the_http_addresses_of_the_go_cometkms(operator, tmp_p
         config = tmp_path / "old" / name / "config.toml"
         config.write_text(re.sub(r'(?m)^http_addr = ".*"', f'http_addr = "{addr}"', config.read_text()))
     first = tmp_path / "old" / "node-1" / "config.toml"
-    first.write_text(first.read_text().replace('log_level = "info"', 'log_level = "debug"'))
+    replace_in(first, 'log_level = "info"', 'log_level = "debug"')
     nodes = [word for at, host in enumerate(hosts.split()) for word in ("--node", f"{host}:{9430 + at}")]
     ran = operator.run("import", str(tmp_path / "old"), *nodes, *given, "--out", str(tmp_path / "homes"))
     assert (ran.code, "left out     allow_unsafe\n" in ran.out) == (0, True), ran.err
     names = [host.partition("=")[0] for host in hosts.split()]
-    configs = [load_config(Flags(home=str(tmp_path / "homes" / name)), {}) for name in names]
+    configs = [config_of(tmp_path / "homes" / name) for name in names]
     assert [str(config.http_addr) for config in configs] == expected
     assert {(config.log_level, config.log_format) for config in configs} == {("error" if given else "debug", "plain")}
 
@@ -103,7 +102,7 @@ def test_new_replicas_keep_the_http_addresses_of_the_go_cometkms(operator, tmp_p
 def test_an_invalid_log_setting_is_left_out(operator, tmp_path):
     shutil.copytree(SIGNERS / "cometkms", tmp_path / "old")
     for config in (tmp_path / "old").glob("*/config.toml"):
-        config.write_text(config.read_text().replace('"info"', '"trace"'))
+        replace_in(config, '"info"', '"trace"')
     ran = operator.run("import", str(tmp_path / "old"), "--out", str(tmp_path / "homes"))
     assert (ran.code, "left out     allow_unsafe, log_level\n" in ran.out) == (0, True), ran.err
 
@@ -149,7 +148,7 @@ def test_all_chains_are_imported_and_unknown_settings_named(operator, tmp_path):
     assert "left out     max_height 500" in ran.out
     assert "left out     key_format\n" in ran.out
     assert "left out     protocol_version, reconnect, secret_key of tcp://127.0.0.1:26520\n" in ran.out
-    chains = load_config(Flags(home=str(tmp_path / "homes" / "node-0")), {}).chains
+    chains = config_of(tmp_path / "homes" / "node-0").chains
     assert [(chain.id, load_key_file(chain.key.path).address) for chain in chains] == [
         ("golden-1", ADDRESS),
         ("a/b", ADDRESS),
@@ -208,7 +207,7 @@ def test_a_key_in_a_supported_device_stays_there(operator, tmp_path, name, text,
     nodes = [word for number in range(3) for word in ("--node", f"kms-{number}=10.0.0.1{number}:9430")]
     ran = operator.run("import", str(tmp_path / name), *nodes, "--out", str(tmp_path / "homes"))
     assert (ran.code, "Write the device's PIN into priv/pin" in ran.out) == (0, True), ran.err
-    config = load_config(Flags(home=str(tmp_path / "homes" / "kms-2")), {})
+    config = config_of(tmp_path / "homes" / "kms-2")
     assert (config.chains[0].key.store, config.chains[0].key.name) == ("pkcs11", key)
     assert config.key_stores["pkcs11"].get("token") == token
     assert ("slot 0: write the label of the token" in ran.out) is (token is None)
@@ -226,7 +225,7 @@ def test_a_damaged_state_ends_the_import(operator, tmp_path):
 def test_a_numeric_chain_id_stays_a_text(operator, tmp_path):
     shutil.copytree(SIGNERS / "cosmos-kms", tmp_path / "old")
     config = tmp_path / "old" / "kms.yaml"
-    config.write_text(config.read_text().replace("golden-1", "0100"))
+    replace_in(config, "golden-1", "0100")
     ran = operator.run("import", str(config), "--out", str(tmp_path / "homes"))
     assert (ran.code, "chain        0100" in ran.out) == (0, True), ran.err
 
@@ -280,7 +279,7 @@ def test_an_invalid_configuration_is_not_ignored(operator, tmp_path, source):
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
 @pytest.mark.parametrize("closed", ["tmkms-state.json", "consensus.key", "tmkms.toml", "."])
 def test_files_of_another_user_must_be_copied(operator, tmp_path, closed):
-    """They belong to its user, and nobody shall change that while it signs."""
+    """They belong to its user, and nobody should change that while it signs."""
     shutil.copytree(SIGNERS / "tmkms", tmp_path / "old")
     for parent in list(tmp_path.parents)[:3]:
         parent.chmod(parent.stat().st_mode | 0o055)
@@ -294,7 +293,7 @@ def test_a_secp256k1_key_of_tmkms_cannot_be_split(operator, tmp_path):
     """tmkms calls it an account's, and its file does not tell it from an Ed25519 key's."""
     shutil.copytree(SIGNERS / "tmkms", tmp_path / "old")
     config, key = tmp_path / "old" / "tmkms.toml", json.loads((KEYS / "secp256k1.json").read_text())
-    config.write_text(config.read_text().replace('"consensus"', '"account"'))
+    replace_in(config, '"consensus"', '"account"')
     (tmp_path / "old" / "consensus.key").write_text(key["priv_key"]["value"])
     (tmp_path / "old" / "tmkms-state.json").unlink()
     words = ("import", str(config), *NODES, "--out", str(tmp_path / "homes"))

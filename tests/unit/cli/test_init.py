@@ -5,8 +5,6 @@ from pathlib import Path
 import pytest
 
 from cmkms.config.home import Home
-from cmkms.config.load import load_config
-from cmkms.config.setting_reader import Flags
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.signing.shares.store import read_key_marker
 from tests.unit.cli.conftest import CHAIN
@@ -45,7 +43,7 @@ def test_a_file_is_no_place_for_a_home(operator):
 def test_an_interrupted_init_can_be_repeated(operator):
     operator.init()
     identity = (operator.home / "priv" / "identity_key.json").read_bytes()
-    (operator.home / "config.toml").unlink()
+    operator.config_file.unlink()
     assert operator.init().code == 0
     assert (operator.home / "priv" / "identity_key.json").read_bytes() == identity
 
@@ -65,12 +63,12 @@ class TestWithoutAList:
         operator.init()
         operator.at_home("key", "generate")
         ran = operator.at_home(*command)
-        file = operator.home / "config.toml"
+        file = operator.config_file
         assert (ran.code, ran.out, ran.err.count("\n")) == (2, "", 1)
-        said = ran.err.replace('\\"', '"')  # in the log of `start` it is JSON
-        assert "peer is missing. For several replicas" in said
-        assert f'each as "id=host:port", in peer in {file}, or give each with --peer' in said
-        assert f'For a single replica, write peer = ["node-0=127.0.0.1:9430"] into {file}' in said
+        message = ran.err.replace('\\"', '"')  # in the log of `start` it is JSON
+        assert "peer is missing. For several replicas" in message
+        assert f'each as "id=host:port", in peer in {file}, or give each with --peer' in message
+        assert f'For a single replica, write peer = ["node-0=127.0.0.1:9430"] into {file}' in message
         assert not list((operator.home / "data").iterdir())
 
 
@@ -88,22 +86,20 @@ class TestAlone:
     def test_the_list_names_only_itself(self, operator, more, listed):
         ran = operator.init("--alone", *more)
         assert (ran.code, "the home of a replica that is the only signer" in ran.out) == (0, True)
-        assert [str(peer) for peer in load_config(Flags(home=str(operator.home)), {}).peers] == [listed]
+        assert [str(peer) for peer in operator.config().peers] == [listed]
 
 
 class TestOneOfSeveral:
-    LISTED = ("--id", "b", "--peer", "a=10.0.0.10:9430", "--peer", "b=10.0.0.11:9430", "--peer", "c=10.0.0.12:9430")
-
     def test_a_peer_list_with_fingerprints_is_valid(self, operator):
         listed = f"a=10.0.0.10:9430#{'01' * 32},b=10.0.0.11:9430,c=10.0.0.12:9430#{'03' * 32}"
         assert operator.init("--id", "b", "--peer", listed, "--raft-addr", ":9430").code == 0
-        config = load_config(Flags(home=str(operator.home)), {})
+        config = operator.config()
         assert (len(config.peers), str(config.raft_addr), config.warnings) == (3, ":9430", ())
 
     def test_a_wrong_fingerprint_of_its_own_is_refused(self, operator):
         ran = operator.init("--id", "b", "--peer", f"a=10.0.0.10:9430,b=10.0.0.11:9430#{'ab' * 32}")
         assert f"peer has the fingerprint {'ab' * 32} for b, but the identity in this home has" in ran.refused
-        assert not (operator.home / "config.toml").exists()
+        assert not operator.config_file.exists()
 
 
 GOLDEN = Path(__file__).parents[2] / "data" / "signers" / "cometkms" / "node-1"
@@ -130,22 +126,19 @@ class TestAHomeOfTheGoCometKMS:
         assert operator.at_home("config", "check").code == 0
         assert "nothing is missing" in operator.at_home("init").out
 
-    def test_its_allow_unsafe_does_not_affect_the_guard(self, operator, theirs):
-        config = theirs / "config.toml"
-        config.write_text(config.read_text().replace("allow_unsafe = false", "allow_unsafe = true"))
+    @pytest.mark.usefixtures("theirs")
+    def test_its_allow_unsafe_does_not_affect_the_guard(self, operator):
+        operator.edit("allow_unsafe = false", "allow_unsafe = true")
         assert "identity_key.json, allow_unsafe_disk = false in config.toml. Nothing" in operator.at_home("init").out
-        environ = {"COMETKMS_ALLOW_UNSAFE": "true"}
-        assert not load_config(Flags(home=str(theirs)), environ).allow_unsafe_disk
+        assert not operator.config(COMETKMS_ALLOW_UNSAFE="true").allow_unsafe_disk
 
 
 def test_the_old_name_of_allow_unsafe_disk_still_works(operator):
     operator.init("--alone")
-    config = operator.home / "config.toml"
-    config.write_text(config.read_text().replace("# allow_unsafe_disk = false", "allow_unsafe = true"))
+    operator.edit("# allow_unsafe_disk = false", "allow_unsafe = true")
     operator.at_home("init")
-    assert load_config(Flags(home=str(operator.home)), {}).allow_unsafe_disk
-    off = {"CMKMS_ALLOW_UNSAFE": "false"}
-    assert not load_config(Flags(home=str(operator.home)), off).allow_unsafe_disk
+    assert operator.config().allow_unsafe_disk
+    assert not operator.config(CMKMS_ALLOW_UNSAFE="false").allow_unsafe_disk
 
 
 class TestAKeyInShares:

@@ -48,20 +48,14 @@ def test_the_public_key_is_shown_in_all_forms(ready):
 
 def test_a_key_moves_into_an_encrypted_file(ready):
     key = load_key_file(ready.key_file)
-    passphrase = ready.home / "priv" / "passphrase"
-    passphrase.write_text("correct horse\n")
-    passphrase.chmod(0o600)
-    config = ready.home / "config.toml"
+    ready.write_secret("passphrase", "correct horse\n")
+    config = ready.config_file
     move = ("key", "move", "--to", "encrypted-file:priv/validator.key")
-    without = ready.at_home(*move)
-    assert (without.code, "[encrypted-file] passphrase is missing" in without.err, ready.key_file.exists()) == (
-        2,
-        True,
-        True,
-    )
+    assert "[encrypted-file] passphrase is missing" in ready.refused(*move)
+    assert ready.key_file.exists()
     for unclear in ("encrypted-file", "encrypted-fil:priv/key"):
         assert (ready.at_home("key", "move", "--to", unclear).code, ready.key_file.exists()) == (2, True)
-    config.write_text(config.read_text() + '\n[encrypted-file]\npassphrase = "file:priv/passphrase"\n')
+    ready.append('[encrypted-file]\npassphrase = "file:priv/passphrase"\n')
     before, plain = config.read_text(), ready.key_file.read_bytes()
 
     assert ready.at_home(*move).code == 0
@@ -77,8 +71,7 @@ def test_a_key_moves_into_an_encrypted_file(ready):
         config.write_text(text)
         ready.key_file.write_bytes(plain)
         ready.key_file.chmod(0o600)
-        checked = ready.at_home("key", "check")
-        assert (checked.code, "which nothing uses" in checked.err) == (2, True)
+        assert "which nothing uses" in ready.at_home("key", "check").refused
         assert ready.at_home(*move).code == 0
         assert (ready.key_file.exists(), line in config.read_text()) == (False, True)
         assert ready.at_home("key", "check").code == 0
@@ -86,11 +79,9 @@ def test_a_key_moves_into_an_encrypted_file(ready):
 
 def test_the_new_line_is_printed_if_the_configuration_is_read_only(ready, monkeypatch):
     """As a file of a ConfigMap: somebody else writes it, and the same command ends what it began."""
-    passphrase = ready.home / "priv" / "passphrase"
-    passphrase.write_text("correct horse\n")
-    passphrase.chmod(0o600)
-    config = ready.home / "config.toml"
-    config.write_text(config.read_text() + '\n[encrypted-file]\npassphrase = "file:priv/passphrase"\n')
+    ready.write_secret("passphrase", "correct horse\n")
+    config = ready.config_file
+    ready.append('[encrypted-file]\npassphrase = "file:priv/passphrase"\n')
 
     def refuse(path, *_):
         raise DiskError(f"{path}: could not be written: Device or resource busy")
@@ -105,8 +96,7 @@ def test_the_new_line_is_printed_if_the_configuration_is_read_only(ready, monkey
 
 
 def test_a_key_with_another_public_key_is_refused(ready):
-    config = ready.home / "config.toml"
-    config.write_text(f'key = "priv/priv_validator_key.json#{"ab" * 32}"\n' + config.read_text())
+    ready.prepend(f'key = "priv/priv_validator_key.json#{"ab" * 32}"')
     for command in (("key", "check"), ("config", "check"), ("start",)):
         assert "holds another key" in ready.refused(*command)
 
@@ -115,7 +105,7 @@ def test_with_several_chains_a_move_needs_the_chain(ready):
     tables = "".join(
         f'[[chain]]\nid = "{chain_id}"\nvalidator_addr = "unix:///{chain_id}"\n' for chain_id in ("one", "two")
     )
-    (ready.home / "config.toml").write_text(f'id = "a"\npeer = "a=10.0.0.10:1"\n{tables}')
+    ready.config_file.write_text(f'id = "a"\npeer = "a=10.0.0.10:1"\n{tables}')
     assert "Add --chain-id with one of one, two" in ready.refused("key", "move", "--to", "file:moved.json")
     assert re.findall("chain (.*)\n", ready.at_home("key", "show").out) == ["one", "two"]
     assert ready.at_home("key", "show", "--chain-id", "two").code == 0
@@ -124,11 +114,10 @@ def test_with_several_chains_a_move_needs_the_chain(ready):
 def test_a_remaining_copy_of_the_key_is_named(ready):
     elsewhere = ready.home.parent / "key.json"
     ready.key_file.rename(elsewhere)
-    config = ready.home / "config.toml"
-    config.write_text(f'key = "{elsewhere}"\n{config.read_text()}')
+    ready.prepend(f'key = "{elsewhere}"')
     ran = ready.at_home("key", "move", "--to", "priv/priv_validator_key.json")
     assert (ran.code, ran.out.count(f"{elsewhere} still holds the key")) == (0, 1)
-    assert 'state = "' in config.read_text()
+    assert 'state = "' in ready.config_file.read_text()
 
 
 def test_a_move_never_removes_the_identity(ready):
@@ -141,8 +130,7 @@ def test_a_move_never_removes_the_identity(ready):
 
 def test_a_key_of_another_type_can_be_made(operator):
     operator.init()
-    refused = operator.at_home("key", "generate", "--type", "sr25519")
-    assert (refused.code, "expected ed25519 or secp256k1" in refused.err) == (2, True)
+    assert "expected ed25519 or secp256k1" in operator.at_home("key", "generate", "--type", "sr25519").refused
     assert operator.at_home("key", "generate", "--type", "secp256k1").code == 0
     shown = operator.at_home("key", "show").out
     value = base64.b64encode(load_key_file(operator.key_file).pub_key).decode()

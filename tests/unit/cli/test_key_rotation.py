@@ -3,9 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.config.load import load_config
 from cmkms.config.rotation import RotatedKey, write_rotated_key
-from cmkms.config.setting_reader import Flags
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import GuardRefusedError
 from cmkms.keys.file import generate_key, load_key_file
@@ -16,15 +14,11 @@ from tests.unit.cli.conftest import CHAIN
 NEXT = f"{CHAIN}#2"
 
 
-def _config(operator):
-    return load_config(Flags(home=str(operator.home)), {})
-
-
 def test_the_next_key_is_served_beside_the_first_one_with_the_same_settings(ready):
     key = generate_key()
     for _ in range(2):  # It may come twice.
-        store_new_key(_config(ready), NEXT, key)
-    first, new = _config(ready).chains
+        store_new_key(ready.config(), NEXT, key)
+    first, new = ready.config().chains
     assert (first.id, new.id) == (CHAIN, NEXT)
     assert new.validator_addrs == first.validator_addrs
     assert load_key_file(new.key.path).pub_key == key.pub_key
@@ -38,27 +32,24 @@ def test_a_key_has_one_guard_also_under_another_name(ready):
         open_guard(replace(files, chain_id=NEXT), Disk())
 
 
-def test_the_next_key_moves_to_another_place_as_the_first_one_does(ready, tmp_path):
+def test_the_next_key_moves_to_another_place_as_the_first_one_does(ready):
     key = generate_key()
-    store_new_key(_config(ready), NEXT, key)
-    former = _config(ready).chains[1].key.path
-    passphrase = tmp_path / "passphrase"
-    passphrase.touch(0o600)
-    passphrase.write_text("a passphrase")
-    file = ready.home / "config.toml"
-    file.write_text(f'{file.read_text()}\n[encrypted-file]\npassphrase = "file:{passphrase}"\n')
+    store_new_key(ready.config(), NEXT, key)
+    former = ready.config().chains[1].key.path
+    passphrase = ready.write_secret("passphrase", "a passphrase")
+    ready.append(f'[encrypted-file]\npassphrase = "file:{passphrase}"\n')
     ran = ready.at_home("key", "move", "--chain-id", NEXT, "--to", "encrypted-file:priv/next.sealed")
     assert ran.code == 0, ran
-    assert _config(ready).chains[1].key.written(ready.home).startswith("encrypted-file:priv/next.sealed#")
+    assert ready.config().chains[1].key.written(ready.home).startswith("encrypted-file:priv/next.sealed#")
     assert not former.exists()
 
 
 def test_a_retired_key_is_deleted_and_served_no_more(ready):
-    config = _config(ready)
+    config = ready.config()
     first = load_key_file(ready.key_file)
     store_new_key(config, NEXT, generate_key())
     write_rotated_key(config.home, CHAIN, RotatedKey(pub_key=first.pub_key.hex(), last_height=41))
-    assert [chain.id for chain in _config(ready).chains] == [NEXT]
+    assert [chain.id for chain in ready.config().chains] == [NEXT]
     ran = ready.at_home("key", "delete-retired", "--yes")
     assert f"validator {first.address}, signed last at height 41" in ran.out
     assert not ready.key_file.exists()

@@ -1,4 +1,4 @@
-"""Keys in Vault and Infisical: moved there, read from there, and what is said when they cannot be."""
+"""Keys in Vault and Infisical: moved there, read from there, and the errors."""
 
 from __future__ import annotations
 
@@ -19,8 +19,6 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from cmkms.config.load import load_config
-from cmkms.config.setting_reader import Flags
 from cmkms.core.errors import UnavailableError
 from cmkms.keys.file import load_key_file
 from cmkms.keys.stores.store import SILENT
@@ -28,6 +26,7 @@ from cmkms.keys.types import signed_by
 from cmkms.replica.chain_loading import open_shares
 from tests.keystores import SOFTHSM, InfisicalStandIn, OpenBao, make_token
 from tests.ports import free_port
+from tests.unit.cli.conftest import Operator
 from tests.unit.cli.test_import import NODES
 from tests.unit.core.guard.world import SIGNERS
 
@@ -100,21 +99,14 @@ def lux(store):
     )
 
 
-def configure(operator, text):
-    config = operator.home / "config.toml"
-    config.write_text(f"{config.read_text()}\n{text}")
-    return config
-
-
 def move(operator, reference="vault:secret/validator"):
     return operator.at_home("key", "move", "--to", reference)
 
 
-def moved(operator, table, reference):
-    config = configure(operator, table)
+def moved(operator, table, reference="vault:secret/validator"):
+    operator.append(table)
     ran = move(operator, reference)
     assert ran.code == 0, ran.err
-    return config
 
 
 def test_a_key_moves_to_a_store_and_signs(ready, used):
@@ -145,11 +137,11 @@ def test_a_refusal_can_pass_but_a_missing_key_cannot(ready, used):
 
 
 def test_a_secret_is_not_sent_unencrypted_or_readable_by_others(ready, used):
-    # No address of the loopback, though whoever did dial it would end there.
-    config = configure(ready, used.table.replace("127.0.0.1", "0.0.0.0"))  # noqa: S104 - nobody listens there
+    # This is no loopback address, but a connection to it would stay on this machine.
+    ready.append(used.table.replace("127.0.0.1", "0.0.0.0"))  # noqa: S104 - nobody listens there
     assert "in plain, over the network" in move(ready, used.reference).refused
-    config.chmod(0o644)
-    assert f"run: chmod 600 {quote(str(config))}" in move(ready, used.reference).refused
+    ready.config_file.chmod(0o644)
+    assert f"run: chmod 600 {quote(str(ready.config_file))}" in move(ready, used.reference).refused
 
 
 # ----------------------------------------------------------------------------------------------------- what may happen
@@ -169,27 +161,26 @@ def test_an_outage_is_not_a_refusal(ready, infisical):
         # Or another test's server may come to listen there.
         kept.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)
         kept.bind(("127.0.0.1", urlsplit(infisical.url).port))
-        ran = ready.at_home("key", "show")
-    assert (ran.code, "no connection: Connection refused" in ran.err) == (1, True)
+        assert "no connection: Connection refused" in ready.at_home("key", "show").failed
 
 
 def test_credentials_are_sent_only_to_a_trusted_certificate(ready, infisical):
     infisical.encrypt(ready.home)
-    config = configure(ready, lux(infisical).replace("http://", "https://"))
+    ready.append(lux(infisical).replace("http://", "https://"))
     ran = move(ready, "lux-kms:validator")
     assert (ran.code, "its certificate is not trusted" in ran.err, infisical.asked) == (1, True, [])
-    config.write_text(f'{config.read_text()}ca_file = "ca.pem"\n')
+    ready.append('ca_file = "ca.pem"\n')
     assert move(ready, "lux-kms:validator").code == 0
 
 
 def test_a_client_certificate_is_sent(ready, infisical):
     infisical.encrypt(ready.home, both_ways=True)
-    config = configure(ready, lux(infisical).replace("http://", "https://") + 'ca_file = "ca.pem"\n')
+    ready.append(lux(infisical).replace("http://", "https://") + 'ca_file = "ca.pem"\n')
     ran = move(ready, "lux-kms:validator")
     assert (ran.code, infisical.asked) == (1, [])
-    config.write_text(f'{config.read_text()}client_cert = "ca.pem"\n')
+    ready.append('client_cert = "ca.pem"\n')
     assert "[infisical] client_cert: cannot be used" in move(ready, "lux-kms:validator").refused
-    config.write_text(config.read_text().replace('client_cert = "ca.pem"', 'client_cert = "server.pem"'))
+    ready.edit('client_cert = "ca.pem"', 'client_cert = "server.pem"')
     assert move(ready, "lux-kms:validator").code == 0
 
 
@@ -200,12 +191,12 @@ def test_a_store_is_reached_through_a_proxy(ready, infisical, monkeypatch):
 
 
 def test_a_locked_role_is_not_a_wrong_secret(ready, bao):
-    config = moved(ready, vault(bao), "vault:secret/validator")
-    config.write_text(config.read_text().replace(SECRET, "wrong"))
+    moved(ready, vault(bao))
+    ready.edit(SECRET, "wrong")
     wrong = ready.at_home("key", "check")
     assert (wrong.code, "no access: the AppRole is refused" in wrong.err, '"wrong"' in wrong.err) == (2, True, False)
     bao.lock("cmkms")
-    config.write_text(config.read_text().replace("wrong", SECRET))
+    ready.edit("wrong", SECRET)
     assert "the role is locked for some minutes" in ready.at_home("key", "check").failed
 
 
@@ -214,30 +205,26 @@ def test_an_offline_store_hides_no_fault_of_another_chain(ready, bao):
         f'[[chain]]\nid = "{name}"\nkey = "{key}"\nvalidator_addr = "unix:///{name}"\n'
         for name, key in (("one", "vault:secret/validator"), ("two", "priv/missing.json"))
     )
-    (ready.home / "config.toml").write_text(f'id = "a"\npeer = "a=10.0.0.10:1"\n{vault(bao)}{chains}')
+    ready.config_file.write_text(f'id = "a"\npeer = "a=10.0.0.10:1"\n{vault(bao)}{chains}')
     bao.lock("cmkms")
     ran = ready.at_home("key", "check")
     assert (ran.code, "one: vault at" in ran.err, "two: " in ran.err) == (2, True, True)
 
 
 def test_the_next_address_is_asked_if_one_is_offline(ready, bao):
-    moved(ready, vault(bao, f'["http://127.0.0.1:{free_port()}", "{bao.url}/v1/"]'), "vault:secret/validator")
+    moved(ready, vault(bao, f'["http://127.0.0.1:{free_port()}", "{bao.url}/v1/"]'))
 
 
 def test_a_wrong_port_is_not_an_offline_store(ready):
-    configure(ready, '[vault]\naddr = "https://127.0.0.1:82OO"\n')
+    ready.append('[vault]\naddr = "https://127.0.0.1:82OO"\n')
     assert "[vault] addr: expected https://HOST:PORT" in move(ready).refused
 
 
-def test_a_token_that_an_agent_renews_is_read_again(ready, bao):
-    token = ready.home / "priv" / "token"
-
-    def renew():
-        token.write_text(bao.do("POST", "auth/token/create", {"policies": ["cmkms"]})["auth"]["client_token"])
-
-    renew()
+def test_the_token_file_of_an_agent_must_be_private(ready, bao):
+    login = bao.do("POST", "auth/token/create", {"policies": ["cmkms"]})
+    token = ready.write_secret("token", login["auth"]["client_token"])
     token.chmod(0o640)
-    configure(ready, vault(bao, login='token = "file:priv/token"'))
+    ready.append(vault(bao, login='token = "file:priv/token"'))
     assert "mode = 0600 in the config of its sink" in move(ready).refused
     token.chmod(0o600)
     assert move(ready).code == 0
@@ -245,26 +232,25 @@ def test_a_token_that_an_agent_renews_is_read_again(ready, bao):
 
 @pytest.mark.parametrize("at_socket", [False, True])
 def test_an_agent_with_auto_auth_needs_no_token(ready, bao, tmp_path, at_socket):
-    config = configure(ready, vault(bao, login=""))
+    ready.append(vault(bao, login=""))
     assert "[vault] has no token, role or role_id" in move(ready).failed
     with bao.agent(tmp_path, "cmkms", SECRET, tmp_path / "agent.sock" if at_socket else None) as url:
-        config.write_text(config.read_text().replace(bao.url, url))
+        ready.edit(bao.url, url)
         assert move(ready).code == 0
 
 
 @pytest.mark.parametrize("token", ["hvs.first\nhvs.second", "hvs.\u2019second"])
 def test_a_malformed_token_is_not_shown(ready, bao, token):
-    configure(ready, vault(bao, login='token = "file:priv/token"'))
-    (ready.home / "priv" / "token").write_text(token)
-    (ready.home / "priv" / "token").chmod(0o600)
+    ready.append(vault(bao, login='token = "file:priv/token"'))
+    ready.write_secret("token", token)
     ran = move(ready)
     assert (ran.code, "its token is not one line of ASCII" in ran.err, "second" in ran.err) == (2, True, False)
 
 
 def test_a_fallback_in_the_same_store_is_refused(ready, bao):
-    moved(ready, vault(bao), "vault:secret/validator")
+    moved(ready, vault(bao))
     bao.do("POST", "secret/data/passphrase", {"data": {"passphrase": "correct horse"}})
-    configure(ready, 'fallback = "encrypted-file"\n[encrypted-file]\npassphrase = "openbao:secret/passphrase"\n')
+    ready.append('fallback = "encrypted-file"\n[encrypted-file]\npassphrase = "openbao:secret/passphrase"\n')
     ran = ready.at_home("config", "check")
     assert "[vault] fallback: the passphrase of the copy is openbao:secret/passphrase" in ran.refused
 
@@ -275,21 +261,21 @@ def test_a_fallback_in_the_same_store_is_refused(ready, bao):
 def test_a_key_is_not_written_to_an_engine_that_cannot_return_it(ready, bao):
     bao.ask("POST", "sys/mounts/old", {"type": "kv", "options": {"version": "1"}})
     bao.allow({"old/*": ["create", "read", "update", "list"]})
-    configure(ready, vault(bao))
+    ready.append(vault(bao))
     assert "nothing was written: old/ is no KV engine of version 2" in move(ready, "vault:old/validator").refused
     assert (bao.ask("GET", "old/data/validator")[0], ready.key_file.exists()) == (404, True)
 
 
 def test_another_secret_is_not_overwritten(ready, bao):
     bao.do("POST", "secret/data/validator", {"data": {"user": "a", "password": "b"}})
-    configure(ready, vault(bao))
+    ready.append(vault(bao))
     assert "is there already, and is never overwritten" in move(ready).refused
     ran = move(ready, "vault:secret//validator")
     assert (ran.code, "sends us to another path; check the name" in ran.err, ready.key_file.exists()) == (1, True, True)
 
 
 def test_a_deleted_secret_is_not_another_key(ready, bao):
-    moved(ready, vault(bao), "vault:secret/validator")
+    moved(ready, vault(bao))
     bao.do("DELETE", "secret/data/validator")
     assert "vault kv undelete -versions=1 secret/validator" in ready.refused("key", "check")
     bao.do("PUT", "secret/destroy/validator", {"versions": [1]})
@@ -298,8 +284,8 @@ def test_a_deleted_secret_is_not_another_key(ready, bao):
 
 
 def test_the_path_of_a_policy_is_corrected(ready, bao):
-    config = moved(ready, vault(bao), "vault:secret/validator")
-    config.write_text(config.read_text().replace("vault:secret/", "vault:secret/data/"))
+    moved(ready, vault(bao))
+    ready.edit("vault:secret/", "vault:secret/data/")
     assert "leave out data/: vault:secret/validator" in ready.at_home("key", "check").err
     bao.allow({"secret/*": ["read"]})
     assert "leave out data/: vault:secret/validator" in ready.at_home("key", "check").err
@@ -307,7 +293,7 @@ def test_the_path_of_a_policy_is_corrected(ready, bao):
 
 def test_an_invalid_name_is_not_an_existing_secret(ready, infisical):
     infisical.capitals = True
-    configure(ready, lux(infisical))
+    ready.append(lux(infisical))
     assert "does it need names in capitals, as infisical:VALIDATOR?" in move(ready, "lux-kms:validator").refused
     assert move(ready, "lux-kms:VALIDATOR").code == 0
 
@@ -332,7 +318,7 @@ def test_a_kubernetes_token_logs_in_without_a_secret(ready, bao):
     now = int(time.time())
     times = {"iat": now, "exp": now + 600}
     file.write_text(jwt.encode({"sub": "node-1"} | times, issuer, algorithm="EdDSA"))
-    configure(ready, vault(bao, login='role = "cmkms"\njwt_file = "jwt"\nauth_mount = "nomad/"'))
+    ready.append(vault(bao, login='role = "cmkms"\njwt_file = "jwt"\nauth_mount = "nomad/"'))
     assert f"it does not take the token in {file}" in move(ready).failed
     file.write_text(jwt.encode({"sub": "node-0"} | times, issuer, algorithm="EdDSA"))
     assert move(ready).code == 0
@@ -360,17 +346,17 @@ def test_a_key_moves_to_a_device_and_never_leaves(ready, transit):
 
 @pytest.mark.slow
 def test_a_new_key_in_a_device_has_no_copy(ready, transit):
-    config = configure(ready, vault(transit))
-    config.write_text(f'key = "vault-transit:new"\n{config.read_text()}')
+    ready.append(vault(transit))
+    ready.prepend('key = "vault-transit:new"')
     assert "This key cannot be copied" in ready.at_home("key", "generate").out
 
 
 def test_after_a_rotation_the_version_of_the_chain_signs(ready, transit):
     transit.do("POST", "transit/keys/made-there", {"type": "ed25519"})
-    config = configure(ready, vault(transit))
-    config.write_text(f'key = "vault-transit:made-there"\n{config.read_text()}')
+    ready.append(vault(transit))
+    ready.prepend('key = "vault-transit:made-there"')
     first = ready.loaded().key
-    config.write_text(config.read_text().replace("made-there", f"made-there#{first.pub_key.hex()}"))
+    ready.edit("made-there", f"made-there#{first.pub_key.hex()}")
     transit.do("POST", "transit/keys/made-there/rotate")
     assert ready.loaded().key.sign(b"vote") == first.sign(b"vote")
 
@@ -380,10 +366,10 @@ def test_a_blocked_key_version_is_reported_with_the_command(ready, transit, leas
     name = f"old-{next(iter(least))}"
     path = f"transit/keys/{name}"
     transit.do("POST", path, {"type": "ed25519"})
-    config = configure(ready, vault(transit))
-    config.write_text(f'key = "vault-transit:{name}"\n{config.read_text()}')
+    ready.append(vault(transit))
+    ready.prepend(f'key = "vault-transit:{name}"')
     key = ready.loaded().key
-    config.write_text(config.read_text().replace(name, f"{name}#{key.pub_key.hex()}"))
+    ready.edit(name, f"{name}#{key.pub_key.hex()}")
     transit.do("POST", f"{path}/rotate")
     transit.do("POST", f"{path}/config", least)
     remedy = f"vault write {path}/config min_decryption_version=1 min_encryption_version=1"
@@ -407,18 +393,19 @@ def softhsm(tmp_path, monkeypatch):
 
 
 def test_missing_settings_of_a_device_are_named(ready, softhsm):
-    config = configure(ready, f'[pkcs11]\nmodule = "{SOFTHSM}"\ntoken = "cmkms"\n')
+    ready.append(f'[pkcs11]\nmodule = "{SOFTHSM}"\ntoken = "cmkms"\n')
     move = ("key", "move", "--to", "pkcs11:validator")
     assert "[pkcs11] pin is missing" in ready.refused(*move)
-    config.write_text(f'{config.read_text()}pin = "wrong"\n')
+    ready.append('pin = "wrong"\n')
     assert "the PIN is refused" in ready.refused(*move)
-    config.write_text(config.read_text().replace('"wrong"', f'"{SECRET}"').replace('"cmkms"', '"other"'))
+    ready.edit('"wrong"', f'"{SECRET}"')
+    ready.edit('"cmkms"', '"other"')
     assert "and no token that another user has made" in ready.at_home(*move).failed
-    config.write_text(config.read_text().replace('"other"', '"twin"'))
+    ready.edit('"other"', '"twin"')
     ran = ready.at_home(*move)
     assert (ran.code, "several have this label" in ran.err, ready.key_file.exists()) == (2, True, True)
     serial = re.search("serial = '([^']+)'", ran.err)[1]
-    config.write_text(f'{config.read_text()}serial = "{serial}"\n')
+    ready.append(f'serial = "{serial}"\n')
     assert ready.at_home(*move).code == 0
 
 
@@ -430,16 +417,16 @@ def test_a_real_store_works(ready):
 
 
 def test_shares_are_encrypted_with_a_secret_of_their_replica(operator, bao, tmp_path):
-    """Whoever has the disk alone has no share, once the access is revoked."""
+    """A thief of the disk has no share after the access is revoked."""
     homes = tmp_path / "homes"
     assert operator.run("import", str(SIGNERS / "tmkms"), "--shares", *NODES, "--out", str(homes)).code == 0
-    home = homes / "a"
-    config = home / "config.toml"
-    config.write_text(f"{config.read_text()}\n{vault(bao)}")
+    replica = Operator(homes / "a")
+    home, config = replica.home, replica.config_file
+    replica.append(vault(bao))
     bao.allow({"secret/data/a": ["create", "read"]})
 
     def sealed_by(source):
-        return operator.run("shares", "seal", "--by", source, "--home", str(home))
+        return replica.at_home("shares", "seal", "--by", source)
 
     def share():
         [file] = home.glob("data/*/share-*")
@@ -454,10 +441,8 @@ def test_shares_are_encrypted_with_a_secret_of_their_replica(operator, bao, tmp_
     out = tmp_path / "key.json"
     combine = ("shares", "combine", str(home), str(homes / "b"), "--out", str(out))
 
-    # By another secret, and interrupted before config.toml was written: the same command goes on.
-    passphrase = home / "priv" / "passphrase"
-    passphrase.write_text("correct horse")
-    passphrase.chmod(0o600)
+    # By another secret, and interrupted before config.toml was written: the same command continues.
+    replica.write_secret("passphrase", "correct horse")
     before = config.read_text()
     assert sealed_by("file:priv/passphrase").code == 0
     config.write_text(before)
@@ -471,11 +456,11 @@ def test_shares_are_encrypted_with_a_secret_of_their_replica(operator, bao, tmp_
     bao.allow({"secret/data/a": ["read"]})
     assert operator.run(*combine).code == 0
 
-    # A replica that starts while the store is away waits for it.
+    # A replica that starts while the store is offline waits for it.
     bao.seal()
     unsealing = Timer(1.0, bao.unseal)
     unsealing.start()
-    loaded = load_config(Flags(home=str(home)), {})
+    loaded = replica.config()
     assert open_shares(loaded, {}, SILENT)["golden-1"].epochs
     unsealing.join()
     # One that opens all again, as for another peer list, needs no store.

@@ -4,7 +4,7 @@ import json
 
 
 def test_a_lost_guard_is_not_shown_as_new(ready):
-    ready.give_activation().files.path.unlink()
+    ready.activate().files.path.unlink()
     for command in (("state", "show"), ("guard", "show")):
         for form in ("text", "json"):
             ran = ready.at_home(*command, "--output", form)

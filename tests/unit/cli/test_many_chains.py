@@ -12,8 +12,7 @@ from cmkms.cli.terminal import CommandPrefix
 from cmkms.monitoring.can_sign import NO_VALIDATOR, Code
 from cmkms.monitoring.headline import headline, table
 from tests.statuses import CHAIN, STATUS, peer
-from tests.unit.cli.served import Served
-from tests.unit.cli.test_all_say_it import page
+from tests.unit.cli.test_consistent_reports import page
 
 GOOD = replace(CHAIN, served=1)
 TROUBLE = {
@@ -32,10 +31,9 @@ def chains(trouble):
 
 
 @pytest.fixture
-def served():
-    with Served() as running:
-        running.status = chains(TROUBLE)
-        yield running
+def served(served):
+    served.status = chains(TROUBLE)
+    return served
 
 
 def terminal(monkeypatch, status, height):
@@ -97,18 +95,17 @@ def test_different_states_of_guards_are_counted():
 
 
 def test_a_chain_without_a_spare_replica_is_named():
-    said = headline(chains({"juno-1": {"spare": 0, "code": Code.NO_SPARE}}))
-    assert (said.count, said.prospects) == (
+    shown = headline(chains({"juno-1": {"spare": 0, "code": Code.NO_SPARE}}))
+    assert (shown.count, shown.prospects) == (
         "30 of 30 chains",
         "but if one more replica fails, signing stops for juno-1",
     )
 
 
 def test_the_doctor_shows_mistakes_first_and_merges_similar_findings(ready):
-    with (ready.home / "config.toml").open("a") as file:
-        for number in range(9):
-            file.write(f'\n[[chain]]\nid = "new-{number}"\nvalidator_addr = "unix:///none/{number}"\n')
-        file.write('on_outage = "hodl"\n')
+    for number in range(9):
+        ready.append(f'[[chain]]\nid = "new-{number}"\nvalidator_addr = "unix:///none/{number}"\n')
+    ready.append('on_outage = "hodl"\n')
     ran = ready.at_home("doctor", "--allow-unsafe-disk")
     lines = ran.out.splitlines()
     assert (ran.code, lines[0].startswith("WRONG   new-8: "), '"hodl"' in lines[0]) == (1, True, True)

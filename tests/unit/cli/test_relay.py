@@ -1,4 +1,4 @@
-"""`cmkms relay`: what it has to be told, where that may stand, and what is no good."""
+"""`cmkms relay`: its settings, their sources, and wrong values."""
 
 import re
 import shlex
@@ -14,8 +14,8 @@ PINS = tuple(f"{digit}" * 64 for digit in "abc")
 NEEDED = {"node": "unix:///run/node.sock", "listen": "10.0.0.20:26659", "pub_key": KEY, "replica": PINS}
 
 
-def load(home, environ=None, **reported):
-    return load_relay_config(RelayFlags(home=str(home), **reported), environ or {})
+def load(home, environ=None, **flags):
+    return load_relay_config(RelayFlags(home=str(home), **flags), environ or {})
 
 
 def test_flags_win_over_variables_and_variables_over_the_file(tmp_path):
@@ -38,7 +38,7 @@ def test_missing_settings_are_named(tmp_path, missing):
 
 
 @pytest.mark.parametrize(
-    ("told", "why"),
+    ("changed", "why"),
     [
         ({"replica": ("abc",)}, "expected 64 hex digits: what `cmkms identity show` prints behind the #"),
         ({"replica": (PINS[0], PINS[0])}, "two replicas have the identity"),
@@ -48,9 +48,9 @@ def test_missing_settings_are_named(tmp_path, missing):
         ({"node": "tcp://127.0.0.1:26659", "listen": ":26659"}, "is the node's own address"),
     ],
 )
-def test_wrong_settings_are_refused(tmp_path, told, why):
+def test_wrong_settings_are_refused(tmp_path, changed, why):
     with pytest.raises(ConfigError, match=re.escape(why)):
-        load(tmp_path, **NEEDED | told)
+        load(tmp_path, **NEEDED | changed)
 
 
 def test_saved_settings_are_loaded(operator, tmp_path):

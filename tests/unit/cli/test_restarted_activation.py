@@ -1,4 +1,4 @@
-"""`cmkms cluster birth`: it shows how far a guard has come, and begins anew when the chain id is typed."""
+"""`cmkms cluster birth`: it shows how far a guard has come, and starts again when the chain id is typed."""
 
 import pytest
 
@@ -58,6 +58,6 @@ def test_without_restart_it_only_shows_the_guard(begun):
 
 
 def test_an_armed_guard_is_refused(ready):
-    ready.give_activation()
+    ready.activate()
     assert "never starts over" in ready.refused("cluster", "birth", "--restart", "--yes", CHAIN)
     assert guard_file(ready).exists()

@@ -17,6 +17,7 @@ from cmkms.signing.shares.sharing import Sharing, SharingPorts
 from cmkms.signing.shares.store import KeyMarker, ShareStore
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.sharing.cluster import SharingCluster
+from tests.unit.cli.conftest import replace_in
 from tests.unit.cli.served import Served
 from tests.unit.cli.test_import import ADDRESS, NODES
 from tests.unit.cli.test_init import tree
@@ -80,8 +81,8 @@ def test_a_new_cluster_has_no_key_until_all_are_connected(operator, tmp_path):
     assert "The replicas make it" in operator.run("key", "show", "--home", str(tmp_path / "homes" / "a")).refused
 
 
-class Telling(Served):
-    """Tells what a simulated replica does, and does nothing else."""
+class ServedShares(Served):
+    """Reports the shares of a simulated replica, and does nothing else."""
 
     def __init__(self, replica, home):
         super().__init__(home=home)
@@ -101,14 +102,14 @@ def test_it_shows_the_holders_and_what_they_wait_for(operator, tmp_path):
     cluster.until(cluster.settled)
     cluster.kill("c")
     cluster.run(200)
-    with Telling(cluster.live["a"], operator.home):
+    with ServedShares(cluster.live["a"], operator.home):
         shown = operator.at_home("shares", "show").out
     assert "; renewed every 1m\nsign        2 of 3 together\n  a  set 1\n  b  set 1\n  c  away\n" in shown
     assert "\noverdue     since " in shown
     assert "c not connected" in shown
 
 
-class Operating(Served):
+class ServedCluster(Served):
     """Asks a simulated replica; the operator of another one types every change, too."""
 
     def __init__(self, cluster, home):
@@ -125,7 +126,7 @@ class Operating(Served):
 def test_a_new_threshold_needs_enough_approvals(operator, tmp_path):
     (tmp_path / "sim").mkdir()
     operator.init("--alone")
-    with Operating(Cluster(tmp_path / "sim", threshold=2).up(), operator.home):
+    with ServedCluster(Cluster(tmp_path / "sim", threshold=2).up(), operator.home):
         done = operator.at_home("shares", "threshold", "3", "--why", "two may be stolen")
         assert (done.code, "needs        this command on 3 of node-0, node-1, node-2" in done.out) == (0, True)
         assert done.out.endswith("\n3 of 3 replicas sign together\n")
@@ -141,7 +142,7 @@ def by_itself(store):
 
 def test_shares_from_one_machine_are_overdue_at_once(operator, homes):
     operator.init("--alone")
-    with Telling(by_itself(ShareStore(Home(homes / "a"), "golden-1", KeyMarker())), operator.home):
+    with ServedShares(by_itself(ShareStore(Home(homes / "a"), "golden-1", KeyMarker())), operator.home):
         shown = operator.at_home("shares", "show").out
     assert "set 1, all made by one machine; renewed every 24h" in shown
     assert "\noverdue     stolen shares" in shown
@@ -151,26 +152,24 @@ def test_a_plan_to_split_a_key_changes_nothing(operator, tmp_path):
     operator.init("--alone")
     secret = ED25519.random_scalar()
     store = ShareStore(Home(tmp_path), "x", KeyMarker(), whole_key(ED25519.base(secret), secret, "abc", "a"))
-    with Telling(by_itself(store), operator.home):
+    with ServedShares(by_itself(store), operator.home):
         planned = operator.at_home("cluster", "change", "--shares", "--plan")
     assert (planned.code, "a, b, c get a share each" in planned.out) == (0, True)
 
 
 def test_a_key_with_shares_is_not_split_again(operator, homes):
     operator.init("--alone")
-    with Telling(by_itself(ShareStore(Home(homes / "a"), "golden-1", KeyMarker())), operator.home):
-        planned = operator.at_home("cluster", "change", "--shares", "--plan")
-    assert (planned.code, "has shares already" in planned.err) == (2, True)
+    with ServedShares(by_itself(ShareStore(Home(homes / "a"), "golden-1", KeyMarker())), operator.home):
+        assert "has shares already" in operator.at_home("cluster", "change", "--shares", "--plan").refused
 
 
 def test_shares_follow_a_new_chain_id(operator, homes, tmp_path):
     out = tmp_path / "key.json"
     for name in "ab":
         home = str(homes / name)
-        config = homes / name / "config.toml"
-        config.write_text(config.read_text().replace("golden-1", "golden-2"))
-        said = operator.run("config", "check", "--home", home).err
-        assert f"`cmkms shares rename golden-1 golden-2 --home {home}`" in said
+        replace_in(homes / name / "config.toml", "golden-1", "golden-2")
+        message = operator.run("config", "check", "--home", home).err
+        assert f"`cmkms shares rename golden-1 golden-2 --home {home}`" in message
         assert operator.run("shares", "rename", "golden-1", "golden-2", "--home", home).code == 0
         assert "no key shares of chain x-1" in operator.run("shares", "rename", "x-1", "x", "--home", home).err
         assert GOLDEN_PUB_KEY.hex() in operator.run("key", "show", "--home", home).out

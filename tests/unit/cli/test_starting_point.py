@@ -1,4 +1,4 @@
-"""Where a key begins, for every number and file from outside: the stories in which it is old, foreign or a lie."""
+"""Where signing starts, if a height or a state file is old, of another key, or wrong."""
 
 import json
 import shutil
@@ -15,7 +15,7 @@ TMKMS = SIGNERS / "tmkms"
 """Its state says height 31, and has no signature."""
 
 
-def known(**changed):
+def history(**changed):
     """One replica of three is asked, and a node asks it for height 32 at this moment."""
     key = {"chain": GOLDEN_CHAIN, "pub_key": GOLDEN_PUB_KEY.hex(), "begun": False, "stands": NEVER}
     others = {"members": (*"abc",), "signing": (), "absent": {}, "refused": {}, "found": dict.fromkeys("abc", UNKNOWN)}
@@ -27,22 +27,22 @@ def state(height):
     return InitialWatermark(WatermarkKind.STATE, HRS(height, 0, Step.PRECOMMIT))
 
 
-def doubts(known, *source, above=None, never_signed=False):
-    return set(find(known, [str(path) for path in source], above, never_signed=never_signed).doubts)
+def doubts(history, *source, above=None, never_signed=False):
+    return set(find(history, [str(path) for path in source], above, never_signed=never_signed).doubts)
 
 
 DOUBTS = {
-    "an old state": (known(asked=400), (TMKMS,), None, Doubt.TOO_LOW),
-    "an absurd state": (known(found={"a": state(10**9)}), (), None, Doubt.TOO_HIGH),
-    "a height below the chain": (known(asked=400), (), "31", Doubt.TOO_LOW),
-    "a height that no node bears out": (known(asked=0, asks=False), (), "31", Doubt.UNPROVEN),
-    "a state that was written by hand": (known(asks=False, found={"a": state(31)}), (), None, Doubt.UNPROVEN),
-    "one digit too many": (known(asked=400), (), "4000", Doubt.TOO_HIGH),
-    "a node that waits since another signer's last vote": (known(asked_seconds=60.0), (), NOW, Doubt.OLD),
-    "a node that asks for an absurd height": (known(asked=10**9, newest=400), (), NOW, Doubt.TOO_HIGH),
-    "an RPC that lies about its height": (known(asked=400, newest=10**9), (), NOW, Doubt.TOO_HIGH),
-    "an RPC that is behind": (known(behind="its newest block is 5 h old"), (), NOW, Doubt.BEHIND),
-    "a signer that still has the node": (known(elsewhere="tcp://n"), (), "40", Doubt.IN_USE),
+    "an old state": (history(asked=400), (TMKMS,), None, Doubt.TOO_LOW),
+    "an absurd state": (history(found={"a": state(10**9)}), (), None, Doubt.TOO_HIGH),
+    "a height below the chain": (history(asked=400), (), "31", Doubt.TOO_LOW),
+    "a height that no node bears out": (history(asked=0, asks=False), (), "31", Doubt.UNPROVEN),
+    "a state that was written by hand": (history(asks=False, found={"a": state(31)}), (), None, Doubt.UNPROVEN),
+    "one digit too many": (history(asked=400), (), "4000", Doubt.TOO_HIGH),
+    "a node that waits since another signer's last vote": (history(asked_seconds=60.0), (), NOW, Doubt.OLD),
+    "a node that asks for an absurd height": (history(asked=10**9, newest=400), (), NOW, Doubt.TOO_HIGH),
+    "an RPC that lies about its height": (history(asked=400, newest=10**9), (), NOW, Doubt.TOO_HIGH),
+    "an RPC that is behind": (history(behind="its newest block is 5 h old"), (), NOW, Doubt.BEHIND),
+    "a signer that still has the node": (history(elsewhere="tcp://n"), (), "40", Doubt.IN_USE),
 }
 
 
@@ -54,40 +54,40 @@ def test_a_doubtful_starting_point_is_reported(now, source, above, doubt):
 @pytest.mark.parametrize(("seconds", "height", "is_old"), [(7.0, 52, False), (19.0, 82, False), (21.0, 82, True)])
 def test_a_script_skips_more_heights(seconds, height, is_old):
     """At 0.4 s a block. People are asked when that signer was stopped."""
-    point = find(known(asked_seconds=seconds), (), NOW, unattended=True)
+    point = find(history(asked_seconds=seconds), (), NOW, unattended=True)
     assert (point.height, Doubt.OLD in point.doubts) == (height, is_old)
-    assert find(known(asked_seconds=seconds), (), NOW).height == 32 + MARGIN
+    assert find(history(asked_seconds=seconds), (), NOW).height == 32 + MARGIN
 
 
 def test_the_newest_of_all_states_counts():
-    assert find(known(found={"a": state(20), "b": state(40)}), [str(TMKMS)], None).height == 40
+    assert find(history(found={"a": state(20), "b": state(40)}), [str(TMKMS)], None).height == 40
 
 
 def test_a_state_without_a_proof_is_doubted_until_a_node_asks(tmp_path):
     alone = tmp_path / "state.json"
     shutil.copy(TMKMS / "tmkms-state.json", alone)
-    assert doubts(known(asks=False), alone) == {Doubt.UNPROVEN}
-    assert doubts(known(asks=False), TMKMS) == set()
-    assert doubts(known(), alone) == set()
+    assert doubts(history(asks=False), alone) == {Doubt.UNPROVEN}
+    assert doubts(history(asks=False), TMKMS) == set()
+    assert doubts(history(), alone) == set()
 
 
 def test_a_state_at_height_0_shows_nothing(tmp_path):
     never = tmp_path / "state.json"
     never.write_text(json.dumps({"height": "0", "round": 0, "step": 0}))
     with pytest.raises(OperatorError, match="does not show what was signed"):
-        find(known(), [str(never)], None)
+        find(history(), [str(never)], None)
 
 
 def test_a_new_key_is_doubted_on_an_old_chain():
-    assert find(known(asked=1), [], None, never_signed=True).initial == NEVER_SIGNED
-    assert doubts(known(asked=400), never_signed=True) == {Doubt.TOO_LOW}
+    assert find(history(asked=1), [], None, never_signed=True).initial == NEVER_SIGNED
+    assert doubts(history(asked=400), never_signed=True) == {Doubt.TOO_LOW}
 
 
 def test_the_newest_block_only_raises_now():
-    assert find(known(asked=400, newest=500), [], NOW).height == 500 + MARGIN
-    assert find(known(asked=400, newest=100), [], NOW).initial.hrs == end_of(400 + MARGIN)
+    assert find(history(asked=400, newest=500), [], NOW).height == 500 + MARGIN
+    assert find(history(asked=400, newest=100), [], NOW).initial.hrs == end_of(400 + MARGIN)
 
 
 def test_a_silent_node_is_not_a_missing_node():
-    assert "start the node" in why_silent(known(nodes=0))
-    assert "--above HEIGHT" in why_silent(known())
+    assert "start the node" in why_silent(history(nodes=0))
+    assert "--above HEIGHT" in why_silent(history())

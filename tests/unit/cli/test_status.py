@@ -1,28 +1,20 @@
 """`cmkms status`: a running replica asked over HTTP, and shown."""
 
-import io
 import json
-import re
 import socket
 import threading
-from contextlib import closing, contextmanager, redirect_stdout
+from contextlib import closing, contextmanager
 
 import pytest
 from msgspec.structs import replace
 
-from cmkms.cli.commands.status import print_status
 from cmkms.cli.replica_client import read_status
 from cmkms.monitoring.can_sign import Code, ReplicaHealth, Verdict
 from cmkms.monitoring.headline import Headline, headline, table
 from cmkms.monitoring.status import ConnectionStatus, FuseStatus, status_json
 from tests.statuses import CHAIN, STATUS, peer
 from tests.unit.cli.served import Served
-
-
-@pytest.fixture
-def served():
-    with Served() as running:
-        yield running
+from tests.unit.cli.test_many_chains import terminal
 
 
 def ask(operator, served, *words):
@@ -116,16 +108,11 @@ class TestThePage:
             assert line in lines
 
     def test_it_fits_a_terminal(self, monkeypatch):
-        monkeypatch.setenv("COLUMNS", "80")
         lost = peer("c", connected=False, detail="no answer from 10.0.0.99:9430: the host is down, or a firewall is")
         chain = replace(
             CHAIN, spare=0, parts=(ReplicaHealth("a"), ReplicaHealth("b"), ReplicaHealth("c", "not connected"))
         )
-        shown = io.StringIO()
-        shown.isatty = lambda: True
-        with redirect_stdout(shown):
-            print_status(replace(STATUS, peers=(peer("b"), lost), chains=(chain,)))
-        lines = re.sub(r"\x1b\[\d+m", "", shown.getvalue()).splitlines()
+        lines = terminal(monkeypatch, replace(STATUS, peers=(peer("b"), lost), chains=(chain,)), 100)
         assert lines[:2] == ["CAN SIGN, but if one more replica fails, signing stops", "- c: not connected"]
         assert max(map(len, lines)) <= 80
 
@@ -229,5 +216,4 @@ class TestWhoAnswers:
     def test_a_silent_program(self, operator, monkeypatch):
         monkeypatch.setattr("cmkms.cli.replica_client.TIMEOUT_SECONDS", 0.2)
         with answering(b"") as address:
-            ran = operator.run("status", "--http-addr", address)
-        assert (ran.code, "timed out. Does a replica run there?" in ran.err) == (1, True)
+            assert "timed out. Does a replica run there?" in operator.run("status", "--http-addr", address).failed

@@ -1,4 +1,4 @@
-"""What is wrong with a replica on its own machine: it says so itself, first, wherever it is asked."""
+"""What is wrong with a replica on its own machine: the replica reports it first."""
 
 import socket
 import subprocess
@@ -32,7 +32,7 @@ def started(operator, raft_addr, http_addr):
         process.wait(30)
 
 
-def told_first(operator, *words):
+def first_lines(operator, *words):
     """The lines of `cmkms status` after its first one, as soon as there are some."""
     ran = []
     wait_until(lambda: ran.append(operator.at_home("status", *words)) or ran[-1].code == 0, what=ran)
@@ -45,8 +45,8 @@ def test_an_impossible_address_is_reported_with_its_effect(ready, wrong):
         ports = [f"{AT}:{taken.getsockname()[1]}" for taken in (one, other)]
         raft_addr, http_addr = ports if wrong == "taken" else (f"{NOT_HERE}:9430", f"{NOT_HERE}:8080")
         with started(ready, raft_addr, http_addr):
-            wait_until(lambda: "no status page" in "".join(told_first(ready)), what="its HTTP address is tried")
-            first, second, *_ = told_first(ready)
+            wait_until(lambda: "no status page" in "".join(first_lines(ready)), what="its HTTP address is tried")
+            first, second, *_ = first_lines(ready)
     assert first.startswith(f"- the other replicas cannot connect to a: raft_addr {raft_addr}: cannot listen: ")
     assert second.startswith(f"- no status page and no metrics: http_addr {http_addr}: cannot listen: ")
 
@@ -56,9 +56,9 @@ def test_a_missing_control_socket_is_reported_and_retried(ready, monkeypatch):
     in_the_way.mkdir(parents=True)
     in_the_way.parent.chmod(0o700)
     with started(ready, f"{AT}:{free_port()}", http_addr):
-        assert told_first(ready, "--http-addr", http_addr)[0].startswith("- commands do not work here: ")
+        assert first_lines(ready, "--http-addr", http_addr)[0].startswith("- commands do not work here: ")
         in_the_way.rmdir()
-        assert not any("commands do not work" in line for line in told_first(ready))
+        assert not any("commands do not work" in line for line in first_lines(ready))
 
 
 def test_only_a_danger_comes_before_troubles_of_this_machine():
@@ -70,5 +70,5 @@ def test_only_a_danger_comes_before_troubles_of_this_machine():
         (cannot, trouble, Code.THIS_MACHINE),
         (danger, "testnet-1: another signer", Code.NODE_TAKEN),
     ):
-        said = headline(replace(STATUS, chains=(chain,), troubles=(trouble,)))
-        assert (said.lines[0], said.code, said.tone == "good") == (first, code, False)
+        shown = headline(replace(STATUS, chains=(chain,), troubles=(trouble,)))
+        assert (shown.lines[0], shown.code, shown.tone == "good") == (first, code, False)

@@ -1,4 +1,4 @@
-"""A home with files of another user, or of root: no restart mends that, and the exit code says that somebody must."""
+"""A home with files of another user, or of root: no restart fixes that, so the exit code is 2."""
 
 import os
 from contextlib import contextmanager
@@ -26,7 +26,7 @@ def as_service():
     "roots", ["data", "data/@lock", f"data/{CHAIN}", f"data/{CHAIN}/guard", "priv", "priv/priv_validator_key.json"]
 )
 def test_a_file_that_only_root_can_open_ends_a_command_with_2(ready, roots):
-    ready.give_activation()
+    ready.activate()
     # What both ways load, the other user may not read.
     assert (ready.at_home(*COMMAND).code, ready.at_home("chain", "allow-height", "other", "500").code) == (0, 2)
     for parent in list(ready.home.parents)[:4]:
@@ -44,7 +44,7 @@ def test_a_file_that_only_root_can_open_ends_a_command_with_2(ready, roots):
 
 
 def test_a_link_instead_of_a_guard_ends_a_start_with_2(ready):
-    guard = ready.give_activation().files.path
+    guard = ready.activate().files.path
     guard.rename(guard.with_name("elsewhere"))
     guard.symlink_to(guard.with_name("elsewhere"))
     ran = process("start", "--home", str(ready.home), "--allow-unsafe")

@@ -1,4 +1,4 @@
-"""What one part of a replica knows of its cluster, all say: a table of what there is to say, and of who is asked."""
+"""All commands and pages report the same troubles of a cluster."""
 
 from http.client import HTTPConnection
 
@@ -11,7 +11,7 @@ from tests.statuses import CHAIN, STATUS
 from tests.unit.cli.served import Served
 
 OTHER_SIGNER, TOO_FEW = "another signer uses this key", "2 of 3 replicas must sign together"
-KNOWN = {
+TROUBLES = {
     "another signer, while all can sign": (
         {"alarm": OTHER_SIGNER, "code": Code.ANOTHER_SIGNER},
         {"check": 3, "wait": 1, "doctor": 1, "/readyz": 503},
@@ -37,7 +37,7 @@ def page(served, path):
     return answer.status, answer.read().decode()
 
 
-@pytest.mark.parametrize(("changed", "codes"), KNOWN.values(), ids=KNOWN)
+@pytest.mark.parametrize(("changed", "codes"), TROUBLES.values(), ids=TROUBLES)
 def test_all_commands_and_pages_report_the_same_trouble(ready, changed, codes):
     [text] = [value for name, value in changed.items() if name in {"alarm", "waiting_for", "notice"}]
     text = text.partition("(")[0]

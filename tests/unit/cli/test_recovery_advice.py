@@ -31,9 +31,9 @@ MOST_STEPS = 4
 """Commands that an operator types until a replica starts: two, where a peer list has to be put back as well."""
 
 
-def listing(operator, members):
+def set_peers(operator, members):
     """Write this peer list into the configuration."""
-    file = operator.home / "config.toml"
+    file = operator.config_file
     peers = ", ".join(f'"{member}=127.0.0.1:943{member[-1]}"' for member in members)
     file.write_text(re.sub(r"(?ms)^peer = \[.*?\]$", f"peer = [{peers}]", file.read_text()))
     return operator.loaded().files
@@ -55,24 +55,24 @@ def write_alone(files):
 
 
 def activated_alone(operator):
-    listing(operator, ALONE)
+    set_peers(operator, ALONE)
     assert kind_of(start(operator)) == ACTIVATED
 
 
 def begun_alone(operator):
     """Killed before the guard was armed."""
-    files = listing(operator, ALONE)
+    files = set_peers(operator, ALONE)
     files.path.parent.mkdir(mode=0o700)
     write_alone(files)
 
 
 def unbound(operator):
-    listing(operator, TOGETHER)
+    set_peers(operator, TOGETHER)
     assert kind_of(start(operator)) == UNBORN
 
 
 def bound(operator, *, armed=False):
-    files = listing(operator, TOGETHER)
+    files = set_peers(operator, TOGETHER)
     opened = open_guard(files, DISK)
     assert kind_of(opened) == UNBORN
     guard = opened
@@ -91,7 +91,7 @@ def activated_together(operator):
 def left_for_others(operator):
     """It was alone, and two others have taken its place."""
     activated_alone(operator)
-    files = listing(operator, TOGETHER)
+    files = set_peers(operator, TOGETHER)
     opened = open_guard(files, DISK)
     assert kind_of(opened) == ACTIVATED
     have_voted(opened, vote_of(files, opened.members, OTHERS))
@@ -99,9 +99,9 @@ def left_for_others(operator):
 
 
 def about_to_share(operator):
-    """It was alone, and had noted with whom it would go on. No other guard ever answered."""
+    """It was alone, and had recorded its next members. No other guard ever answered."""
     activated_alone(operator)
-    files = listing(operator, TOGETHER)
+    files = set_peers(operator, TOGETHER)
     marker = read_expected_guard(files.home.activation_marker(CHAIN))
     assert marker is not None
     keep_closed(files, DISK, vote_of(files, marker.members, OTHERS))
@@ -118,8 +118,8 @@ def lost(operator):
     shutil.rmtree(operator.loaded().files.path.parent)
 
 
-def unmarked(operator):
-    """All is gone that says, apart from the guard itself, with whom it was activated."""
+def markers_lost(operator):
+    """Only the guard itself still records with which members it was activated."""
     files = operator.loaded().files
     files.home.activation_marker(CHAIN).unlink()
     files.founders_file.unlink(missing_ok=True)
@@ -129,63 +129,63 @@ def replaced(operator):
     assert operator.at_home("guard", "replace", CHAIN, "--confirm", CHAIN).code == 0
 
 
-def fused(operator):
+def disabled(operator):
     operator.loaded().files.home.fuse_file(CHAIN).write_text('{"reason": "EIO", "since": 1}')
 
 
 def exchanged(operator):
-    """Another guard lies where the one that was activated did."""
+    """Another guard is in the place of the activated one."""
     files = operator.loaded().files
     files.path.unlink()
     write_alone(files)
 
 
-def outdone(operator):
-    """Another signer has gone on with the key, and its state was laid into the home."""
+def superseded(operator):
+    """Another signer has continued with the key, and its state was copied into the home."""
     operator.loaded().files.state_file.write_bytes(render_state(SignState(HRS(70, 0, Step.PRECOMMIT))))
 
 
 def shortened(operator):
-    listing(operator, ALONE)
+    set_peers(operator, ALONE)
 
 
 def grown(operator):
-    listing(operator, TOGETHER)
+    set_peers(operator, TOGETHER)
 
 
 TROUBLES = {
     (activated_alone, lost): ACTIVATED,
-    (activated_alone, fused): ACTIVATED,
+    (activated_alone, disabled): ACTIVATED,
     (activated_alone, exchanged): ACTIVATED,
-    (activated_alone, outdone): ACTIVATED,
-    (activated_alone, unmarked, fused): ACTIVATED,
+    (activated_alone, superseded): ACTIVATED,
+    (activated_alone, markers_lost, disabled): ACTIVATED,
     (activated_alone, lost, grown): JOINS,
-    (activated_alone, fused, grown): JOINS,
-    (begun_alone, fused): ACTIVATED,
-    (unbound, fused): UNBORN,
-    (bound, fused): UNBORN,
-    (bound, fused, shortened): UNBORN,
+    (activated_alone, disabled, grown): JOINS,
+    (begun_alone, disabled): ACTIVATED,
+    (unbound, disabled): UNBORN,
+    (bound, disabled): UNBORN,
+    (bound, disabled, shortened): UNBORN,
     (bound, shortened): UNBORN,
     (bound, replaced, shortened): UNBORN,
     (activated_together, lost): JOINS,
-    (activated_together, fused): JOINS,
+    (activated_together, disabled): JOINS,
     (activated_together, exchanged): JOINS,
-    (activated_together, outdone): ACTIVATED,
-    (activated_together, unmarked, fused, shortened): JOINS,
-    (activated_together, unmarked, shortened): JOINS,
+    (activated_together, superseded): ACTIVATED,
+    (activated_together, markers_lost, disabled, shortened): JOINS,
+    (activated_together, markers_lost, shortened): JOINS,
     (activated_together, lost, shortened): JOINS,
-    (activated_together, fused, shortened): JOINS,
+    (activated_together, disabled, shortened): JOINS,
     (left_for_others, lost): JOINS,
     (left_for_others, lost, shortened): JOINS,
-    (left_for_others, fused): JOINS,
+    (left_for_others, disabled): JOINS,
     (left_for_others, shortened): JOINS,
-    (about_to_share, fused): JOINS,
-    (given_up, fused): JOINS,
+    (about_to_share, disabled): JOINS,
+    (given_up, disabled): JOINS,
     (given_up, shortened): JOINS,
     (given_up, lost, shortened): JOINS,
-    (given_up, fused, shortened): JOINS,
+    (given_up, disabled, shortened): JOINS,
 }
-"""What has happened to a home, and as what its guard is opened once its operator has done what he was told."""
+"""What has happened to a home, and as what its guard is opened after its operator followed the messages."""
 
 
 def named(happened):
@@ -193,8 +193,8 @@ def named(happened):
 
 
 @dataclass(frozen=True)
-class Told:
-    """What a message tells its reader to do at this replica."""
+class Advice:
+    """The instructions in a message for this replica."""
 
     message: str
 
@@ -209,30 +209,30 @@ class Told:
         found = re.search(r"cmkms ((?:guard replace|cluster birth|state import) --.+?)(?=[`,;(\n]|\. |$)", self.message)
         return shlex.split(found[1].replace("HEIGHT", "1000")) if found is not None else []
 
-    def done(self, operator):
+    def follow(self, operator):
         words = self.command
         lists = re.search(r"[Pp]ut the (?:old )?peer list .*?back", self.message) is not None
         # The start then says what is wrong, and is asked in its turn.
         starts = re.search(r"the next start|start (?:the|all) replicas", self.message) is not None
         assert words or lists or starts, f"nothing to do in: {self.message}"
         if lists and "--restart" not in words:
-            listing(operator, TOGETHER)
+            set_peers(operator, TOGETHER)
         if words:
             confirmed = () if "import" in words else ("--confirm", CHAIN)
             ran = operator.run(*words, *confirmed)
             if ran.code:
                 # The command knows more than the message, and says it.
                 assert ran.err != self.message, f"{self.message}\n\n{' '.join(words)}"
-                Told(ran.err).done(operator)
+                Advice(ran.err).follow(operator)
 
 
 def trouble(operator):
-    """What a start says is wrong, as its log has it."""
+    """Return the error that a start logs, or None."""
     try:
         opened = start(operator)
     except OperatorError as error:
-        return Told(str(error))
-    return Told(recovery_hint(operator.loaded().files)) if opened.disabled else None
+        return Advice(str(error))
+    return Advice(recovery_hint(operator.loaded().files)) if opened.disabled else None
 
 
 @pytest.mark.parametrize("happened", TROUBLES, ids=named)
@@ -240,10 +240,10 @@ def test_the_recommended_commands_make_a_replica_start(ready, happened):
     for event in happened:
         event(ready)
     steps = 0
-    while (reported := trouble(ready)) is not None:
-        reported.done(ready)
+    while (advice := trouble(ready)) is not None:
+        advice.follow(ready)
         steps += 1
-        assert steps < MOST_STEPS, f"it turns in circles: {reported.message}"
+        assert steps < MOST_STEPS, f"it turns in circles: {advice.message}"
     assert steps
     assert kind_of(start(ready)) == TROUBLES[happened]
 
@@ -257,7 +257,7 @@ def test_a_member_never_gets_a_guard_that_signs_alone(ready, happened):
 
 
 def test_a_new_key_needs_a_new_home(ready):
-    ready.give_activation()
+    ready.activate()
     ready.key_file.unlink()
     assert ready.at_home("key", "generate").code == 0
     ran = ready.at_home("guard", "verify")
@@ -265,16 +265,15 @@ def test_a_new_key_needs_a_new_home(ready):
     new = type(ready)(ready.home.with_name("new"))
     assert new.init("--alone").code == 0
     shutil.copy(ready.key_file, new.key_file)
-    new.give_activation()
+    new.activate()
 
 
 def test_no_guard_is_replaced_below_the_height_of_the_chain(ready):
     """The disk was lost, and the height was read wrong."""
-    ready.give_activation()
+    ready.activate()
     (ready.home / "data" / CHAIN / "guard").unlink()
     with rpc_of_a_node(chain=CHAIN) as rpc:
-        with (ready.home / "config.toml").open("a") as file:
-            file.write(f'rpc = "{rpc.name}"\n')
+        ready.append(f'rpc = "{rpc.name}"\n')
         ran = ready.at_home("guard", "replace", CHAIN, "--above", "10", "--confirm", CHAIN)
         assert (ran.code, "the chain is at height 100" in ran.err) == (2, True)
         assert ready.at_home("guard", "replace", CHAIN, "--above", "100", "--confirm", CHAIN).code == 0
