@@ -29,7 +29,6 @@ from tests.certificates import certify
 from tests.patience import wait_until, within
 from tests.ports import free_port
 
-Answer = tuple[int, dict[str, Any]]
 SOFTHSM = Path("/usr/lib/softhsm/libsofthsm2.so")
 
 
@@ -170,13 +169,22 @@ class Request:
     body: dict[str, Any]
 
 
-class StandIn:
-    """A mock of a key store, on its own port.
+class InfisicalStandIn:
+    """One project with folders. Values are trimmed, and references in them are resolved unless a request disables that.
 
-    `trouble` is what happens to the next requests: reset, cut, slow, early, busy, broken, long, or page (no JSON).
+    `may`: the permissions; without `value`, values are hidden. `approvals`: every change waits for an approval.
+    `capitals`: only names in capitals are accepted. `trouble` is what happens to the next requests: reset, cut, early,
+    busy, broken, long, or page (no JSON).
     """
 
+    PROJECT = "project-1"
+
     def __init__(self):
+        self.identities = {}
+        self.folders = {("prod", "/"), ("prod", "/mpc")}
+        self.secrets = {}
+        self.may = {"read", "value", "create"}
+        self.approvals = self.capitals = False
         self.trouble = []
         self.asked = []
         self.tokens = {}
@@ -204,13 +212,10 @@ class StandIn:
         self._server.shutdown()
         self._server.server_close()
 
-    def grant(self, seconds=3600.0, prefix=""):
-        token = prefix + secrets.token_hex(16)
-        self.tokens[token] = time.monotonic() + seconds
+    def grant(self):
+        token = secrets.token_hex(16)
+        self.tokens[token] = time.monotonic() + 3600
         return token
-
-    def answer(self, request):
-        raise NotImplementedError
 
     def _handler(self):
         store = self
@@ -238,31 +243,11 @@ class StandIn:
                 self.send_header("Content-Type", "application/json")
                 self.send_header("Content-Length", str(len(content)))
                 self.end_headers()
-                if trouble == "slow":
-                    time.sleep(0.5)
                 self.wfile.write(content[: len(content) // 2] if trouble == "cut" else content)
 
             do_GET = do_POST = do_PATCH = do_PUT = do_DELETE = _serve  # noqa: N815 - the names that the server looks for
 
         return Handler
-
-
-class InfisicalStandIn(StandIn):
-    """One project with folders. Values are trimmed, and references in them are resolved unless a request disables that.
-
-    `may`: the permissions; without `value`, values are hidden. `approvals`: every change waits for an approval.
-    `capitals`: only names in capitals are accepted.
-    """
-
-    PROJECT = "project-1"
-
-    def __init__(self):
-        super().__init__()
-        self.identities = {}
-        self.folders = {("prod", "/"), ("prod", "/mpc")}
-        self.secrets = {}
-        self.may = {"read", "value", "create"}
-        self.approvals = self.capitals = False
 
     def answer(self, request):
         status, answer = self._answer(request)
@@ -272,8 +257,8 @@ class InfisicalStandIn(StandIn):
         if request.path == "/api/v1/auth/universal-auth/login":
             if self.identities.get(request.body.get("clientId", "")) != request.body.get("clientSecret"):
                 return 401, {"error": "Unauthorized", "message": "Invalid credentials"}
-            reported = {"expiresIn": 3600, "accessTokenMaxTTL": 3600, "tokenType": "Bearer"}
-            return 200, {"accessToken": self.grant(), **reported}
+            login = {"expiresIn": 3600, "accessTokenMaxTTL": 3600, "tokenType": "Bearer"}
+            return 200, {"accessToken": self.grant(), **login}
         token = request.headers.get("authorization", "").removeprefix("Bearer ")
         if token not in self.tokens:
             return 401, {"error": "Unauthorized", "message": "Token missing or unknown"}
@@ -297,7 +282,7 @@ class InfisicalStandIn(StandIn):
         value = versions[-1]
         if asked.get("expandSecretReferences") != "false":
             value = re.sub(r"\$\{([^}]*)\}", lambda found: self.secrets.get((*place[:2], found[1]), [""])[-1], value)
-        return 200, {"secret": self._told(place, value if "value" in self.may else "<hidden-by-infisical>")}
+        return 200, {"secret": self._describe(place, value if "value" in self.may else "<hidden-by-infisical>")}
 
     def _write(self, method, place, asked):
         if method == "POST" and place in self.secrets:
@@ -307,9 +292,9 @@ class InfisicalStandIn(StandIn):
         if self.approvals:
             return 200, {"approval": {"id": "approval-1", "status": "open"}}
         self.secrets.setdefault(place, []).append(asked["secretValue"].strip())
-        return 200, {"secret": self._told(place, self.secrets[place][-1])}
+        return 200, {"secret": self._describe(place, self.secrets[place][-1])}
 
-    def _told(self, place, value):
+    def _describe(self, place, value):
         environment, folder, name = place
         return {
             "id": "secret-1",

@@ -1,4 +1,4 @@
-"""A running server, with what it tells set by the test."""
+"""A running server, with a status that the test sets."""
 
 import asyncio
 from pathlib import Path
@@ -29,10 +29,9 @@ class Served:
         self.snapshots = lambda: self.status
         self.recent = RecentRequests("a", ["testnet-1"])
         self.history = History(Path("/nowhere"))
+        self.recent.noticed = self.history.request
         self.app = create_app(self.snapshot, self.metrics, self.recent, self.history, HostPort("127.0.0.1", 0))
         self.server = HttpServer(self.app)
-        self.address = HostPort("127.0.0.1", 0)
-        self.client = httpx.AsyncClient(verify=False)  # noqa: S501 - no TLS here; loading the CAs takes 40 ms
         self._writers = []
 
     def snapshot(self):
@@ -40,7 +39,7 @@ class Served:
 
     async def start(self):
         self.address = await self.server.start(await listen(HostPort("127.0.0.1", 0)))
-        self.client = httpx.AsyncClient(base_url=f"http://{self.address}", timeout=within(5), verify=False)  # noqa: S501 - as above
+        self.client = httpx.AsyncClient(base_url=f"http://{self.address}", timeout=within(5), verify=False)  # noqa: S501 - no TLS here; loading the CAs takes 40 ms
 
     async def connect(self):
         reader, writer = await asyncio.open_connection(self.address.host, self.address.port)

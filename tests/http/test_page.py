@@ -21,7 +21,6 @@ MARKUP = "</title><script>document.title='run'</script><img src=x onerror=\"docu
 
 
 async def test_the_page_shows_refused_requests(served):
-    served.recent.noticed = served.history.request
     served.recent.signed(SignEvent("testnet-1", "prevote", 21, 0, 2, b"", "x", "refused", "conflict"))
     text = (await served.client.get("/")).text
     assert "Refused: prevote 21/0 of testnet-1: cmkms has signed another block there" in text
@@ -29,7 +28,6 @@ async def test_the_page_shows_refused_requests(served):
 
 async def test_old_lost_votes_are_no_trouble(served):
     """`run cmkms cluster begin` stood there in red for a quarter of an hour after it was run."""
-    served.recent.noticed = served.history.request
     lost = SignEvent("testnet-1", "prevote", 21, 0, 2, b"", "x", "gone", "outage", "run `cmkms cluster begin`", 5.0)
     served.recent.signed(lost)
     chain = served.status.chains[0]

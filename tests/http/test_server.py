@@ -2,6 +2,7 @@ import asyncio
 import logging
 import socket
 import time
+from contextlib import suppress
 
 import pytest
 from msgspec.structs import replace
@@ -17,15 +18,11 @@ REQUEST = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 async def ended(reader):
     """All that comes until the other side ends the connection, by whatever means."""
-    received = bytearray()
-    while True:
-        try:
-            piece = await reader.read(65536)
-        except ConnectionError:
-            return bytes(received)
-        if not piece:
-            return bytes(received)
-        received += piece
+    received = b""
+    with suppress(ConnectionError):
+        while piece := await reader.read(65536):
+            received += piece
+    return received
 
 
 async def test_a_slow_request_is_closed_in_time(fast_exchange, served):

@@ -40,7 +40,7 @@ class Command:
 
 
 def every_command():
-    """Return all commands but those of key servers, which would ask whoever listens at the ports of their trial."""
+    """Return all commands but those of key servers, which would ask any program at the ports of their trial."""
     found = [
         Command(name, (command.help or "").startswith(SHOWS), tuple(_ways(command, name)))
         for name, command, _ in tree()

@@ -1,6 +1,6 @@
 """Every command is typed in every state that a home may be in, and every command that a message names after that.
 
-No traceback, no secret, an exit code that fits what is said; a command that shows changes nothing; a command that is
+No traceback, no secret, an exit code that fits the output; a command that shows changes nothing; a command that is
 named can be typed as it is printed, and leads on. A new command, or a new function in `states.py`, is tried by itself.
 """
 
@@ -49,7 +49,7 @@ class Place:
         return {file: file.read_bytes() for file in files if file.is_file() and "data" not in file.parts[-3:]}
 
     def type(self, words, seconds=HANGS_SECONDS, *, shows=False):
-        """Run a command for so long; return its exit code, None if it still ran, and what it said."""
+        """Run a command for so long; return its exit code, None if it still ran, and its output."""
         line = shlex.join(words)
         with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as errors:
             process, begun = launch(CMKMS, words, out, errors, {"HOME": str(self.folder)}), time.monotonic()
@@ -57,14 +57,14 @@ class Place:
                 time.sleep(0.005)
             process.kill()
             process.wait()
-            said, complained = (file.read().decode(errors="replace") for file in (out, errors) if not file.seek(0))
-        text = said + complained
+            printed, complaints = (file.read().decode(errors="replace") for file in (out, errors) if not file.seek(0))
+        text = printed + complaints
         wrong = {
             "ends in a traceback": "Traceback (most recent" in text,
             "hangs": code is None and seconds != SERVES_SECONDS and not text.strip(),
             "has an exit code of its own": code is not None and code not in EXIT_CODES,
             "fails without a word": bool(code) and not text.strip(),
-            "says that it fails, and exits with 0": code == 0 and complained.startswith("cmkms: "),
+            "says that it fails, and exits with 0": code == 0 and complaints.startswith("cmkms: "),
             "shows a secret": any(secret in text for secret in self.secrets),
             "changes what it should only show": shows and self.look() != self.before,
             **{

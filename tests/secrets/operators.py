@@ -44,15 +44,15 @@ class Operators(SharingCluster):
 
     def _ask(self, one, other):
         """Return whether there was anything."""
-        link = self._random_between(one, other)
+        link = self._link_between(one, other)
         if other not in self.live or {one, other} in self.cut or self.random.random() < 0.001:
             link.reset()
             return False
-        answer = self._random_between(other, one).answer(link.ask(1, one, other))
+        answer = self._link_between(other, one).answer(link.ask(1, one, other))
         link.receive(answer)
         return bool(answer.messages)
 
-    def _random_between(self, one, other):
+    def _link_between(self, one, other):
         if (one, other) not in self.links:
             master = self.live[one]
             self.links[one, other] = Link(
@@ -63,7 +63,7 @@ class Operators(SharingCluster):
         return self.links[one, other]
 
     def _send(self, sender, to, data):
-        self._random_between(sender, to).send(data)
+        self._link_between(sender, to).send(data)
 
     def _link(self, one, other):
         pass

@@ -28,13 +28,18 @@ from tests.web import loop_in_a_thread
 MASTER = (123456789).to_bytes(32, "big")
 
 
+def make_home(path):
+    home = Home(path)
+    for folder in (home.path, home.data_dir, home.priv_dir):
+        folder.mkdir(mode=0o700)
+    return home
+
+
 class Holder:
     """One operator with a share of MASTER; in the place of `cmkms.secrets.server.key_server.Server`."""
 
     def __init__(self, folder, epoch, node_id, config=None, chain_id=TRIAL_CHAIN):
-        home = Home(folder / f"node-{node_id}")
-        for path in (home.path, home.data_dir, home.priv_dir):
-            path.mkdir(mode=0o700)
+        home = make_home(folder / f"node-{node_id}")
         store = ShareStore(home, KEY_NAME, KeyMarker())
         store.stage(epoch)
         store.use(epoch.id)

@@ -1,4 +1,4 @@
-"""Who maintains the file of all key servers tries to take an application from its developer."""
+"""The maintainer of the shared file tries to take an application from its developer."""
 
 import pytest
 from nacl.signing import SigningKey
@@ -72,8 +72,7 @@ def test_an_operator_can_accept_another_key(read, server):
 
 
 def test_changes_of_a_file_are_described_without_values(read):
-    said = [*changes(read("a", DEVELOPER), read("c", THIEF))]
-    assert said == [
+    assert [*changes(read("a", DEVELOPER), read("c", THIEF))] == [
         "the developer of bank: changed",
         "bank: the release for sha256:a: removed",
         "bank: the release for sha256:c: added",

@@ -55,7 +55,7 @@ def test_a_program_runs_after_a_change_of_the_secrets(service, tmp_path):
     assert service("echo", "ready").communicate(timeout=within(60))[0] == "ready\n"
     with service("printenv", "PASSWORD", command=("watch", "--every", "5")) as watching:
         try:
-            time.sleep(within(3))  # It has asked once: only what changes later is told.
+            time.sleep(within(3))  # It has asked once: only later changes run the program.
             (tmp_path / ".env").write_text("PASSWORD=new")
             assert watching.stdout.readline() == "new\n"
         finally:

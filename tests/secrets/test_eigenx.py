@@ -10,14 +10,13 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from nacl.signing import SigningKey
 
-from cmkms.config.home import Home
 from cmkms.core.errors import ConfigError
 from cmkms.monitoring.logs import Log, configure_logging
 from cmkms.secrets.config import TRIAL_CHAIN, trial_seed
 from cmkms.secrets.curve import G2, combine, fits, key_part
 from cmkms.secrets.encoding import to_base64
 from cmkms.secrets.server.key_server import Options, Server
-from tests.secrets.served import MASTER, holders, served
+from tests.secrets.served import MASTER, holders, make_home, served
 
 SEALING = rsa.generate_private_key(65537, 2048)
 OWN = bytes(range(32))
@@ -91,9 +90,7 @@ def test_a_request_without_a_proof_is_refused_with_the_difference(urls):
 
 def opened(folder, key, listed=None):
     """Return key server 1 of chain 31337 that is given this private key, and whose file has this for it."""
-    home = Home(folder / "home")
-    for path in (home.path, home.data_dir, home.priv_dir):
-        path.mkdir(mode=0o700)
+    home = make_home(folder / "home")
     config = None
     if listed is not None:
         config = folder / "kms.toml"

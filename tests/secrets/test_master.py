@@ -1,4 +1,4 @@
-"""The operators' master key: when it is made and renewed, and for whom. One key stays, whoever comes, goes or dies."""
+"""The operators' master key: when it is made and renewed, and for whom. The key stays the same."""
 
 from functools import partial
 
@@ -126,9 +126,9 @@ def test_an_override_counts_while_it_is_set(tmp_path, capfd):
     restart(0)
     assert renew(2) == {2}
     assert operators.recoverable() == {key}
-    said = [line for line in capfd.readouterr().err.splitlines() if "--threshold-override" in line]
-    assert ["begins" in line for line in said] == [True] * 3 + [False] * 3
-    assert ["3 of 3" in line for line in said] == [True] * 3 + [False] * 3
+    logged = [line for line in capfd.readouterr().err.splitlines() if "--threshold-override" in line]
+    assert ["begins" in line for line in logged] == [True] * 3 + [False] * 3
+    assert ["3 of 3" in line for line in logged] == [True] * 3 + [False] * 3
 
 
 @pytest.mark.parametrize("dead", [*"123"])
@@ -239,10 +239,10 @@ def test_the_remedy_for_different_lists_fits_key_servers(tmp_path):
     operators.kill("1")
     operators.override = 3
     operators.start("1")
-    said = set()
-    operators.run(100, lambda: said.update(master.why for master in operators.live.values()))
-    assert any("start all key servers with the same --threshold-override" in reason for reason in said), said
+    reasons = set()
+    operators.run(100, lambda: reasons.update(master.why for master in operators.live.values()))
+    assert any("start all key servers with the same --threshold-override" in reason for reason in reasons), reasons
     operators.override, operators.lists = 0, {"2": "12"}
-    operators.run(200, lambda: said.update(master.why for master in operators.live.values()))
-    assert any("lists 1, 2" in reason for reason in said), said
-    assert not any("cmkms cluster" in reason or "cmkms shares" in reason for reason in said), said
+    operators.run(200, lambda: reasons.update(master.why for master in operators.live.values()))
+    assert any("lists 1, 2" in reason for reason in reasons), reasons
+    assert not any("cmkms cluster" in reason or "cmkms shares" in reason for reason in reasons), reasons

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from contextlib import closing
 
 import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
@@ -14,6 +15,13 @@ from tests.patience import wait_until, within
 PATIENCE_SECONDS = 100
 
 
+@pytest.fixture
+def operators(tmp_path):
+    with closing(Operators(tmp_path / "operators")) as operators:
+        operators.folder.mkdir(mode=0o700)
+        yield operators
+
+
 def cmkms(operators, *words, given=""):
     command = [sys.executable, "-m", "cmkms", "kms-client", *words]
     environment = {**os.environ, "KMS_CONFIG": str(operators.config)}
@@ -22,28 +30,24 @@ def cmkms(operators, *words, given=""):
     )
 
 
-def test_a_server_continues_with_wrong_files_until_they_are_corrected(tmp_path):
-    operators = Operators(tmp_path / "operators")
+def test_a_server_continues_with_wrong_files_until_they_are_corrected(operators):
     data, copied = operators.folder / "node-1" / "data", operators.folder / "copied.toml"
-    for folder in (operators.folder, data.parent, data, data / "operators.json"):  # the last one cannot be written
+    for folder in (data.parent, data, data / "operators.json"):  # the last one cannot be written
         folder.mkdir(mode=0o700)
 
-    def says(text):
+    def wait_for_log(text):
         log = operators.folder / "node-1.log"
         wait_until(lambda: text in log.read_text(), within(20), text)
 
-    try:
-        operators.write_config(1)
-        operators.start(1)
-        operators.wait("a master key", lambda _: True)
-        says("the list of key servers could not be written")
-        copied.write_text("slip")
-        operators.config.write_text(f'releases = "copied.toml"\n{operators.config.read_text()}')
-        says("copied.toml: line 1 has no =")
-        copied.write_text("")
-        says("the file has changed")
-    finally:
-        operators.close()
+    operators.write_config(1)
+    operators.start(1)
+    operators.wait("a master key", lambda _: True)
+    wait_for_log("the list of key servers could not be written")
+    copied.write_text("slip")
+    operators.config.write_text(f'releases = "copied.toml"\n{operators.config.read_text()}')
+    wait_for_log("copied.toml: line 1 has no =")
+    copied.write_text("")
+    wait_for_log("the file has changed")
 
 
 @pytest.mark.slow
@@ -57,31 +61,24 @@ def test_the_demo_keeps_its_key_through_all_changes():
 
 
 @pytest.mark.slow
-def test_a_new_key_server_replaces_a_dead_one(tmp_path):
-    operators = Operators(tmp_path / "operators")
-    operators.folder.mkdir(mode=0o700)
-    try:
-        operators.write_config(1, 2, 3)
-        for number in (1, 2, 3):
-            operators.start(number)
-        operators.wait("a master key", lambda _: True)
-        sealed = cmkms(operators, "encrypt", "--app-id", "shop", "--data", "swordfish").stdout
-        operators.kill(3)
-        operators.write_config(1, 2, 3, 4)
-        operators.start(4)
-        assert cmkms(operators, "decrypt", "--app-id", "shop", given=sealed).stdout == "swordfish"
-        operators.wait("a share for the new one", lambda said: {*said[0]["holders"]} == {*"124"})
-        assert cmkms(operators, "decrypt", "--app-id", "shop", given=sealed).stdout == "swordfish"
-        operators.start(3)
-        operators.wait("a share for all", lambda said: {*said[0]["holders"]} == {*"1234"})
-    finally:
-        operators.close()
+def test_a_new_key_server_replaces_a_dead_one(operators):
+    operators.write_config(1, 2, 3)
+    for number in (1, 2, 3):
+        operators.start(number)
+    operators.wait("a master key", lambda _: True)
+    sealed = cmkms(operators, "encrypt", "--app-id", "shop", "--data", "swordfish").stdout
+    operators.kill(3)
+    operators.write_config(1, 2, 3, 4)
+    operators.start(4)
+    assert cmkms(operators, "decrypt", "--app-id", "shop", given=sealed).stdout == "swordfish"
+    operators.wait("a share for the new one", lambda answers: {*answers[0]["holders"]} == {*"124"})
+    assert cmkms(operators, "decrypt", "--app-id", "shop", given=sealed).stdout == "swordfish"
+    operators.start(3)
+    operators.wait("a share for all", lambda answers: {*answers[0]["holders"]} == {*"1234"})
 
 
 @pytest.mark.slow
-def test_a_developer_changes_a_secret_without_the_operators(tmp_path):
-    operators = Operators(tmp_path / "operators")
-    operators.folder.mkdir(mode=0o700)
+def test_a_developer_changes_a_secret_without_the_operators(operators, tmp_path):
     own_key, releases, env = (tmp_path / name for name in ("developer.pem", "releases.toml", ".env"))
     subprocess.run(["openssl", "genpkey", "-algorithm", "ed25519", "-out", own_key], check=True)
     own_key.chmod(0o600)
@@ -89,32 +86,29 @@ def test_a_developer_changes_a_secret_without_the_operators(tmp_path):
     releases.write_text('[[release]]\napp_id = "bank"\nimage_digest = "sha256:a"\n')
     release = ("release", str(releases), "--key-file", str(own_key), "--env", str(env))
     run = ("run", "--app-id", "bank", "printenv", "PASSWORD")
-    try:
-        operators.write_config(1, 2, 3)
-        with operators.config.open("a") as config:
-            config.write(f'\n[developers]\nbank = "{public}"\n')
-        for number in (1, 2, 3):
-            operators.start(number)
-        key = operators.wait("a master key", lambda _: True)["master_public_key"]
-        assert cmkms(operators, "get-pubkey").stdout.strip() == key
-        sealed = cmkms(operators, "encrypt", "--app-id", "shop", "--data", "swordfish").stdout
-        assert cmkms(operators, "decrypt", "--app-id", "shop", given=sealed).stdout == "swordfish"
-        env.write_text("PASSWORD=first")
-        assert cmkms(operators, *release).returncode == 0
-        assert cmkms(operators, *run).stdout == "first\n"
-        operators.kill(3)
-        env.write_text("PASSWORD=second")
-        done = cmkms(operators, *release)
-        assert (done.returncode, done.stderr) == (0, "")
-        operators.start(3)
-        log = operators.folder / "node-3.log"
-        wait_until(lambda: '"number"' in log.read_text().rpartition("is up")[2], within(30), "it has the release")
-        operators.kill(1)
-        assert cmkms(operators, *run).stdout == "second\n"
-        reported = cmkms(operators, "history", "--app-id", "bank").stdout.splitlines()
-        assert [line.partition(" by ")[2] for line in reported] == [
-            f"{public}: the release for sha256:a: added",
-            f"{public}: the release for sha256:a: changed",
-        ]
-    finally:
-        operators.close()
+    operators.write_config(1, 2, 3)
+    with operators.config.open("a") as config:
+        config.write(f'\n[developers]\nbank = "{public}"\n')
+    for number in (1, 2, 3):
+        operators.start(number)
+    key = operators.wait("a master key", lambda _: True)["master_public_key"]
+    assert cmkms(operators, "get-pubkey").stdout.strip() == key
+    sealed = cmkms(operators, "encrypt", "--app-id", "shop", "--data", "swordfish").stdout
+    assert cmkms(operators, "decrypt", "--app-id", "shop", given=sealed).stdout == "swordfish"
+    env.write_text("PASSWORD=first")
+    assert cmkms(operators, *release).returncode == 0
+    assert cmkms(operators, *run).stdout == "first\n"
+    operators.kill(3)
+    env.write_text("PASSWORD=second")
+    done = cmkms(operators, *release)
+    assert (done.returncode, done.stderr) == (0, "")
+    operators.start(3)
+    log = operators.folder / "node-3.log"
+    wait_until(lambda: '"number"' in log.read_text().rpartition("is up")[2], within(30), "it has the release")
+    operators.kill(1)
+    assert cmkms(operators, *run).stdout == "second\n"
+    reported = cmkms(operators, "history", "--app-id", "bank").stdout.splitlines()
+    assert [line.partition(" by ")[2] for line in reported] == [
+        f"{public}: the release for sha256:a: added",
+        f"{public}: the release for sha256:a: changed",
+    ]

@@ -57,10 +57,10 @@ class Service:
     def replace(self, *numbers):
         """Start servers that the file does not know yet."""
         for number in numbers:
-            said = self.run(
+            ran = self.run(
                 "kms-server", "entry", "--node-id", number, "--home", self.home(number), "--url", "http://HOST"
             )
-            self.keys[number] = re.search(r'public_key = "(.*)"', said.stdout)[1]
+            self.keys[number] = re.search(r'public_key = "(.*)"', ran.stdout)[1]
         self.write()
         for number in numbers:
             self.start(number)
@@ -105,8 +105,8 @@ class Service:
     def wait(self, what):
         """Wait until `kms-server status` satisfies this."""
         end = time.monotonic() + within(60)
-        while not what(said := self.run("kms-server", "status")):
-            assert time.monotonic() < end, said.stdout + "".join(log.read_text() for log in self.folder.glob("*.log"))
+        while not what(ran := self.run("kms-server", "status")):
+            assert time.monotonic() < end, ran.stdout + "".join(log.read_text() for log in self.folder.glob("*.log"))
 
     def application(self, digest):
         """Return the environment that an application with this image gets."""
@@ -132,7 +132,7 @@ def service(tmp_path):
         reported = service.run("shares", "recovery-key", "--out", tmp_path / "recovery.key").stdout
         service.settings += f'recovery = "{re.search("[0-9a-f]{64}", reported)[0]}"\n'
         service.replace(1, 2, 3)
-        service.wait(lambda said: said.stdout.count("2 of 3 open a key") == 3)
+        service.wait(lambda ran: ran.stdout.count("2 of 3 open a key") == 3)
         service.release(OLD, "old")
         assert service.application(OLD) == b"old"
         yield service
@@ -152,7 +152,7 @@ def test_three_hosts_serve_an_application_through_its_upgrade_and_the_loss_of_a_
     assert service.application(NEW) == b"new"
     assert service.run("kms-server", "status").returncode == 0
     service.replace(1)
-    service.wait(lambda said: said.stdout.count("2 of 3 open a key") == 3)
+    service.wait(lambda ran: ran.stdout.count("2 of 3 open a key") == 3)
     assert service.application(NEW) == b"new"
 
 
@@ -161,7 +161,7 @@ def test_three_hosts_serve_an_application_through_its_upgrade_and_the_loss_of_a_
 def test_the_recovery_key_rebuilds_a_lost_key(service):
     service.mark_lost(1, 2)
     service.replace(1, 2)
-    service.wait(lambda said: (said.stdout.count("the master key is lost"), said.returncode) == (3, 1))
+    service.wait(lambda ran: (ran.stdout.count("the master key is lost"), ran.returncode) == (3, 1))
     service.mark_lost(1, 2)
     service.stop(3)
     left, homes = service.home(3), service.folder / "homes"
@@ -172,5 +172,5 @@ def test_the_recovery_key_rebuilds_a_lost_key(service):
         (homes / f"node-{number}").rename(service.home(number))
     service.replace(1, 2)
     service.start(3)
-    service.wait(lambda said: said.stdout.count("2 of 3 open a key") == 3)
+    service.wait(lambda ran: ran.stdout.count("2 of 3 open a key") == 3)
     assert service.application(OLD) == b"old"

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 from nacl.public import PrivateKey, SealedBox
 
-from cmkms.config.home import Home
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import write_durably
 from cmkms.secrets.curve import G2
@@ -15,6 +14,7 @@ from cmkms.secrets.server.shares import open_shares, recover_shares
 from cmkms.signing.shares.epoch import encode_epoch, split_key
 from cmkms.signing.shares.group import ED25519
 from tests.secrets.operators import Operators
+from tests.secrets.served import make_home
 
 
 def secret_file(path, text):
@@ -55,9 +55,7 @@ def test_one_home_and_the_recovery_key_rebuild_the_lost_shares(tmp_path):
 
 
 def test_a_share_is_encrypted_with_a_passphrase(tmp_path, monkeypatch):
-    home = Home(tmp_path / "home")
-    for folder in (home.path, home.data_dir, home.priv_dir):
-        folder.mkdir(mode=0o700)
+    home = make_home(tmp_path / "home")
     passphrase = f"file:{secret_file(tmp_path / 'passphrase', 'correct horse')}"
     epoch = split_key(G2, bytes(31) + b"\7", 2, ["1", "2"])["1"]
     store = open_shares(home, "1", passphrase)

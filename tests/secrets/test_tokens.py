@@ -1,4 +1,4 @@
-"""The keys of whoever issues attestations, while it is away or answers nonsense."""
+"""The keys of the issuer of attestations, while it is offline or answers nonsense."""
 
 import json
 

@@ -31,14 +31,10 @@ chain_id = "testnet-1"
 validator_addr = "tcp://10.0.0.20:26659"
 """
 
-NODE = """
+TWO_CHAINS = """
 id = "node-0"
 peer = ["node-0=10.0.0.10:9430"]
-"""
 
-TWO_CHAINS = (
-    NODE
-    + """
 [[chain]]
 id = "one"
 validator_addr = ["tcp://10.0.0.20:26659", "unix:///run/one.sock"]
@@ -52,7 +48,6 @@ state = "priv/two.json"
 on_outage = "refuse"
 max_block_rate = 0.5
 """
-)
 
 
 def load(home, content, environ=None, **flags):
@@ -80,9 +75,9 @@ def pin(number):
     return f"{number:02x}" * 32
 
 
-def peers(count, *, pins=True):
+def peers(count):
     """A list of `count` members, of which node-0 is the one of GOOD."""
-    return tuple(f"node-{n}=10.0.0.{10 + n}:9430" + (f"#{pin(n + 1)}" if pins else "") for n in range(count))
+    return tuple(f"node-{n}=10.0.0.{10 + n}:9430#{pin(n + 1)}" for n in range(count))
 
 
 class TestAGoodConfiguration:
@@ -188,8 +183,6 @@ class TestPeers:
         content = GOOD.replace('peer = ["node-0=10.0.0.10:9430"]', "")
         assert 'write peer = ["node-0=10.0.0.10:9430"] into' in problem(tmp_path, content)
 
-
-class TestClusters:
     def test_a_list_without_this_replica_is_refused(self, tmp_path):
         found = problem(tmp_path, GOOD, peer=peers(3)[1:])
         assert found == (

@@ -27,7 +27,7 @@ def lines(text):
         ("a@1 b@2", "a@1 b@2 c@3", "a@1 b@2 c@9", "a@1 b@2 c@9"),
         ("a@1 b@2", "a@1 b@5", "a@1 b@2", "a@1 b@5"),
         ("a@1 b@2", "a@1 b@5", "a@1 b@7", "a@1 b@7"),
-        # Whoever was removed stays out, unless another machine is meant.
+        # A removed replica stays out, unless another machine is meant.
         ("a@1 b@2", "a@1", "a@1 b@7", "a@1"),
         (f"a@1 b@2#{OLD}", "a@1", f"a@1 b@2#{NEW}", f"a@1 b@2#{NEW}"),
         # The key that a command has given stays, until another one is written.
@@ -42,33 +42,33 @@ def test_manual_changes_count_line_by_line(before, command, now, expected):
     assert merge_peer_list(lines(now), SavedPeerList(lines(command), lines(before))) == lines(expected)
 
 
+@pytest.fixture
+def home(tmp_path):
+    (tmp_path / "priv").mkdir()
+    return Home(tmp_path)
+
+
 def load(home, *peer):
-    return load_config(Flags(home=str(home), id="a", peer=peer, chain_id="c", validator_addr=("unix:///n",)), {})
+    return load_config(Flags(home=str(home.path), id="a", peer=peer, chain_id="c", validator_addr=("unix:///n",)), {})
 
 
-def test_the_configuration_has_the_saved_list(tmp_path):
-    home = Home(tmp_path)
-    home.priv_dir.mkdir()
-    before = load(tmp_path, "a=10.0.0.1:1")
+def test_the_configuration_has_the_saved_list(home):
+    before = load(home, "a=10.0.0.1:1")
     write_saved_peers(home, SavedPeerList(lines(f"a@1 b@2#{NEW}"), before.peer_setting))
-    after = load(tmp_path, "a=10.0.0.1:1")
+    after = load(home, "a=10.0.0.1:1")
     assert (after.peers, after.peer_setting) == (lines(f"a@1 b@2#{NEW}"), before.peers)
 
 
-def test_a_saved_list_that_contradicts_peer_is_refused(tmp_path):
-    home = Home(tmp_path)
-    home.priv_dir.mkdir()
+def test_a_saved_list_that_contradicts_peer_is_refused(home):
     write_saved_peers(home, SavedPeerList(lines("a@1 b@2"), lines("a@1")))
     with pytest.raises(ConfigError, match=r"members\.json, with the later changes of peer: names 10\.0\.0\.1:2 twice"):
-        load(tmp_path, "a=10.0.0.1:1", "c=10.0.0.1:2")
+        load(home, "a=10.0.0.1:1", "c=10.0.0.1:2")
 
 
 @pytest.mark.parametrize(
     "content", [b"", b"[]", b'{"lines": ["a=10.0.0.1:1"]}', b'{"lines": [1], "peer": []}', b"[" * 9999]
 )
-def test_a_damaged_list_is_reported_with_the_remedy(tmp_path, content):
-    home = Home(tmp_path)
-    home.priv_dir.mkdir()
+def test_a_damaged_list_is_reported_with_the_remedy(home, content):
     home.saved_peers_file.write_bytes(content)
     with pytest.raises(ConfigError, match=r"members\.json is damaged\. Remove it"):
-        load(tmp_path, "a=10.0.0.1:1")
+        load(home, "a=10.0.0.1:1")

@@ -23,34 +23,34 @@ def signature_of(key, sign_bytes):
 
 
 async def test_a_signature_is_retried_until_the_store_answers():
-    there = threading.Event()
+    online = threading.Event()
 
     def connect():
-        if not there.is_set():
+        if not online.is_set():
             raise UnavailableError("sealed")
         return KEY.sign
 
     key = DeferredKey(KEY.pub_key, connect, SILENT)
     signed = signature_of(key, b"vote")
     await eventually(lambda: key.trouble == "sealed")
-    there.set()
+    online.set()
     assert await signed == KEY.sign(b"vote")
     assert key.trouble == ""
 
 
 async def test_an_error_in_the_devices_library_is_reported_and_retried(monkeypatch):
     monkeypatch.setattr(deferred, "_REFUSED_SECONDS", 0.1)
-    mended = threading.Event()
+    fixed = threading.Event()
 
     def sign(sign_bytes):
-        if not mended.is_set():
+        if not fixed.is_set():
             raise RuntimeError(KEY.expose_secret())
         return KEY.sign(sign_bytes)
 
     key = DeferredKey(KEY.pub_key, lambda: sign, SILENT)
     signed = signature_of(key, b"vote")
     await eventually(lambda: "the consensus key's store failed: RuntimeError. It is asked again" in key.trouble)
-    mended.set()
+    fixed.set()
     assert await signed == KEY.sign(b"vote")
 
 
@@ -96,7 +96,7 @@ async def test_a_dead_device_is_noticed_without_a_request(monkeypatch):
     await eventually(lambda: not key.trouble)
 
 
-def test_it_signs_on_where_its_chain_is_opened_again_in_this_life_of_the_replica_or_the_next():
+def test_it_signs_again_after_its_chain_or_the_event_loop_was_restarted():
     asked = []
 
     def connect():

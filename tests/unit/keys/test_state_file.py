@@ -5,12 +5,11 @@ import json
 from functools import partial
 
 import pytest
-from nacl.exceptions import BadSignatureError
-from nacl.signing import VerifyKey
 
 from cmkms.core.votes.hrs import MAX_HEIGHT, MAX_ROUND, NEVER
 from cmkms.core.votes.signbytes import extension_sign_bytes
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, SignState, StateFileError, parse_state, render_state
+from cmkms.keys.types import signed_by
 from tests.unit.core.guard.world import (
     CHAIN,
     GOLDEN_CHAIN,
@@ -30,20 +29,12 @@ STATE = signed(precommit(31, 2))
 FILE = render_state(STATE)
 
 
-def verify_with(pub_key, sign_bytes, signature):
-    try:
-        VerifyKey(pub_key).verify(sign_bytes, signature)
-    except (BadSignatureError, ValueError):
-        return False
-    return True
-
-
 def parse(data):
-    return parse_state(data, "state.json", CHAIN, partial(verify_with, KEY.pub_key))
+    return parse_state(data, "state.json", CHAIN, partial(signed_by, KEY.pub_key))
 
 
 def parse_golden(name, *, chain=GOLDEN_CHAIN, pub_key=GOLDEN_PUB_KEY):
-    return parse_state(golden(name), name, chain, partial(verify_with, pub_key))
+    return parse_state(golden(name), name, chain, partial(signed_by, pub_key))
 
 
 def changed(**fields):

@@ -24,11 +24,11 @@ def golden(request, tmp_path):
 
 
 def test_its_file_equals_cometbfts(golden, tmp_path):
-    path, said, _ = golden
+    path, document, _ = golden
     key = load_key_file(path)
-    assert (key.address, b64(key.pub_key)) == (said["address"], said["pub_key"]["value"])
+    assert (key.address, b64(key.pub_key)) == (document["address"], document["pub_key"]["value"])
     write_key_file(tmp_path / "written.json", key)
-    assert json.loads((tmp_path / "written.json").read_text()) == said
+    assert json.loads((tmp_path / "written.json").read_text()) == document
 
 
 def test_its_signatures_equal_cometbfts(golden):

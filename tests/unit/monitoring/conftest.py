@@ -3,6 +3,7 @@
 import json
 import logging
 import os
+from contextlib import suppress
 
 import pytest
 
@@ -16,22 +17,17 @@ class LogPipe:
         self.read_fd, self.write_fd = os.pipe()
         os.set_blocking(self.read_fd, False)
 
-    def configure(self, log_format, level="debug"):
+    def configure(self, log_format):
         # pytest's own handlers would raise where ours must not.
         logging.getLogger().handlers.clear()
-        configure_logging(level, log_format, fd=self.write_fd)
+        configure_logging("debug", log_format, fd=self.write_fd)
 
     def text(self):
-        pieces = []
-        while True:
-            try:
-                piece = os.read(self.read_fd, 1 << 20)
-            except BlockingIOError:
-                break
-            if not piece:
-                break
-            pieces.append(piece)
-        return b"".join(pieces).decode()
+        content = b""
+        with suppress(BlockingIOError):
+            while piece := os.read(self.read_fd, 1 << 20):
+                content += piece
+        return content.decode()
 
     def lines(self):
         return self.text().splitlines()
@@ -40,11 +36,8 @@ class LogPipe:
         return [json.loads(line) for line in self.lines()]
 
     def close(self):
-        for fd in (self.read_fd, self.write_fd):
-            try:
-                os.close(fd)
-            except OSError:
-                continue  # closed by the test, which is what it was about
+        os.close(self.read_fd)
+        os.close(self.write_fd)
 
 
 @pytest.fixture

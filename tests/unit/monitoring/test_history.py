@@ -49,8 +49,8 @@ def test_an_election_is_one_entry(tmp_path):
     election = replace(STATUS, leader_id="", lease=None, chains=(replace(CHAIN, can_sign=False),))
     for status in (STATUS, election, replace(STATUS, leader_id="c", term=8)):
         history.record_changes(status, {})
-    [reported] = history.latest
-    assert reported.text.startswith("c is the leader (term 8), because b did not answer")
+    [entry] = history.latest
+    assert entry.text.startswith("c is the leader (term 8), because b did not answer")
 
 
 def test_a_node_that_is_behind_gets_one_entry(tmp_path):
@@ -98,7 +98,7 @@ class TestMaintenance:
         return History(tmp_path / "history", clock=lambda: self.NOW)
 
     def test_the_last_announcement_counts_also_after_a_restart(self, history, tmp_path):
-        """Whoever is restarted for it may be the one that was told."""
+        """The replica that got the announcement may be restarted during the maintenance."""
         history.maintain(Maintenance(self.NOW - 60, self.NOW + 3600))
         history.maintain(Maintenance(self.NOW - 120, self.NOW - 120))
         assert history.maintained_until == "2023-11-14T23:13:20.000Z"
@@ -126,8 +126,8 @@ class TestMaintenance:
         assert not history.maintained_until
 
     def test_no_replica_silences_alerts_permanently(self, history):
-        for said, until in ((self.NOW + 3600, self.NOW + 7200), (self.NOW, self.NOW + 25 * 3600)):
-            history.maintain(Maintenance(said, until))
+        for announced, until in ((self.NOW + 3600, self.NOW + 7200), (self.NOW, self.NOW + 25 * 3600)):
+            history.maintain(Maintenance(announced, until))
             assert not history.maintained_until
 
 

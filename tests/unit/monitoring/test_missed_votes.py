@@ -38,14 +38,14 @@ def test_nil_heights_are_counted_until_a_vote_for_a_block():
     assert found.nil_heights == 0
 
 
-class Seen:
-    """What a replica sees, which others tell of themselves every second."""
+class Observer:
+    """A replica that gets the reports of the others every second."""
 
     def __init__(self):
         self.now = 1000.0
         self.recent = RecentRequests("a", ["c-1"], clock=lambda: self.now)
 
-    def set_signers(self, member, *heights):
+    def reports(self, member, *heights):
         for height, kind, _ in in_time(*heights):
             self.now += 0.5
             self.recent.heard(member, 0.0, (SignEvent("c-1", kind, height, 0, 3, b"", "node", "signed"),))
@@ -56,41 +56,41 @@ class Seen:
 
 
 def test_signatures_during_a_silence_are_not_missed():
-    seen = Seen()
-    seen.set_signers("b", 10, 11, 12)
-    seen.now += 40.0  # frozen, or cut off
-    seen.set_signers("b", 52, 53, 54)
-    assert seen.missed == 0
+    observer = Observer()
+    observer.reports("b", 10, 11, 12)
+    observer.now += 40.0  # frozen, or cut off
+    observer.reports("b", 52, 53, 54)
+    assert observer.missed == 0
 
 
 def test_unanswered_requests_during_a_silence_are_missed():
-    seen = Seen()
-    seen.set_signers("b", 10, 11, 12)
+    observer = Observer()
+    observer.reports("b", 10, 11, 12)
     for height in range(13, 20):
-        seen.now += 5.0
-        seen.recent.signed(SignEvent("c-1", "prevote", height, 0, 2, b"", "node", "gone", seconds=5.0))
-    seen.set_signers("b", 20, 21)
-    assert seen.missed == 7
+        observer.now += 5.0
+        observer.recent.signed(SignEvent("c-1", "prevote", height, 0, 2, b"", "node", "gone", seconds=5.0))
+    observer.reports("b", 20, 21)
+    assert observer.missed == 7
 
 
 def test_only_requests_after_the_death_of_a_replica_are_missed():
-    seen = Seen()
-    seen.set_signers("b", 10, 11, 12)
-    seen.recent.lost("b")  # It has signed 13, and told nobody.
-    seen.set_signers("c", 14, 15)
-    assert seen.missed == 0
-    seen.recent.lost("c")
+    observer = Observer()
+    observer.reports("b", 10, 11, 12)
+    observer.recent.lost("b")  # It has signed 13, and has not reported it.
+    observer.reports("c", 14, 15)
+    assert observer.missed == 0
+    observer.recent.lost("c")
     for height in (17, 18):
-        seen.recent.signed(SignEvent("c-1", "prevote", height, 0, 2, b"", "node", "gone", seconds=5.0))
-    seen.set_signers("b", 19, 20)
-    assert seen.missed == 2
+        observer.recent.signed(SignEvent("c-1", "prevote", height, 0, 2, b"", "node", "gone", seconds=5.0))
+    observer.reports("b", 19, 20)
+    assert observer.missed == 2
 
 
 def test_a_late_report_of_another_replica_counts():
-    seen = Seen()
-    seen.set_signers("b", 10, 11, 12)
+    observer = Observer()
+    observer.reports("b", 10, 11, 12)
     for height, kind, _ in in_time(14):
-        seen.recent.signed(SignEvent("c-1", kind, height, 0, 3, b"", "node", "signed"))
-    seen.set_signers("b", 13)
-    seen.set_signers("a", 15)
-    assert seen.missed == 0
+        observer.recent.signed(SignEvent("c-1", kind, height, 0, 3, b"", "node", "signed"))
+    observer.reports("b", 13)
+    observer.reports("a", 15)
+    assert observer.missed == 0

@@ -19,7 +19,7 @@ TROUBLE = ConnectionEvent("testnet-1", ADDRESS, "dialling", "refused", "Connecti
 
 
 class Clock:
-    """A clock that goes only when told."""
+    """A clock that the test advances."""
 
     def __init__(self):
         self.now = 1000.0
@@ -45,9 +45,9 @@ def test_a_signature_is_one_json_line(log_pipe):
 def test_raw_bytes_are_logged_with_their_id(log_pipe):
     log_pipe.configure("json")
     clock = Clock()
-    reported = journal(clock)
+    written = journal(clock)
     for _ in range(100):
-        reported.raw_bytes(RawBytesEvent("testnet-1", "compactBlock", 35_000, ADDRESS, "signed", seconds=0.0002))
+        written.raw_bytes(RawBytesEvent("testnet-1", "compactBlock", 35_000, ADDRESS, "signed", seconds=0.0002))
         clock.now += 0.4
     first, second = log_pipe.objects()
     assert (first["event"], first["id"], first["bytes"]) == ("raw bytes signed", "compactBlock", 35_000)
@@ -83,7 +83,7 @@ def test_in_a_terminal_a_signature_is_one_short_line(log_pipe):
 
 
 def test_a_second_proposal_is_no_alarm(log_pipe, tmp_path):
-    """Each node of a validator makes one at its turn. Of votes for two blocks people hear."""
+    """Each node of a validator makes one at its turn. Votes for two blocks are an alarm."""
     log_pipe.configure("json")
     vote = replace(REFUSED, reason="conflict")
     metrics, history = Metrics(["testnet-1"]), History(tmp_path / "history")

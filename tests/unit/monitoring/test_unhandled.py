@@ -1,7 +1,4 @@
-"""What nobody waits for: a bug of ours ends the process, a broken connection is a quiet line, the rest is told.
-
-Errors are raised as in life: by a function that the event loop calls, or an object that is taken apart.
-"""
+"""Exceptions that no caller catches: a bug of cmkms ends the process, and other errors are logged."""
 
 import asyncio
 import gc
@@ -40,19 +37,6 @@ def watched(request, log_pipe):
     loop = request.param()
     yield Watched(loop, log_pipe)
     loop.close()
-
-
-def fail(error):
-    raise error
-
-
-def raised(error):
-    """As it is where a library has caught it."""
-    try:
-        fail(error)
-    except BaseException as caught:  # noqa: BLE001 - whatever it is
-        return caught
-    return error
 
 
 def test_a_bug_of_cmkms_ends_the_process(watched):

@@ -1,4 +1,4 @@
-"""What is said of a chain in each situation: one table, since everybody who tells of it believes this."""
+"""The verdict for a chain in each situation. Status, probes and alerts all use it."""
 
 import pytest
 from msgspec import structs
@@ -22,11 +22,11 @@ SIGNED = [
 ]
 
 
-@pytest.mark.parametrize(("now", "spare", "prospects"), [row[1:] for row in SIGNED], ids=[row[0] for row in SIGNED])
-def test_it_can_sign(now, spare, prospects):
-    said = judge(now)
-    assert (said.can_sign, said.waiting_for, said.spare) == (True, "", spare)
-    assert said.prospects.startswith(prospects)
+@pytest.mark.parametrize(("view", "spare", "prospects"), [row[1:] for row in SIGNED], ids=[row[0] for row in SIGNED])
+def test_it_can_sign(view, spare, prospects):
+    verdict = judge(view)
+    assert (verdict.can_sign, verdict.waiting_for, verdict.spare) == (True, "", spare)
+    assert verdict.prospects.startswith(prospects)
 
 
 TOO_FEW = "2 of 3 replicas must sign together; b: not connected; c: not connected"
@@ -69,9 +69,9 @@ NODES = [
 
 @pytest.mark.parametrize(("nodes", "can_sign", "alarm"), [row[1:] for row in NODES], ids=[row[0] for row in NODES])
 def test_a_node_that_accepts_no_replica_uses_another_signer(nodes, can_sign, alarm):
-    said = judge(ChainView(parts, 2, nodes=nodes))
-    assert (said.can_sign, said.alarm) == (can_sign, alarm)
-    assert said.waiting_for == ("" if can_sign else alarm)
+    verdict = judge(ChainView(parts, 2, nodes=nodes))
+    assert (verdict.can_sign, verdict.alarm) == (can_sign, alarm)
+    assert verdict.waiting_for == ("" if can_sign else alarm)
     assert not judge(ChainView(parts, 2, nodes=nodes, first="it has yet to begin")).alarm
 
 
@@ -87,7 +87,7 @@ def test_a_replica_that_reaches_no_node_is_no_spare():
 
 
 def test_disconnected_replicas_are_not_another_signer():
-    """Else each that is cut off would wake somebody, and each restart would tell of one for a moment."""
+    """Else each that is cut off would wake somebody, and each restart would report one for a moment."""
     waited = dict.fromkeys("ab", (WAITED,))
     cut_off = judge(ChainView(BOTH_GONE, 2, is_able=False, nodes=waited))
     assert (cut_off.waiting_for, cut_off.alarm) == (TOO_FEW, "")
@@ -97,9 +97,9 @@ def test_disconnected_replicas_are_not_another_signer():
 
 
 def test_a_jailed_validator_is_reported():
-    said = judge(ChainView(parts, 2, is_outside=True))
-    assert (said.can_sign, said.code) == (True, Code.NO_VALIDATOR)
-    assert "the validator is jailed" in said.notice
+    verdict = judge(ChainView(parts, 2, is_outside=True))
+    assert (verdict.can_sign, verdict.code) == (True, Code.NO_VALIDATOR)
+    assert "the validator is jailed" in verdict.notice
 
 
 def test_before_the_first_signature_the_first_height_is_shown():
@@ -120,41 +120,42 @@ ASKED = [
 
 @pytest.mark.parametrize(("passed", "height", "reason", "why"), ASKED)
 def test_the_reason_of_a_refusal_is_shown(passed, height, reason, why):
-    said = judge(ChainView(parts, 2, passed=passed, refused=Refused("c-1", height, reason)))
-    assert (said.can_sign, said.waiting_for.startswith(why)) == (not why, True)
+    verdict = judge(ChainView(parts, 2, passed=passed, refused=Refused("c-1", height, reason)))
+    assert (verdict.can_sign, verdict.waiting_for.startswith(why)) == (not why, True)
 
 
 def test_a_silent_node_without_other_signatures_hangs():
     waited = dict.fromkeys("abc", (structs.replace(WAITED, seconds=300),))
-    now = ChainView(parts, 2, passed=Place(20, 0, 3), nodes=waited)
-    assert judge(now).alarm == HAS_ANOTHER
-    assert judge(structs.replace(now, on_chain=20)).code == Code.NODE_HANGS
+    view = ChainView(parts, 2, passed=Place(20, 0, 3), nodes=waited)
+    assert judge(view).alarm == HAS_ANOTHER
+    assert judge(structs.replace(view, on_chain=20)).code == Code.NODE_HANGS
 
 
 def test_it_cannot_sign_if_requests_are_not_answered():
     """Two nodes that disagree, and one guard away: each of the others may hold another vote."""
     assert judge(ChainView((A, B, GONE), 2, in_vain=5.0)).can_sign
-    said = judge(ChainView((A, B, GONE), 2, in_vain=15.2))
+    verdict = judge(ChainView((A, B, GONE), 2, in_vain=15.2))
     why = "a node has waited 15 s for a signature: a missing replica may be needed for it (c: not connected)"
-    assert said.waiting_for == why
+    assert verdict.waiting_for == why
 
 
 def test_an_unknown_signature_on_the_chain_is_of_another_signer():
     """Above the guards it may be their own, from before a restore."""
-    now = ChainView(parts, 2, passed=Place(20, 0, 3), on_chain=21)
-    assert not judge(now).alarm
-    said = judge(structs.replace(now, signed_elsewhere=21))
-    assert (said.can_sign, said.code, said.is_danger) == (True, Code.ANOTHER_SIGNER, True)
+    view = ChainView(parts, 2, passed=Place(20, 0, 3), on_chain=21)
+    assert not judge(view).alarm
+    verdict = judge(structs.replace(view, signed_elsewhere=21))
+    assert (verdict.can_sign, verdict.code, verdict.is_danger) == (True, Code.ANOTHER_SIGNER, True)
 
 
 def test_a_node_that_votes_nil_is_reported():
     """The signer signs that, as it must, and an empty record is first blamed on the signer."""
-    said = judge(ChainView(parts, 2, nil_heights=NIL_HEIGHTS))
-    assert (said.can_sign, said.code, "the node voted for no block" in said.notice) == (True, Code.NODE_VOTES_NIL, True)
+    verdict = judge(ChainView(parts, 2, nil_heights=NIL_HEIGHTS))
+    assert (verdict.can_sign, verdict.code) == (True, Code.NODE_VOTES_NIL)
+    assert "the node voted for no block" in verdict.notice
     assert not judge(ChainView(parts, 2, nil_heights=NIL_HEIGHTS - 1)).notice
 
 
-@pytest.mark.parametrize(("now", "why"), [row[1:] for row in UNSIGNED], ids=[row[0] for row in UNSIGNED])
-def test_it_cannot_sign(now, why):
-    said = judge(now)
-    assert (said.can_sign, said.waiting_for, said.spare) == (False, why, 0)
+@pytest.mark.parametrize(("view", "why"), [row[1:] for row in UNSIGNED], ids=[row[0] for row in UNSIGNED])
+def test_it_cannot_sign(view, why):
+    verdict = judge(view)
+    assert (verdict.can_sign, verdict.waiting_for, verdict.spare) == (False, why, 0)

@@ -1,4 +1,4 @@
-"""Settings that have the right form: is it what their writer means?"""
+"""Settings that are well-formed, but probably not what the operator meant."""
 
 import pytest
 

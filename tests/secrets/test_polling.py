@@ -1,4 +1,4 @@
-"""How long a client goes on asking, and what it is told when it gives up."""
+"""How long a client retries, and the errors when it gives up."""
 
 import asyncio
 import time
