@@ -19,11 +19,10 @@ from msgspec import convert
 from msgspec.structs import asdict
 
 from cmkms.cli.migration.signers import READERS, Document, ForeignChain
-from cmkms.config.files import normalise_utf8
+from cmkms.config.files import read_text_file
 from cmkms.config.home import Home
 from cmkms.config.home_detection import CONFIG_FILES, Kind, classify_folder, has_begun
 from cmkms.core.errors import OperatorError
-from cmkms.core.files import read_bounded
 
 MAX_FILE_BYTES: Final = 256 * 1024
 """Configurations, keys and states have a few KiB."""
@@ -63,7 +62,7 @@ def find_chains(paths: Iterable[Path]) -> list[ForeignChain]:
     for path in paths:
         if path.is_dir() or path.suffix == ".toml":
             _refuse_own(path)
-        chains = _in_folder(path) if path.is_dir() else _loose(path) or _configured(path)
+        chains = _in_folder(path) if path.is_dir() else _single_file(path) or _from_config(path)
         if not chains:
             raise OperatorError(f"{path}: has no complete file of a signer; {_EXPECTED}")
         found |= {(chain.home.resolve(), chain.id): chain for chain in chains}
@@ -81,24 +80,24 @@ def _refuse_own(path: Path) -> None:
                 if has_begun(Home(folder.path))
                 else f"It has signed nothing yet. `cmkms start --home {where}` uses it"
             )
-            raise OperatorError(f"{folder.words}, not of another signer. {then}")
+            raise OperatorError(f"{folder.description}, not of another signer. {then}")
         if folder.kind in {Kind.RELAY, Kind.KEY_SERVER}:
-            raise OperatorError(f"{folder.words}, which has no consensus key; {_EXPECTED}")
+            raise OperatorError(f"{folder.description}, which has no consensus key; {_EXPECTED}")
 
 
 def _in_folder(folder: Path) -> list[ForeignChain]:
     # The configuration of this folder, or those of the homes in it.
     for homes in ([folder], sorted(entry for entry in folder.iterdir() if entry.is_dir())):
         files = [path for home in homes for pattern in CONFIG_FILES for path in sorted(home.glob(pattern))]
-        if found := [chain for path in files if path.is_file() for chain in _configured(path)]:
+        if found := [chain for path in files if path.is_file() for chain in _from_config(path)]:
             return found
-    loose = [chain for path in sorted(folder.glob("*.json")) for chain in _loose(path)]
+    loose = [chain for path in sorted(folder.glob("*.json")) for chain in _single_file(path)]
     if sum(chain.key_file is not None for chain in loose) > 1:
         raise OperatorError(f"{folder}: has several keys and no configuration. Name the file")
     return loose
 
 
-def _configured(path: Path) -> list[ForeignChain]:
+def _from_config(path: Path) -> list[ForeignChain]:
     text = read_text(path)
     document = parse_document(text)
     if document is None:
@@ -126,11 +125,11 @@ def _refuse_mistakes(path: Path, text: str) -> None:
     except (ValueError, RecursionError, yaml.YAMLError) as error:
         # The parser's own text may quote a password.
         raise OperatorError(
-            f"{path}: {_place_of(error)} is not valid. Correct it, or copy the file again from the signer that uses it"
+            f"{path}: {_line_of(error)} is not valid. Correct it, or copy the file again from the signer that uses it"
         ) from None
 
 
-def _place_of(error: Exception) -> str:
+def _line_of(error: Exception) -> str:
     """Return the line of a parser's error; `the file` if it names none."""
     if isinstance(error, yaml.MarkedYAMLError) and error.problem_mark is not None:
         return f"line {error.problem_mark.line + 1}"
@@ -139,7 +138,7 @@ def _place_of(error: Exception) -> str:
     return f"line {found[1]}" if found else "the file"
 
 
-def _loose(path: Path) -> list[ForeignChain]:
+def _single_file(path: Path) -> list[ForeignChain]:
     """Recognise a single key or state file. Other JSON counts as a damaged state, which its reader refuses."""
     content = read_text(path).strip()
     if '"priv_key"' in content or '"privateShard"' in content or _BARE_KEY.fullmatch(content):
@@ -154,7 +153,7 @@ def _loose(path: Path) -> list[ForeignChain]:
 def read_text(path: Path) -> str:
     """Read a small text file, in any encoding of Windows' editors. Raises OperatorError."""
     try:
-        return normalise_utf8(read_bounded(path, MAX_FILE_BYTES)).decode()
+        return read_text_file(path, MAX_FILE_BYTES)
     except FileNotFoundError:
         raise OperatorError(f"{path}: no such file") from None
     except ValueError:
