@@ -93,12 +93,12 @@ class _Application:
     def has_secret(self) -> bool:
         """Tell whether the answers hold the right secret."""
         oaep = padding.OAEP(padding.MGF1(SHA256()), SHA256(), None)
-        joined = Joining(_APP, _NEEDED, b"", lambda sealed: self.key.decrypt(sealed, oaep)).join(self.answers)
+        joined = Joining(_APP, b"", lambda sealed: self.key.decrypt(sealed, oaep)).join(self.answers, _NEEDED)
         return joined is not None and decrypt(_APP, joined.key, from_base64(joined.encrypted_env)) == _SECRET
 
 
 def _enough(answers: Mapping[str, Part]) -> Mapping[str, Part] | None:
-    same = most_common_answer(answers, lambda one: one.said)
+    same = most_common_answer(answers, lambda part: part.common)
     return same if len(same) >= _NEEDED else None
 
 

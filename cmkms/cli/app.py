@@ -292,7 +292,7 @@ def _as_json(ctx: Any, _option: Any, wanted: bool) -> None:
 
 def _run_checked(run: Any, name: str, **values: Any) -> Any:
     from cmkms.cli.home_check import check_home_kind, last_log_line  # noqa: PLC0415 - `--help` waits for nothing
-    from cmkms.config.setting_reader import forget_settings  # noqa: PLC0415 - as above
+    from cmkms.config.value_sources import forget_settings  # noqa: PLC0415 - as above
 
     try:
         check_home_kind(name, values)

@@ -13,8 +13,8 @@ from cmkms.cli.terminal import CommandPrefix
 from cmkms.config.home import as_user
 from cmkms.config.home_detection import NEW, Folder, Kind, classify_folder
 from cmkms.config.load import find_log_format
-from cmkms.config.setting_reader import SERVICE_HOME, Flags, adopt_settings, find_home
 from cmkms.config.settings import HOME, RELAY_HOME
+from cmkms.config.value_sources import SERVICE_HOME, Flags, adopt_settings, find_home
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import user_name
 from cmkms.core.limits import is_service, why_hidden

@@ -27,9 +27,9 @@ from cmkms.config.home import Home
 from cmkms.config.home_detection import Kind, classify_folder
 from cmkms.config.load import list_faults
 from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
-from cmkms.config.setting_reader import SERVICE_HOME, Flags, split_list, toml_string
 from cmkms.config.settings import DEFAULT_TTL, HTTP_ADDR, KEY, NODE, RECOVERY, SHARES_TABLE
 from cmkms.config.syntax import parse_listen_addr, parse_peer, parse_validator_addr
+from cmkms.config.value_sources import SERVICE_HOME, Flags, split_list, toml_string
 from cmkms.config.writing import render_sample, with_values
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError
 from cmkms.core.files import create_durably, make_private_dir

@@ -11,8 +11,8 @@ import typer
 from msgspec import Struct, convert
 from msgspec.structs import fields
 
-from cmkms.config.setting_reader import Flags, RelayFlags, shown
 from cmkms.config.settings import CHAIN_SETTINGS, HOME, NODE_SETTINGS, RELAY_HOME, RELAY_SETTINGS, Kind, Setting
+from cmkms.config.value_sources import Flags, RelayFlags, shown
 from cmkms.core.errors import ConfigError
 
 _Own = ParamSpec("_Own")

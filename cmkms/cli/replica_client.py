@@ -15,8 +15,8 @@ from cmkms.cli.options import parse_given
 from cmkms.cli.terminal import confirm_by_chain_id, printable
 from cmkms.config.home import Home
 from cmkms.config.model import HostPort
-from cmkms.config.setting_reader import Flags, find_home
 from cmkms.config.syntax import parse_listen_addr
+from cmkms.config.value_sources import Flags, find_home
 from cmkms.core.errors import UnavailableError
 from cmkms.core.json_text import read_json_as
 from cmkms.monitoring.status import NodeStatus

@@ -25,7 +25,8 @@ from cmkms.config.model import ChainConfig, HostPort, LogFormat, NodeConfig, OnO
 from cmkms.config.rotation import with_later_keys
 from cmkms.config.saved_peers import SavedPeerList, merge_peer_list, read_saved_peers, write_saved_peers
 from cmkms.config.secret_sources import names_source
-from cmkms.config.setting_reader import (
+from cmkms.config.settings import CHAIN_TABLE, Setting
+from cmkms.config.value_sources import (
     EffectiveValue,
     Flags,
     Reader,
@@ -36,7 +37,6 @@ from cmkms.config.setting_reader import (
     read_config_file,
     toml_string,
 )
-from cmkms.config.settings import CHAIN_TABLE, Setting
 from cmkms.core.errors import ConfigError
 from cmkms.core.votes.names import chain_of
 

@@ -18,9 +18,9 @@ from cmkms.config import settings
 from cmkms.config.home import Home
 from cmkms.config.load import list_faults, read_values, shared_by_chains, sole_entry
 from cmkms.config.model import CELESTIA, Peer
-from cmkms.config.setting_reader import Flags, Given, Reader, raise_problems, show_toml, split_list, toml_string
 from cmkms.config.settings import CHAIN_TABLE, CHAIN_TABLE_SETTINGS, ENV_PREFIXES, Setting
 from cmkms.config.syntax import parse_listen_addr
+from cmkms.config.value_sources import Flags, Given, Reader, raise_problems, show_toml, split_list, toml_string
 from cmkms.core.errors import ConfigError, DiskError, OperatorError
 from cmkms.core.files import PRIVATE_FILE_MODE, write_durably
 

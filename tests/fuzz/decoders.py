@@ -39,8 +39,8 @@ from cmkms.common import binary
 from cmkms.common.binary import PeerProtocolError
 from cmkms.config.load import resolve_config
 from cmkms.config.model import HostPort
-from cmkms.config.setting_reader import Flags
 from cmkms.config.syntax import parse_validator_addr
+from cmkms.config.value_sources import Flags
 from cmkms.config.writing import render_sample
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, PeerError, SecretFileError, UnavailableError
 from cmkms.core.guard.disabled import read_disabled

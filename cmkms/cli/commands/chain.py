@@ -18,9 +18,9 @@ from cmkms.cli.terminal import confirm, print_json, printable
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.load import load_running_config
-from cmkms.config.setting_reader import Flags, given_outside_file, read_config_text
 from cmkms.config.settings import CHAIN_ID
 from cmkms.config.syntax import parse_chain_id, parse_rpc, parse_validator_addr
+from cmkms.config.value_sources import Flags, given_outside_file, read_config_text
 from cmkms.config.writing import with_chain, without_chain, write_config
 from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
 from cmkms.core.files import make_private_dir

@@ -18,9 +18,9 @@ from cmkms.cli.terminal import print_findings, print_json
 from cmkms.common.hardening import harden_process
 from cmkms.config.load import load_config, load_running_config, resolve_config
 from cmkms.config.model import NodeConfig
-from cmkms.config.setting_reader import EffectiveValue, Flags
 from cmkms.config.settings import CHAIN_TABLE, RPC
 from cmkms.config.syntax import parse_rpc
+from cmkms.config.value_sources import EffectiveValue, Flags
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.replica.chain_loading import LoadedChain
 from cmkms.replica.doctor import Finding

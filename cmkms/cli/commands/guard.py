@@ -32,7 +32,7 @@ from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, print_json, pri
 from cmkms.common.hardening import harden_process
 from cmkms.config.home import HomeLockedError
 from cmkms.config.load import load_config
-from cmkms.config.setting_reader import Flags
+from cmkms.config.value_sources import Flags
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.files import create_durably
 from cmkms.core.guard.disk_operations import Disk

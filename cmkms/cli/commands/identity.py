@@ -13,8 +13,8 @@ from cmkms.cli.options import HomeDir, Output, OutputFormat, argument, flag, par
 from cmkms.cli.replica_client import home_at
 from cmkms.cli.terminal import print_json
 from cmkms.config.load import find_own_entry, load_unfinished
-from cmkms.config.setting_reader import Flags
 from cmkms.config.syntax import parse_replica_id
+from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError, OperatorError
 from cmkms.keys.identity import load_identity
 

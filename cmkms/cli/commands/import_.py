@@ -35,8 +35,8 @@ from cmkms.cli.tables import aligned, short_address
 from cmkms.cli.terminal import printable
 from cmkms.common.hardening import harden_process
 from cmkms.config.model import CELESTIA, HostPort, Peer, Scheme
-from cmkms.config.setting_reader import Flags
 from cmkms.config.syntax import parse_listen_addr, parse_validator_addr
+from cmkms.config.value_sources import Flags
 from cmkms.config.writing import check_flags
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.hrs import HRS, NEVER

@@ -19,8 +19,8 @@ from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.load import foreign_pin
 from cmkms.config.model import Peer
-from cmkms.config.setting_reader import SERVICE_HOME, Flags, find_home, read_config_file, read_config_text
 from cmkms.config.settings import ALLOW_UNSAFE_DISK
+from cmkms.config.value_sources import SERVICE_HOME, Flags, find_home, read_config_file, read_config_text
 from cmkms.config.writing import DEFAULT_ID, check_flags, listed_alone, render_sample, write_config
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably

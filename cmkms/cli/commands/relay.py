@@ -9,7 +9,7 @@ import typer
 
 from cmkms.cli.options import flag, takes_relay_settings
 from cmkms.config.model import HostPort, Scheme
-from cmkms.config.setting_reader import RelayFlags
+from cmkms.config.value_sources import RelayFlags
 from cmkms.config.writing import write_config
 from cmkms.nodes.relay.config import load_relay_config
 from cmkms.nodes.relay.process import relay_identity, run_relay

@@ -20,9 +20,9 @@ from cmkms.common.hardening import harden_process
 from cmkms.config.home import HomeLock, check_private_dir
 from cmkms.config.load import load_config, load_unfinished
 from cmkms.config.model import NodeConfig
-from cmkms.config.setting_reader import Flags, read_config_text
 from cmkms.config.settings import RECOVERY, SEALED_BY, SHARES_TABLE
 from cmkms.config.syntax import parse_chain_id, parse_secret_source
+from cmkms.config.value_sources import Flags, read_config_text
 from cmkms.config.writing import with_table_value, write_setting
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably

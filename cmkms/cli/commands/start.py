@@ -11,7 +11,7 @@ import typer
 from cmkms.cli.options import flag, takes_settings
 from cmkms.config.load import load_running_config
 from cmkms.config.model import NodeConfig
-from cmkms.config.setting_reader import Flags
+from cmkms.config.value_sources import Flags
 
 
 @takes_settings()

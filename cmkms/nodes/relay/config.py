@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 from cmkms.config.home import Home
 from cmkms.config.model import HostPort, LogFormat, LogLevel, Scheme, ValidatorAddress
-from cmkms.config.setting_reader import EffectiveValue, Reader, RelayFlags, find_home, raise_problems, read_config_file
 from cmkms.config.settings import (
     IDENTITY,
     LISTEN,
@@ -41,6 +40,7 @@ from cmkms.config.syntax import (
     parse_rpc,
     parse_validator_addr,
 )
+from cmkms.config.value_sources import EffectiveValue, Reader, RelayFlags, find_home, raise_problems, read_config_file
 from cmkms.keys.types import type_of
 
 _PIN: Final = re.compile(r"[0-9A-Fa-f]{64}")

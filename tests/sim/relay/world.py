@@ -18,7 +18,7 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from cmkms.config.model import Scheme, ValidatorAddress
-from cmkms.config.setting_reader import RelayFlags
+from cmkms.config.value_sources import RelayFlags
 from cmkms.core.votes.signbytes import extension_sign_bytes
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.identity import Identity

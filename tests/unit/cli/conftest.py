@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 
 from cmkms.cli import app
 from cmkms.config.load import load_config
-from cmkms.config.setting_reader import Flags
+from cmkms.config.value_sources import Flags
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.replica.chain_loading import load_chain
 from tests.guards import ACTIVATED, kind_of, open_alone

@@ -107,7 +107,7 @@ def test_home_can_come_before_the_command(ready, monkeypatch):
 
 def test_the_default_is_the_home_of_the_service(ready, monkeypatch, tmp_path):
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setattr("cmkms.config.setting_reader.SERVICE_HOME", str(ready.home))
+    monkeypatch.setattr("cmkms.config.value_sources.SERVICE_HOME", str(ready.home))
     ready.activate()
     assert ready.run("guard", "verify").out.startswith(f"{CHAIN}: good")
     assert ready.run("config", "check").code == 0

@@ -21,7 +21,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from cmkms.core.errors import UnavailableError
 from cmkms.keys.file import load_key_file
-from cmkms.keys.stores.store import SILENT
+from cmkms.keys.stores.store import SILENT, StoreTable
+from cmkms.keys.stores.vault import Vault
 from cmkms.keys.types import signed_by
 from cmkms.replica.chain_loading import open_shares
 from tests.keystores import SOFTHSM, InfisicalStandIn, OpenBao, make_token
@@ -228,6 +229,20 @@ def test_the_token_file_of_an_agent_must_be_private(ready, bao):
     assert "mode = 0600 in the config of its sink" in move(ready).refused
     token.chmod(0o600)
     assert move(ready).code == 0
+
+
+def test_a_token_that_an_agent_renews_is_read_again(ready, bao):
+    def renew():
+        token = bao.do("POST", "auth/token/create", {"policies": ["cmkms"]})["auth"]["client_token"]
+        ready.write_secret("token", token)
+        return token
+
+    first = renew()
+    store = Vault(StoreTable("vault", ready.home, {"addr": bao.url, "token": "file:priv/token"}))
+    store.create_secret("secret/validator", "kept")
+    bao.do("POST", "auth/token/revoke", {"token": first})
+    renew()
+    assert store.read("secret/validator") == b"kept"
 
 
 @pytest.mark.parametrize("at_socket", [False, True])

@@ -5,7 +5,7 @@ import shlex
 
 import pytest
 
-from cmkms.config.setting_reader import RelayFlags
+from cmkms.config.value_sources import RelayFlags
 from cmkms.core.errors import ConfigError
 from cmkms.nodes.relay.config import load_relay_config
 

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from cmkms.config.load import load_config
-from cmkms.config.setting_reader import Flags
 from cmkms.config.settings import (
     CHAIN_SETTINGS,
     CHAIN_TABLE_SETTINGS,
@@ -22,6 +21,7 @@ from cmkms.config.settings import (
     SHARES_TABLE,
     STATE,
 )
+from cmkms.config.value_sources import Flags
 
 PAGE = (Path(__file__).parents[3] / "docs" / "REFERENCE.md").read_text()
 

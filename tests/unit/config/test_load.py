@@ -20,7 +20,7 @@ from cmkms.config.model import (
     Scheme,
     ValidatorAddress,
 )
-from cmkms.config.setting_reader import Flags
+from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError
 
 GOOD = """

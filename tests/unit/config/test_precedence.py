@@ -10,8 +10,8 @@ import pytest
 
 from cmkms.config.load import load_config
 from cmkms.config.model import NodeConfig
-from cmkms.config.setting_reader import Flags, show_toml
 from cmkms.config.settings import CHAIN_SETTINGS, NODE_SETTINGS
+from cmkms.config.value_sources import Flags, show_toml
 
 LAYERS = ("flag", "CMKMS", "COMETKMS", "file")
 """From the strongest to the weakest."""

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cmkms.config.load import load_config
-from cmkms.config.setting_reader import Flags, toml_string
+from cmkms.config.value_sources import Flags, toml_string
 from cmkms.config.writing import render_sample
 
 REPOSITORY = Path(__file__).parents[3]

@@ -5,8 +5,8 @@ import pytest
 from cmkms.config.home import Home
 from cmkms.config.load import load_config
 from cmkms.config.saved_peers import SavedPeerList, merge_peer_list, write_saved_peers
-from cmkms.config.setting_reader import Flags
 from cmkms.config.syntax import parse_peer
+from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError
 
 OLD, NEW, OTHER = "a" * 64, "b" * 64, "c" * 64

@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.config.load import load_config, resolve_config
-from cmkms.config.setting_reader import Flags
+from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError
 
 GOOD = """\

@@ -17,8 +17,8 @@ from cmkms.cli.options import HomeDir, Timeout, Yes, argument, parse_given
 from cmkms.cli.replica_client import ReplicaClient, wait_for
 from cmkms.cli.terminal import confirm, printable
 from cmkms.config.model import Peer
-from cmkms.config.setting_reader import SERVICE_HOME
 from cmkms.config.syntax import parse_peer, parse_replica_id
+from cmkms.config.value_sources import SERVICE_HOME
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.replica.control import Fields
 

@@ -38,7 +38,7 @@ from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, printable
 from cmkms.cli.terminal import confirm as ask_operator
 from cmkms.config.load import load_running_config
 from cmkms.config.model import ChainConfig
-from cmkms.config.setting_reader import Flags
+from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
 from cmkms.core.files import write_durably
 from cmkms.core.guard.initial_watermark import InitialWatermark

@@ -36,8 +36,8 @@ from cmkms.cli.replica_client import ReplicaClient, ask_status, wait_for
 from cmkms.cli.terminal import printable
 from cmkms.common.hardening import harden_process
 from cmkms.config.load import load_config
-from cmkms.config.setting_reader import Flags
 from cmkms.config.syntax import parse_recovery_key
+from cmkms.config.value_sources import Flags
 from cmkms.config.writing import check_flags
 from cmkms.core.errors import ConfigError, OperatorError
 from cmkms.core.files import read_bounded

@@ -4,7 +4,7 @@ import asyncio
 import base64
 from contextlib import suppress
 
-from cmkms.config.setting_reader import RelayFlags
+from cmkms.config.value_sources import RelayFlags
 from cmkms.keys.identity import Identity
 from cmkms.nodes.relay.config import load_relay_config
 from cmkms.nodes.relay.relay import Relay
