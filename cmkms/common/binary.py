@@ -27,7 +27,6 @@ class Form(Generic[T]):
     type: type[T]
 
     def write(self, value: T) -> bytes:
-        """Return the value's bytes."""
         raise NotImplementedError
 
     def read(self, data: bytes, at: int) -> tuple[T, int]:
@@ -77,12 +76,10 @@ class Fixed(Form[T]):
 
 
 def exactly(size: int) -> Fixed[bytes]:
-    """Return the form of bytes of this length."""
     return Fixed(f"{size}s")
 
 
 def within(code: str, lowest: float, highest: float) -> Fixed[Any]:
-    """Return the form of numbers between these bounds."""
 
     def check(value: float) -> float:
         if not lowest <= value <= highest:  # also false for what is not a number

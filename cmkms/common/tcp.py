@@ -84,7 +84,6 @@ class Host:
         dialling.reschedule(asyncio.get_running_loop().time())
 
     def _current_lookup(self) -> asyncio.Task[None] | None:
-        """Return the current lookup; start one if it is time."""
         loop = asyncio.get_running_loop()
         if (
             self._lookup is None

@@ -11,5 +11,4 @@ class Unpicklable:
     __slots__ = ()
 
     def __reduce__(self) -> NoReturn:
-        """Raise TypeError."""
         raise TypeError(f"{type(self).__name__}: holds a secret, and is not pickled or copied")

@@ -86,7 +86,6 @@ class Caller(Struct, frozen=True):
     """Ends the process because of a bug."""
 
     def connect(self, address: ValidatorAddress, changed: Changed) -> NodeConnection:
-        """Make the protocol object of a new connection."""
         raise NotImplementedError
 
     def __repr__(self) -> str:
@@ -157,11 +156,9 @@ class NodeConnection(asyncio.Protocol):
             self._caller.fatal(error)
 
     def pause_writing(self) -> None:
-        """End the connection of a peer that does not read its answers."""
         self._end(Trouble(TroubleKind.NOT_READING, "the node sends requests, but does not read the answers"))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Report why the connection ended, and drop the pending request."""
         if not self.ended.done():
             self.ended.set_result(self._trouble or self._why_ended(exc))
         self._stop_timer()
@@ -177,7 +174,6 @@ class NodeConnection(asyncio.Protocol):
 
     @property
     def busy(self) -> bool:
-        """Whether the node waits for an answer."""
         return self._pending is not None
 
     # --------------------------------------------------------------------------------------------------- for subclasses
@@ -194,12 +190,10 @@ class NodeConnection(asyncio.Protocol):
         raise NotImplementedError
 
     def _answer_pending(self, message: bytes) -> None:
-        """Answer `_pending`."""
         self._pending = None
         self._send_message(message)
 
     def _handle_queued(self) -> None:
-        """Handle the requests that arrived meanwhile."""
         while self._queue and self._pending is None:
             self._handle_request(self._queue.popleft())
 

@@ -52,7 +52,6 @@ _SILENTLY_GONE = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, errno.ENETDOW
 
 
 def from_os_error(error: OSError, address: ValidatorAddress) -> Trouble:
-    """Return the reason for a failed dial."""
     unix = address.scheme == "unix"
     relay = address.scheme == "tcp" and address.node_id is not None
     check = _WHAT_TO_CHECK["unix" if unix else "relay" if relay else "tcp"]

@@ -14,7 +14,6 @@ class NodeProgress:
     """How often the node has requested its key since its last vote: once for each height."""
 
     def follow(self, request: Request) -> None:
-        """Take a request into account."""
         match request:
             case PubKeyRequest(height=height, unvoted=unvoted) if unvoted:  # A relay has seen all requests.
                 self.height, self.unvoted = height, unvoted

@@ -49,7 +49,6 @@ class Link:
         self._random = random.Random()  # noqa: S311
 
     async def run(self) -> None:
-        """Keep a connection until cancelled."""
         try:
             while True:
                 trouble = self._trouble = await self._connect_once()
@@ -64,7 +63,6 @@ class Link:
 
     @property
     def is_served(self) -> bool:
-        """Whether the node uses this connection."""
         return self._state == "connected"
 
     @property
@@ -76,7 +74,6 @@ class Link:
         return NodeSeen(self._caller.chain_id, self._name, _SEEN.get(self._state, "waits"), seconds)
 
     def status(self) -> ConnectionStatus:
-        """Return the connection's state for people."""
         connection = self._connection
         address = self._name
         if connection is None:

@@ -80,7 +80,6 @@ class ConnectionContext(Caller, frozen=True):
     keys: ChainKeys
 
     def connect(self, address: ValidatorAddress, changed: Changed) -> NodeConnection:
-        """See `Caller.connect`."""
         return SignerEndpoint(address, self, changed)
 
 
@@ -138,7 +137,6 @@ class SignerEndpoint(NodeConnection):
         self._asked.signer.submit(pending)
 
     def _choose_key(self, request: PubKeyRequest | SignProposalRequest, proceed: Callable[[], None]) -> None:
-        """Find the key that votes at this height, then proceed."""
         keys, voting = self._keys.all, self._keys.voting
         if len(keys) == 1 or request.chain_id != self._chain_id:
             self._told = ""

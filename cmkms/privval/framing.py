@@ -13,7 +13,6 @@ MAX_REQUEST_BYTES = 11 * 1024 * 1024 // 10
 
 
 def delimit(message: bytes) -> bytes:
-    """Return the message with its length before it."""
     return encode_uvarint(len(message)) + message
 
 
@@ -37,7 +36,6 @@ class MessageReader:
         self._length: int | None = None
 
     def feed(self, data: bytes) -> None:
-        """Add received bytes."""
         self._buffer += data
 
     def next_message(self) -> bytes | None:
@@ -55,7 +53,6 @@ class MessageReader:
         return message
 
     def take_rest(self) -> bytes:
-        """Return and remove the bytes after the messages read so far."""
         rest = bytes(self._buffer)
         self._buffer.clear()
         return rest

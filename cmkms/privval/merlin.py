@@ -90,16 +90,13 @@ class _Strobe128:
         self.meta_ad(protocol)
 
     def meta_ad(self, data: bytes) -> None:
-        """Start an operation on metadata."""
         self._begin_operation(_META_AD)
         self._absorb(data)
 
     def more_meta_ad(self, data: bytes) -> None:
-        """Continue the metadata."""
         self._absorb(data)
 
     def ad(self, data: bytes) -> None:
-        """Start an operation on data."""
         self._begin_operation(_AD)
         self._absorb(data)
 

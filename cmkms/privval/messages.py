@@ -350,13 +350,11 @@ def encode_signed_vote_response(vote: Vote, signature: bytes, extension_signatur
 
 
 def encode_signed_proposal_response(proposal: Proposal, signature: bytes) -> bytes:
-    """Encode a signed proposal."""
     signed = _proposal_bytes(proposal, chunk_field(7, signature))
     return message_field(_SIGN_PROPOSAL + 1, message_field(1, signed))
 
 
 def _vote_bytes(vote: Vote, more: bytes) -> bytes:
-    """Encode a vote with the additional fields `more`."""
     return (
         varint_field(1, vote.type)
         + varint_field(2, vote.height)
@@ -380,7 +378,6 @@ def _proposal_bytes(proposal: Proposal, more: bytes = b"") -> bytes:
 
 
 def raw_sign_bytes(request: SignRawBytesRequest) -> bytes:
-    """Return the sign-bytes for raw bytes."""
     return RAW_BYTES_PREFIX + delimit(_wire_raw_bytes(request).SerializeToString())
 
 
@@ -391,7 +388,6 @@ def _wire_raw_bytes(request: SignRawBytesRequest) -> privval_pb2.SignRawBytesReq
 
 
 def encode_signed_raw_bytes_response(signature: bytes) -> bytes:
-    """Encode a signature over raw bytes."""
     return message_field(RequestKind.SIGN_RAW_BYTES + 1, message_field(1, signature))
 
 
@@ -430,7 +426,6 @@ def _chunks(message: bytes) -> dict[int, bytes]:
 
 
 def encode_ping_response() -> bytes:
-    """Return the answer to a ping."""
     return privval_pb2.Message(ping_response=privval_pb2.PingResponse()).SerializeToString()
 
 

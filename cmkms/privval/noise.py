@@ -149,7 +149,6 @@ class NoiseConnection:
         self.remote_public_key: bytes | None = None
 
     def start(self) -> bytes:
-        """Return the first bytes to send."""
         ephemeral = self._ephemeral.public_key().public_bytes_raw()
         self._handshake.mix_hash(ephemeral)
         self._handshake.mix_hash(b"")
@@ -171,12 +170,10 @@ class NoiseConnection:
         return plaintext
 
     def take_outgoing(self) -> bytes:
-        """Return and remove the handshake's next bytes to send."""
         outgoing, self._outgoing = self._outgoing, b""
         return outgoing
 
     def seal(self, plaintext: bytes) -> bytes:
-        """Encrypt a plaintext into frames."""
         sealer = self._sealer
         if sealer is None:
             raise BrokenInvariantError("something was to be sent before the handshake was done")

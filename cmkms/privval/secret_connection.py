@@ -170,7 +170,6 @@ class SecretConnection:
         return sha256(self.remote_public_key).digest()[:_NODE_ID_BYTES].hex()
 
     def start(self) -> bytes:
-        """Return the first bytes to send."""
         if self._started:
             raise BrokenInvariantError("a SecretConnection was started twice")
         self._started = True
@@ -200,12 +199,10 @@ class SecretConnection:
         return self._auth_reader.take_rest()
 
     def take_outgoing(self) -> bytes:
-        """Return and remove the handshake's next bytes to send."""
         outgoing, self._outgoing = self._outgoing, b""
         return outgoing
 
     def seal(self, plaintext: bytes) -> bytes:
-        """Encrypt a plaintext into frames."""
         if self._sealer is None or self.remote_public_key is None:
             raise BrokenInvariantError("something was to be sent before the handshake was done")
         return self._sealer.seal(plaintext)

@@ -66,12 +66,10 @@ class ValidatorSession:
 
     @classmethod
     def noise(cls, identity_seed: bytes, node_id: str) -> ValidatorSession:
-        """Return a session over Noise with the node of this id."""
         return cls(NoiseConnection(identity_seed, node_id))
 
     @classmethod
     def plain(cls) -> ValidatorSession:
-        """Return a session without encryption and handshake."""
         return cls(None)
 
     def start(self) -> bytes:

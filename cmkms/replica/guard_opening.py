@@ -91,7 +91,6 @@ def refused_guard(files: GuardFiles, disk: Disk, why: str) -> VotingGuard:
 
 
 def new_record(files: GuardFiles) -> GuardRecord:
-    """Return the record of a new guard file: a new nonce, and no members."""
     nonce = random_bytes(NONCE_BYTES)
     return GuardRecord(
         files.chain_id, files.member_id, files.key_hash, nonce, NO_ROSTER, 0, armed=False, hrs=NEVER, sign_bytes=None,
@@ -352,7 +351,6 @@ def state_objection(files: GuardFiles, record: GuardRecord) -> str:
 
 
 def recovery_hint(files: GuardFiles) -> str:
-    """Return what an operator has to do about a guard that is lost, disabled or damaged."""
     home = quote(str(files.home.path))
     if files.alone:
         command = f"cmkms guard replace --home {home} {quote(files.chain_id)}"

@@ -37,7 +37,6 @@ _MAX_SHOWN: Final = 80
 
 
 def operate(replica: Replica, request: dict[str, Any]) -> Reply:
-    """Carry out a command, and return the answer."""
     if not isinstance(request.get("do"), str) or not isinstance(request.get("chain"), str | None):
         return _refused(f"expected what to do, and the id of a chain, in words: {_as_json(request)}")
     if request.get("do") == "hand over":
@@ -373,7 +372,6 @@ def _begin(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Re
 
 
 def _progress(chain: ReplicaChain) -> Reply:
-    """Return the members, and what a change waits for."""
     roster, roster_change = chain.roster, chain.roster_change
     seen = chain.everyone
     members = [] if roster is None else [member.id for member in roster.members]

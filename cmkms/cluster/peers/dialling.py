@@ -69,7 +69,6 @@ async def is_listening(link: PeerLink) -> bool | None:
 
 
 def dial_trouble(error: OSError | UnicodeError, link: PeerLink) -> str:
-    """Return why a dial failed, and what to check."""
     address = link.peer.addr
     match error:
         case ssl.SSLCertVerificationError():

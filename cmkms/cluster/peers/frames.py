@@ -14,7 +14,6 @@ _LENGTH: Final = struct.Struct(">I")
 
 
 def with_length(frame: bytes) -> bytes:
-    """Return the frame with its length before it."""
     return _LENGTH.pack(len(frame)) + frame
 
 
@@ -30,7 +29,6 @@ class FrameReader:
         """Number of bytes of `_stream` that were returned already."""
 
     def feed(self, data: bytes) -> None:
-        """Add received bytes."""
         if self._at < len(self._stream):
             # Appended in place, because a long frame arrives in many pieces.
             rest = self._stream if isinstance(self._stream, bytearray) else bytearray(self._stream)

@@ -65,7 +65,6 @@ class PeerJournal:
         self._bugs = RepeatFilter()
 
     def connection(self, member: str, state: str, detail: str) -> None:
-        """Log a new state of the connection to a member, or a repeated failure."""
         if state == LinkState.CONNECTED:
             if member not in self._links or self._links[member].resolve():
                 self._log.info("peer connected", peer=member, addr=detail)
@@ -83,7 +82,6 @@ class PeerJournal:
         write(f"peer {state}", peer=member, times=times, detail=detail[:MAX_DETAIL_CHARS])
 
     def stranger(self, address: str, why: str) -> None:
-        """Log a caller that is no member."""
         if times := self._strangers.should_log(why, time.monotonic()):
             self._log.warning("a stranger at the peer address", addr=address, times=times, why=why[:MAX_DETAIL_CHARS])
 

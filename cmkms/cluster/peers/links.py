@@ -44,7 +44,6 @@ class PeerLink:
 
     @property
     def id(self) -> str:
-        """The member's id."""
         return self.peer.id
 
     @property
@@ -54,7 +53,6 @@ class PeerLink:
 
     @property
     def keys(self) -> frozenset[bytes]:
-        """The identity keys that this peer may present."""
         return self.known.keys | {self.met} if self.met else self.known.keys
 
     @property
@@ -67,18 +65,15 @@ class PeerLink:
         return hashlib.sha256(key).digest() in self.known.identities
 
     def is_known_by(self, key: bytes) -> bool:
-        """Whether the peer may present this identity."""
         return key in self.keys or self.signs_by(key)
 
     def learn(self, known: KnownPeer) -> None:
-        """Update keys and addresses."""
         if known != self.known:
             self.known, self.trust = known, None
             if self.peer.addr not in known.addrs:
                 self._dial_at(known.addrs[0])
 
     def try_next_address(self) -> None:
-        """Dial the next of its addresses from now on."""
         addrs = self.known.addrs
         if len(addrs) > 1:
             self._dial_at(addrs[(addrs.index(self.peer.addr) + 1) % len(addrs)])
@@ -101,7 +96,6 @@ class PeerLink:
         self._since = time.time()
 
     def disconnected(self, why: str) -> None:
-        """Record that the session ended."""
         if self.session is not None:
             self._heard_at = self.session.heard_at
         self.session = None

@@ -57,7 +57,6 @@ class Listener:
 
     @property
     def port(self) -> int:
-        """The TCP port."""
         port: int = self.sock.getsockname()[1]
         return port
 
@@ -99,7 +98,6 @@ class Listener:
         self._callbacks.turned_away(self._unknown.pop(oldest).host, why, None)
 
     async def _admit(self, caller: _UnknownCaller) -> None:
-        """Take one caller through its handshake and hello."""
         try:
             accept_options(caller.sock)
             caller.session = await self._shake_hands(caller)

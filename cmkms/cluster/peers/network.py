@@ -137,7 +137,6 @@ class PeerNetwork:
     # ------------------------------------------------------------------------------------------- called by the replica
 
     async def start(self) -> None:
-        """Start to dial, and to listen."""
         if not self._links and self._trust_on_first_use is None:
             return  # A single replica without a consensus key cannot authenticate any caller.
         await self._listen()
@@ -191,7 +190,6 @@ class PeerNetwork:
         return [link.id for link in self._links.values() if link.session is not None and link.id not in self._announced]
 
     def lines(self) -> dict[str, str]:
-        """Return `id=address` for each other replica, by id."""
         return {link.id: f"{link.id}={link.peer.addr}" for link in self._links.values()}
 
     @property
@@ -216,7 +214,6 @@ class PeerNetwork:
     # ------------------------------------------------------------------------------------------ called by the sessions
 
     def hello(self) -> Hello:
-        """Return this replica's hello."""
         return self._handlers.hello()
 
     def recognise(self, key: bytes) -> str:
@@ -267,7 +264,6 @@ class PeerNetwork:
             session.send(self._contacts)
 
     def received(self, session: Session, message: Message) -> None:
-        """Pass a message to the replica, except for contacts."""
         if not isinstance(message, Contacts):
             self._handlers.received(session.member, message)
         elif message.known != self._announced.get(session.member):
@@ -275,19 +271,15 @@ class PeerNetwork:
             self._refresh_peers()
 
     def ignored(self, session: Session, why: str) -> None:
-        """Log a message that was ignored."""
         self._observer.connection(session.member, LinkState.MISUNDERSTOOD, why)
 
     def dropped(self, session: Session, error: Exception) -> None:
-        """Log a message that a bug dropped."""
         self._observer.bug(session.member or session.address, error)
 
     def keep_alive(self, session: Session) -> None:
-        """Send a heartbeat."""
         self.send(session.member, self._handlers.heartbeat(session.member))
 
     def ended(self, session: Session) -> None:
-        """Log the end of a session, and check whether its peer still listens."""
         link = self._links.get(session.member or session.called)
         if link is None:
             self._observer.stranger(session.address, session.why)
@@ -453,7 +445,6 @@ class PeerNetwork:
                     await self._hold_session(link)
 
     async def _hold_session(self, link: PeerLink) -> None:
-        """Dial a peer, and wait until the session ends."""
         address = str(link.peer.addr)
         session = await call(link, self._trust(link), lambda: Session(self, address, dialled=True, called=link.id))
         try:
@@ -501,7 +492,6 @@ class PeerNetwork:
     # -------------------------------------------------------------------------------------------------------- listening
 
     async def _listen(self) -> None:
-        """Listen, or log why that fails."""
         try:
             sock = await listen(self._address)
         except UnavailableError as error:

@@ -136,13 +136,11 @@ class Session(asyncio.Protocol):
     # ------------------------------------------------------------------------------------------ called by the loop
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Identify the peer after TLS, and send the hello if this side dialled."""
         # uvloop's transports are no subclass of asyncio.Transport.
         self._transport = stream = cast("asyncio.Transport", transport)
         self._guarded(self._handle, self._begin, stream)
 
     def data_received(self, data: bytes) -> None:
-        """Handle received bytes."""
         if self.why:
             return
         self._silent_ticks = 0
@@ -154,7 +152,6 @@ class Session(asyncio.Protocol):
         self._loop.call_soon(self._guarded, self.end, "it does not read what it is sent")
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The connection is closed."""
         if not self.over.done():
             self.over.set_result(None)
         self._guarded(self.end, self._why_ended(exc))
@@ -180,7 +177,6 @@ class Session(asyncio.Protocol):
             self.abort()
 
     def end_with(self, last_word: Message, why: str) -> None:
-        """End the session after a last message."""
         self.send(last_word)
         if self._finish(why) and (transport := self._transport) is not None:
             transport.close()

@@ -29,7 +29,6 @@ _OPTIONS: Final = (
 
 
 def is_loopback(host: str) -> bool:
-    """Whether this IP address is a loopback address."""
     return ipaddress.ip_address(host).is_loopback
 
 

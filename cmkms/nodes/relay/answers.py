@@ -57,7 +57,6 @@ class ValidatorKey(Struct, frozen=True):
 
     @property
     def address(self) -> bytes:
-        """The validator's address."""
         return bytes.fromhex(address_of(self.pub_key))
 
     @property
@@ -109,7 +108,6 @@ def read_answer(request: Request, message: bytes, key: ValidatorKey) -> bytes | 
 
 
 def encode_refusal(request: Request, refusal: Refusal) -> bytes:
-    """Encode an error for the node."""
     return encode_error_response(KINDS[type(request)], ERROR_CODE, refusal.description)
 
 

@@ -200,12 +200,10 @@ class Dispatcher:
             self._ping(connection)
 
     def left(self, connection: ReplicaConnection) -> None:
-        """A replica disconnected."""
         if self._connections.pop(connection, None) is not None and self._question is not None:
             self._ask_all(self._question)
 
     def heard(self, connection: ReplicaConnection, message: bytes) -> None:
-        """Handle a replica's answer; disconnect it if the answer is invalid."""
         pending = self._connections.get(connection)
         if pending is None:
             return
@@ -266,7 +264,6 @@ class Dispatcher:
             self._ping(connection)
 
     def hang_up(self, why: str) -> None:
-        """Disconnect every replica, because the node is gone."""
         for connection in tuple(self._connections):
             self._hang_up(connection, why)
 
@@ -342,7 +339,6 @@ class Dispatcher:
             connection.send(encode_request(PingRequest(self.order[0], self._shown)))
 
     def _is_stuck(self, connection: ReplicaConnection) -> bool:
-        """Whether a replica owes an answer for too long."""
         oldest = next(iter(self._connections.get(connection, ())), None)
         if oldest is None:
             return False

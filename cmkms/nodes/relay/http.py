@@ -13,7 +13,6 @@ from cmkms.nodes.relay.reporting import RelayMonitor
 
 
 def make_server(address: HostPort, monitor: RelayMonitor) -> HttpServer:
-    """Make the server of health, status and metrics for this address."""
 
     def readyz(_request: Request) -> Response:
         obstacles = monitor.obstacles()

@@ -53,11 +53,9 @@ class ReplicaListener:
 
     @property
     def is_open(self) -> bool:
-        """Whether it listens."""
         return self._server is not None
 
     async def open(self, listening: socket.socket) -> None:
-        """Accept connections on this listening socket."""
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(lambda: ReplicaLine(self), sock=listening)
 
@@ -82,7 +80,6 @@ class ReplicaListener:
             line.hang_up("the node is gone")
 
     def called(self, line: ReplicaLine) -> None:
-        """A caller connected."""
         if len(self._unknown) >= MAX_UNKNOWN_CALLERS:
             next(iter(self._unknown)).hang_up(f"more than {MAX_UNKNOWN_CALLERS} connections without an identity")
         self._unknown[line] = None
@@ -90,13 +87,11 @@ class ReplicaListener:
             line.begin()
 
     def known(self, line: ReplicaLine) -> None:
-        """A caller authenticated itself as a replica."""
         self._unknown.pop(line, None)
         self.monitor.joined(line.name)
         self.dispatcher.joined(line)
 
     def disconnected(self, line: ReplicaLine) -> None:
-        """A connection ended."""
         self._unknown.pop(line, None)
         self.dispatcher.left(line)
 
@@ -128,18 +123,15 @@ class ReplicaLine(asyncio.Protocol):
         run_callback(self._listener.fatal, self._receive, data)
 
     def pause_writing(self) -> None:
-        """End the connection of a replica that does not read its requests."""
         self.hang_up("it does not read its requests")
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - why does not matter: it will call again
-        """Drop the connection."""
         self._stop_waiting()
         run_callback(self._listener.fatal, self._listener.disconnected, self)
 
     # ----------------------------------------------------------------------------------------- called by the dispatcher
 
     def begin(self) -> None:
-        """Start the handshake."""
         if self._has_begun or self._transport is None:
             return
         self._has_begun = True
@@ -148,12 +140,10 @@ class ReplicaLine(asyncio.Protocol):
         self._timeout = asyncio.get_running_loop().call_later(HANDSHAKE_SECONDS, self.hang_up, why)
 
     def send(self, message: bytes) -> None:
-        """See `ReplicaConnection.send`."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(self._secret.seal(delimit(message)))
 
     def hang_up(self, why: str) -> None:
-        """See `ReplicaConnection.hang_up`."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.abort()
             self._listener.monitor.hung_up(self.name or str(self._transport.get_extra_info("peername", ("?",))[0]), why)

@@ -45,7 +45,6 @@ class Relay:
     def __init__(
         self, config: RelayConfig, identity: Identity, log: Log, fatal: Callable[[BaseException], None]
     ) -> None:
-        """`fatal` ends the process because of a bug."""
         loop = asyncio.get_running_loop()
         self._listen_at = config.listen
         self._log = log
@@ -69,7 +68,6 @@ class Relay:
         self._link = Link(config.node, RelayCaller("", self, identity.seed, identity, fatal, self._dispatcher))
 
     async def run(self) -> None:
-        """Answer the node until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 for job in (
@@ -86,7 +84,6 @@ class Relay:
             self._listener.close()
 
     def connection(self, event: ConnectionEvent) -> None:
-        """See `ConnectionObserver.connection`."""
         self.monitor.connection(event)
         self._node = event.state
         if event.state == "connected":
@@ -154,7 +151,6 @@ class RelayCaller(Caller, frozen=True):
     dispatcher: Dispatcher
 
     def connect(self, address: ValidatorAddress, changed: Changed) -> NodeConnection:
-        """See `Caller.connect`."""
         return RelayedConnection(address, self, changed)
 
 

@@ -64,7 +64,6 @@ class RelayMonitor:
     # ----------------------------------------------------------------------------------------------------------- events
 
     def answered(self, replica: str, seconds: float) -> None:
-        """See `DispatchObserver.answered`."""
         self._requests.labels("signed").inc()
         self._answers.labels(replica).inc()
         self._seconds.observe(seconds)
@@ -76,18 +75,15 @@ class RelayMonitor:
             self._log.warning("late answer", replica=replica, seconds=round(seconds, 3))
 
     def refused(self, replica: str, why: str) -> None:
-        """See `DispatchObserver.refused`."""
         self._refusals.labels(replica).inc()
         if times := self._troubles["refusals"].should_log((replica, why), time.monotonic()):
             self._log.warning("replica refused a request", replica=replica, reason=why[:_MAX_SHOWN], times=times)
 
     def passed(self, why: str) -> None:
-        """See `DispatchObserver.passed`."""
         self._requests.labels("refused").inc()
         self._log.warning("no signature for the node", reason=why[:_MAX_SHOWN])
 
     def connection(self, event: ConnectionEvent) -> None:
-        """Log and store a new state of the node's connection."""
         if event.state != self._state:
             self._state, self._since = event.state, time.time()
         self._detail = event.detail
@@ -100,7 +96,6 @@ class RelayMonitor:
             self._log.info("node connected", addr=self._node)
 
     def joined(self, replica: str) -> None:
-        """Log that a replica connected."""
         if self._troubles[replica].should_log("connected", time.monotonic()):
             self._log.info("replica connected", replica=replica)
 
@@ -112,7 +107,6 @@ class RelayMonitor:
     # ---------------------------------------------------------------------------------------------------------- reports
 
     def obstacles(self) -> list[str]:
-        """Return what keeps the relay from answering its node."""
         found: list[str] = []
         if self._state != "connected":
             found.append(f"the node at {self._node}: {self._detail or 'no request yet'}")

@@ -25,7 +25,6 @@ UNKNOWN_BEFORE: Final = "is nothing that this release does"
 
 
 def encode_line(fields: Fields) -> bytes:
-    """Return the line for an object."""
     return json.dumps(fields).encode() + b"\n"
 
 

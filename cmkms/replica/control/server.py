@@ -53,7 +53,6 @@ class ControlServer:
             raise
 
     async def stop(self) -> None:
-        """Stop listening."""
         if self._server is not None:
             self._server.close()
         with contextlib.suppress(OSError):
@@ -81,6 +80,5 @@ class ControlServer:
 
 
 def _is_owner(sock: socket.socket) -> bool:
-    """Whether the other side runs as the user who owns this process, or as root."""
     _, uid, _ = _UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
     return uid in {0, os.geteuid()}

@@ -20,7 +20,6 @@ from cmkms.replica.rotated_keys import retired_addresses
 
 
 def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
-    """Check what a running replica reports."""
     said, lacking = headline(status), {line for chain in status.chains for line in chain.lacking}
     verdict = f"{said.verdict.lower()} {said.count}".strip()
     yield Finding(said.tone, "signing", ", ".join(filter(None, (verdict, said.prospects))))
@@ -40,7 +39,6 @@ def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
 
 
 def diagnose_guard(loaded: LoadedChain) -> Finding:
-    """Look at a guard on disk."""
     report = inspect_guard(loaded.files)
     if not report.problems:
         return Finding("good", report.chain_id, "its guard is ready")
@@ -54,7 +52,6 @@ def diagnose_guard(loaded: LoadedChain) -> Finding:
 
 
 def _peer(peer: PeerStatus, notes: str) -> Finding:
-    """Look at another replica."""
     if not peer.connected:
         return Finding("bad", peer.id, peer.absence)
     return Finding("doubt" if notes else "good", peer.id, notes or f"connected, cmkms {peer.release}")
@@ -104,7 +101,6 @@ def diagnose_witnesses(chain: LoadedChain) -> Finding:
 
 
 def _in_set(node: NodeRpc, keys: list[LoadedChain]) -> Finding:
-    """Look for one of the validator's keys on this chain."""
     powers = node.powers()
     chain = next((chain for chain in keys if chain.key.address.upper() in powers), keys[0])
     address, power = chain.key.address, powers.get(chain.key.address.upper())

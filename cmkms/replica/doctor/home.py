@@ -31,7 +31,6 @@ def check_home(config: NodeConfig) -> list[str]:
 
 
 def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
-    """Look at what every chain needs of this home."""
     home = config.home
     checks: list[Callable[[], None]] = [
         lambda: check_private_dir(home.path),

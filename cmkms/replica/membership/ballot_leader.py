@@ -147,7 +147,6 @@ class Election:
             self.why = str(error)
 
     def _goes_on(self, ballot: _Ballot, now: float) -> bool:
-        """Return whether the ballot that this replica leads may still succeed."""
         members, waited = self._roster.members, min(now - self._begun_at, _LONGEST_WAIT)
         # A turn lasts about as long as all earlier turns together, divided by the number of members.
         patience = max(_BALLOT * self._info.ttl_seconds, waited / len(members) / 2)

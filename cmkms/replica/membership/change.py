@@ -85,7 +85,6 @@ class RosterChange:
 
     @property
     def under_way(self) -> bool:
-        """Whether an election about an approved change is running."""
         return isinstance(self._state, Election)
 
     @property
@@ -106,7 +105,6 @@ class RosterChange:
         return ""
 
     def take_back(self) -> None:
-        """Withdraw the approval of this replica's operator."""
         self.approvals.take_back()
         self._send_news()
         self.step()
@@ -114,12 +112,10 @@ class RosterChange:
     # ------------------------------------------------------------------------------------------------------ by the link
 
     def peer_up(self, member: str) -> None:
-        """A replica is connected: send it the own statements."""
         self._heard.pop(member, None)
         self._send(member, self.approvals.news)
 
     def peer_down(self, member: str) -> None:
-        """A replica is disconnected."""
         self._heard.pop(member, None)
 
     def is_followed_by(self, member: str, roster: Roster) -> bool:
@@ -153,7 +149,6 @@ class RosterChange:
         self.step()
 
     def step(self) -> None:
-        """Continue if there is anything to decide."""
         roster, state = self._chain.roster, self._state
         if roster is None:
             return
@@ -167,7 +162,6 @@ class RosterChange:
             self._election(roster).step(None if isinstance(plan, str) else plan, {*self._heard, self._info.me})
 
     def _election(self, roster: Roster) -> Election:
-        """Return the running election, or start one."""
         if isinstance(self._state, str):
             services = self._environment
             self._state = Election(

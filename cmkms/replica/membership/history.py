@@ -43,7 +43,6 @@ class KeptRoster(Struct, frozen=True):
 
     @property
     def origin(self) -> str:
-        """Return how this member list was made, for people."""
         if self.elected is None:
             known = {0: "in place of a guard that was lost", 1: "the first members"}
             return known.get(self.roster.number, "this home does not keep who approved it")

@@ -73,7 +73,6 @@ class Approvals:
         return max(said, key=lambda approval: (by[approval.change], approval.at, repr(approval)), default=None)
 
     def approved_by(self, wanted: Approval) -> list[str]:
-        """Return the members where this change was approved."""
         roster = self._chain.roster
         said = {} if roster is None else self._said(roster)
         return [member for member, approval in said.items() if approval.change == wanted.change]
@@ -88,7 +87,6 @@ class Approvals:
         return roster.needed if roster.epoch or _are_members(machines, roster) else sharing.listed.threshold(count)
 
     def needed_approvals(self, roster: Roster, machines: tuple[Machine, ...], needed: int, *, lowers: bool) -> int:
-        """Return on how many members this change has to be approved."""
         return approvals_needed(roster, machines, needed, lowers=lowers, in_shares=self._chain.sharing is not None)
 
     def approvals_required_at(self, roster: Roster, machines: tuple[Machine, ...], needed: int, *, lowers: bool) -> int:
@@ -115,7 +113,6 @@ class Approvals:
     # ---------------------------------------------------------------------------------------------------------- hearing
 
     def approve(self, roster: Roster, machines: tuple[Machine, ...], needed: int, lowers_to: HRS | None) -> None:
-        """Approve a change for this replica's operator."""
         guard = self._chain.guard
         stand = None if guard.record is None else guard.record.hrs
         before = self._said(roster).get(self._info.me)
@@ -124,7 +121,6 @@ class Approvals:
         self._signed[self._info.identity] = self._sign(approval)
 
     def take_back(self) -> None:
-        """Withdraw the approval."""
         self._signed.pop(self._info.identity, None)
 
     def clear(self) -> None:
@@ -227,7 +223,6 @@ class Approvals:
         return joins.member
 
     def seen(self, member: str) -> ObservedGuard | None:
-        """Return what is known about a replica's guard."""
         return self._chain.own_guard if member == self._info.me else self._chain.heard.get(member)
 
     def _too_few(self, roster: Roster, plan: Plan) -> str:

@@ -79,7 +79,6 @@ class DealingPlan(Struct, frozen=True):
 
     @property
     def parties(self) -> tuple[str, ...]:
-        """The members and dealers."""
         return tuple(sorted({*(member.id for member in self.members), *(dealer.id for dealer in self.dealers)}))
 
     @property
@@ -89,7 +88,6 @@ class DealingPlan(Struct, frozen=True):
 
 
 def _check_plan(plan: DealingPlan) -> None:
-    """Raise ValueError for an impossible plan."""
     members, dealers = {member.id for member in plan.members}, {dealer.id for dealer in plan.dealers}
     receiving = {member.index for member in plan.members} - {0}
     dealing = {dealer.index for dealer in plan.dealers} - {0} if plan.group_key else dealers
@@ -103,7 +101,6 @@ PLAN: Final = Record(DealingPlan, _check_plan)
 
 
 def plan_first(context: bytes, since: int, members: Sequence[str], threshold: int) -> DealingPlan:
-    """Return the plan for a new key, dealt by all members."""
     ids = sorted(members)
     receivers = tuple(Receiver(member, index) for index, member in enumerate(ids, 1))
     dealers = tuple(Dealer(member_id, 0, b"") for member_id in ids)
@@ -229,13 +226,11 @@ class DealingSession:
 
     @property
     def missing(self) -> list[str]:
-        """The replicas whose messages are missing."""
         boxes = {*self._index} - {*self._boxes} if self._coefficients else set[str]()
         deals = {*self._dealers} - {*self._deals} if self._me in self._index else set[str]()
         return sorted(boxes or deals or {*self._index} - {*self._dealt})
 
     def receive(self, sender: str, data: bytes) -> None:
-        """Handle a message of this replica. `outbox` and `outcome` contain the result."""
         if sender not in self._parties or self.outcome is not None:
             return
         try:

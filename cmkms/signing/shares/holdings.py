@@ -65,7 +65,6 @@ class Holdings:
 
     @property
     def connected(self) -> list[str]:
-        """This replica and all that have reported, in order."""
         return sorted({self._me, *self.reported})
 
     def of(self, member: str) -> tuple[StoredEpoch, ...]:
@@ -77,7 +76,6 @@ class Holdings:
         return member in epoch.holders and any(held.id == epoch.id for held in self.of(member))
 
     def having(self, epoch: Epoch) -> list[str]:
-        """Return the connected replicas with a share of this epoch."""
         return [member for member in self.connected if self.has(member, epoch)]
 
     def is_complete(self, epoch: Epoch) -> bool:
@@ -200,7 +198,6 @@ class Holdings:
 
     @property
     def outdated(self) -> tuple[Epoch, ...]:
-        """The epochs to delete here."""
         epochs, guards = self._store.epochs, {*self.guards}
         if self._me in guards:
             return tuple(epoch for epoch in self.replaced if epoch is not self.kept)
@@ -212,7 +209,6 @@ class Holdings:
         return epochs if gone_on and len(guards) > max(liars, needed) else ()
 
     def to_announce(self, current: Epoch | None) -> tuple[StoredEpoch, ...]:
-        """Return the announcement: the current epoch and the newest others."""
         beside = [epoch for epoch in self._store.epochs if epoch is not current]
         used = () if current is None else (current,)
         return self._held((*beside[len(used) - MOST_TOLD :], *used))

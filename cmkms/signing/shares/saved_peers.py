@@ -32,7 +32,6 @@ class SavedPeers:
         self._store = store
 
     def change(self, typed: Mapping[str, bytes]) -> None:
-        """Replace the list."""
         self.typed, self.members = typed, tuple(sorted(typed))
 
     @property
@@ -45,12 +44,10 @@ class SavedPeers:
         return self.typed.get(member, b"")
 
     def threshold(self, count: int) -> int:
-        """Return the threshold for so many replicas."""
         wanted = self._store.marker.threshold
         return wanted if count // 2 < wanted <= count else usual_threshold(count)
 
     def is_typed(self, machines: Mapping[str, bytes], needed: int) -> bool:
-        """Return whether the list has exactly these machines and this threshold."""
         return {**self.typed} == {**machines} and self.threshold(len(machines)) == needed
 
     def unfit(self, members: tuple[str, ...]) -> str:

@@ -117,11 +117,9 @@ class Sharing(Dealing):
 
     @property
     def is_whole(self) -> bool:
-        """Whether every replica has the whole key."""
         return self.current is not None and self.current.number == 0
 
     def get(self, number: int) -> Epoch | None:
-        """See `Epochs.get`."""
         return next(
             (epoch for epoch in self._store.epochs if epoch.number == number and self._held.serves(epoch)), None
         )
@@ -140,13 +138,11 @@ class Sharing(Dealing):
         return dealt[0] if dealt else self.listed.threshold(len(members))
 
     def doubt(self, number: int) -> None:
-        """See `Epochs.doubt`."""
         self._held.doubt(number)
         self.current = self._held.current
 
     @property
     def under_way(self) -> bool:
-        """Whether a session is running."""
         return self._session is not None and self._session.outcome is None
 
     def lacks(self, member: str) -> bool:
@@ -212,7 +208,6 @@ class Sharing(Dealing):
             self._flush()
 
     def peer_down(self, member: str) -> None:
-        """A replica is disconnected."""
         self._connected.pop(member, None)
         for known in (self._held.reported, self._keys, self.listed.lists, self.listed.numbers):
             known.pop(member, None)
@@ -454,7 +449,6 @@ class Sharing(Dealing):
         self._flush()
 
     def _flush(self) -> None:
-        """Send new messages, and finish the session if it is over."""
         session = self._session
         if session is None:
             return
@@ -473,7 +467,6 @@ class Sharing(Dealing):
             self._finish(session.outcome)
 
     def _report_dealing(self, plan: DealingPlan) -> None:
-        """Log who gets shares, and who ordered that."""
         who, _, why = self._started_by
         asked = f"{who}, {why}"
         holders, now = ", ".join(member.id for member in plan.members), self._ports.clock()

@@ -132,7 +132,6 @@ class ShareStore:
         remove_durably(probe)
 
     def stage(self, epoch: Epoch) -> None:
-        """Store a new epoch beside the old ones."""
         make_private_dir(self._folder)
         path = self._folder / f"share-{epoch.number}{_STAGED}"
         content = encode_epoch(epoch)
@@ -198,7 +197,6 @@ class ShareStore:
                 remove_durably(path)
 
     def sealed(self) -> list[bytes]:
-        """Return all stored shares of other replicas."""
         return [read_secret(path, _MAX_FILE_BYTES) for path in sorted(self._folder.glob(f"{_SEALED}*"))]
 
     def look_for_key(self) -> bool:
@@ -209,7 +207,6 @@ class ShareStore:
         return bool(self.marker.key)
 
     def mark(self, marker: KeyMarker) -> None:
-        """Write the marker."""
         write_key_marker(self._home, self._chain_id, marker)
         self.marker = marker
 
