@@ -17,21 +17,21 @@ from cmkms.core.limits import explain_limit
 OTHER_KEY: Final = (
     "another consensus key, or none: compare `cmkms key show` there and here (an older release needs a fingerprint)"
 )
-"""Shown if no authority of this replica has certified the peer's identity."""
+"""Shown if no consensus key of this replica has certified the peer's identity."""
 
 
-_Made = TypeVar("_Made", bound=asyncio.Protocol)
+_Protocol = TypeVar("_Protocol", bound=asyncio.Protocol)
 
 
-async def call(link: PeerLink, trust: ssl.SSLContext, session: Callable[[], _Made]) -> _Made:
-    """Dial a peer and return the new session. Raises OSError (ssl.SSLError included)."""
-    sock = await link.host.dial(lambda host: dial(host, link.peer.addr.port))
+async def connect_tls(link: PeerLink, context: ssl.SSLContext, make_protocol: Callable[[], _Protocol]) -> _Protocol:
+    """Dial a peer and return the protocol of the new connection. Raises OSError (ssl.SSLError included)."""
+    sock = await dial(link.host, link.peer.addr.port)
     try:
         async with asyncio.timeout(HANDSHAKE_SECONDS):
-            _, made = await asyncio.get_running_loop().create_connection(
-                session,
+            _, protocol = await asyncio.get_running_loop().create_connection(
+                make_protocol,
                 sock=sock,
-                ssl=trust,
+                ssl=context,
                 server_hostname="",
                 ssl_handshake_timeout=LOOP_HANDSHAKE_SECONDS,
                 ssl_shutdown_timeout=SHUTDOWN_SECONDS,
@@ -39,7 +39,7 @@ async def call(link: PeerLink, trust: ssl.SSLContext, session: Callable[[], _Mad
     except BaseException:
         sock.close()
         raise
-    return made
+    return protocol
 
 
 async def present_certificate(link: PeerLink, credentials: Credentials) -> None:
@@ -48,7 +48,7 @@ async def present_certificate(link: PeerLink, credentials: Credentials) -> None:
     Otherwise the peer could not report to its operator that the consensus keys differ.
     """
     with contextlib.suppress(OSError, UnicodeError):
-        await call(link, credentials.showing(), _HangUp)
+        await connect_tls(link, credentials.trusting_any(), _HangUp)
 
 
 class _HangUp(asyncio.Protocol):
@@ -59,7 +59,7 @@ class _HangUp(asyncio.Protocol):
 async def is_listening(link: PeerLink) -> bool | None:
     """Return whether a peer's port is open; None if that is unknown."""
     try:
-        sock = await link.host.dial(lambda host: dial(host, link.peer.addr.port))
+        sock = await dial(link.host, link.peer.addr.port)
     except ConnectionRefusedError:
         return False
     except (OSError, UnicodeError):
@@ -68,7 +68,7 @@ async def is_listening(link: PeerLink) -> bool | None:
     return True
 
 
-def dial_trouble(error: OSError | UnicodeError, link: PeerLink) -> str:
+def explain_dial_error(error: OSError | UnicodeError, link: PeerLink) -> str:
     address = link.peer.addr
     match error:
         case ssl.SSLCertVerificationError():

@@ -20,38 +20,38 @@ def with_length(frame: bytes) -> bytes:
 class FrameReader:
     """Splits a stream into frames. `limit`, in bytes, may change between two frames."""
 
-    __slots__ = ("_at", "_stream", "limit")
+    __slots__ = ("_offset", "_stream", "limit")
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self._stream: bytes | bytearray = b""
-        self._at = 0
+        self._offset = 0
         """Number of bytes of `_stream` that were returned already."""
 
     def feed(self, data: bytes) -> None:
-        if self._at < len(self._stream):
+        if self._offset < len(self._stream):
             # Appended in place, because a long frame arrives in many pieces.
             rest = self._stream if isinstance(self._stream, bytearray) else bytearray(self._stream)
-            del rest[: self._at]
+            del rest[: self._offset]
             rest += data
             self._stream = rest
         else:
             self._stream = data
-        self._at = 0
+        self._offset = 0
 
     def next_frame(self) -> bytes | None:
         """Return the next frame, or None while it is incomplete.
 
         Raises PeerProtocolError if a frame is empty or too long: the stream is unreadable from there on.
         """
-        stream, begins = self._stream, self._at + _LENGTH.size
-        if begins > len(stream):
+        stream, start = self._stream, self._offset + _LENGTH.size
+        if start > len(stream):
             return None
-        (length,) = _LENGTH.unpack_from(stream, self._at)
+        (length,) = _LENGTH.unpack_from(stream, self._offset)
         if not 0 < length <= self.limit:
             raise PeerProtocolError(f"a frame of {length} bytes was announced; 1 to {self.limit} are accepted")
-        ends = begins + length
-        if ends > len(stream):
+        end = start + length
+        if end > len(stream):
             return None
-        self._at = ends
-        return bytes(stream[begins:ends])
+        self._offset = end
+        return bytes(stream[start:end])

@@ -6,13 +6,8 @@ one chain does not matter here. Both operators read the reason, so it names both
 
 from __future__ import annotations
 
-from typing import Final
-
 from cmkms.cluster.peers.messages import Hello
 from cmkms.core.guard.status import GuardPhase
-
-OLDEST_VERSION: Final = 1
-NEWEST_VERSION: Final = 1
 
 
 def version_objection(ours: Hello, versions: tuple[int, int], member: str) -> str:
@@ -42,8 +37,8 @@ def _id_objection(ours: Hello, theirs: Hello, member: str) -> str:
     if named == ours.member_id:
         return f"the replica with the identity of {member} calls itself {named}, which is this replica's own id"
     if named not in {member.id for member in ours.members}:
-        known = ", ".join(member.id for member in ours.members)
-        return f"the replica with the identity of {member} calls itself {named!r}; {ours.member_id} knows {known}"
+        listed = ", ".join(member.id for member in ours.members)
+        return f"the replica with the identity of {member} calls itself {named!r}; {ours.member_id} knows {listed}"
     return (
         f"the replica with the identity of {member} calls itself {named}: ids or fingerprints are mixed up in a peer "
         f"list, or a home was copied"

@@ -36,17 +36,17 @@ class KnownPeer(Struct, frozen=True):
 def known_peers(
     own: Iterable[Peer],
     signing: Mapping[str, frozenset[bytes]],
-    reported: Iterable[Contact],
+    announced: Iterable[Contact],
     removed: Container[str] = (),
     *,
     all_typed: bool = False,
 ) -> dict[str, KnownPeer]:
     """Return all replicas by id, this one included.
 
-    `signing`: the identities of the members of rosters; `reported`: announcements, the most trusted first; `all_typed`:
-    announcements add no replica.
+    `signing`: the identities of the members of rosters; `announced`: the most trusted first; `all_typed`: announcements
+    add no replica.
     """
-    known = {
+    peers = {
         peer.id: KnownPeer(
             peer.id,
             (peer.addr,),
@@ -56,15 +56,15 @@ def known_peers(
         )
         for peer in own
     }
-    for contact in reported:
+    for contact in announced:
         identities, addr = signing.get(contact.id, frozenset()), HostPort(contact.host, contact.port)
-        before = known.get(contact.id, KnownPeer(contact.id, (), frozenset(), identities))
-        is_member = contact.key in before.keys or hashlib.sha256(contact.key).digest() in identities
-        joins = not (all_typed or contact.id in known or contact.id in removed or identities)
-        has_another_id = any(contact.key in other.keys for other in known.values() if other.id != contact.id)
-        is_one_too_many = contact.id not in known and len(known) >= MAX_MEMBERS
+        peer = peers.get(contact.id, KnownPeer(contact.id, (), frozenset(), identities))
+        is_member = contact.key in peer.keys or hashlib.sha256(contact.key).digest() in identities
+        joins = not (all_typed or contact.id in peers or contact.id in removed or identities)
+        has_another_id = any(contact.key in other.keys for other in peers.values() if other.id != contact.id)
+        is_one_too_many = contact.id not in peers and len(peers) >= MAX_MEMBERS
         if has_another_id or is_one_too_many or not (is_member or joins):
             continue
-        addrs = before.addrs if addr in before.addrs else (*before.addrs, addr)
-        known[contact.id] = KnownPeer(contact.id, addrs, before.keys | {contact.key}, identities, pinned=before.pinned)
-    return known
+        addrs = peer.addrs if addr in peer.addrs else (*peer.addrs, addr)
+        peers[contact.id] = KnownPeer(contact.id, addrs, peer.keys | {contact.key}, identities, pinned=peer.pinned)
+    return peers

@@ -17,7 +17,7 @@ from cmkms.common.tcp import Host
 from cmkms.config.model import HostPort, Peer
 
 MAX_SUPERSEDED: Final = 64
-"""Boot nonces of earlier processes. A duplicate speaks within a second after it was replaced, not after 64 restarts."""
+"""Boot nonces of earlier processes. A duplicate connects within a second of its replacement, not after 64 restarts."""
 
 
 class PeerLink:
@@ -25,9 +25,9 @@ class PeerLink:
 
     def __init__(self, peer: Peer, *, dials: bool) -> None:
         self.dials = dials
-        self.met: bytes | None = None
-        """The key of its first hello, which the consensus key had certified."""
-        self.trust: ssl.SSLContext | None = None
+        self.first_use_key: bytes | None = None
+        """The key of its first hello, which the consensus key had certified (`trust_on_first_use.py`)."""
+        self.tls_context: ssl.SSLContext | None = None
         """Cached for dialling, because it takes a millisecond to make."""
         self.session: Session | None = None
         self.detail = "never connected"
@@ -37,7 +37,7 @@ class PeerLink:
         self.peer = peer
         self.known = known_peers((peer,), {}, ())[peer.id]
         self._since = time.time()
-        self._heard_at: float | None = None
+        self._received_at: float | None = None
         self._release = ""
         self._boot = b""
         self._superseded: deque[bytes] = deque(maxlen=MAX_SUPERSEDED)
@@ -53,23 +53,25 @@ class PeerLink:
 
     @property
     def keys(self) -> frozenset[bytes]:
-        return self.known.keys | {self.met} if self.met else self.known.keys
+        return self.known.keys | {self.first_use_key} if self.first_use_key else self.known.keys
 
     @property
-    def proven(self) -> bytes | None:
+    def verified_key(self) -> bytes | None:
         """The key of its session, or else the one in the roster; None if there is neither."""
-        return self.session.key if self.session is not None else next(filter(self.signs_by, sorted(self.keys)), None)
+        return (
+            self.session.key if self.session is not None else next(filter(self.is_in_roster, sorted(self.keys)), None)
+        )
 
-    def signs_by(self, key: bytes) -> bool:
+    def is_in_roster(self, key: bytes) -> bool:
         """Whether a roster in force names this identity for the peer."""
         return hashlib.sha256(key).digest() in self.known.identities
 
     def is_known_by(self, key: bytes) -> bool:
-        return key in self.keys or self.signs_by(key)
+        return key in self.keys or self.is_in_roster(key)
 
-    def learn(self, known: KnownPeer) -> None:
+    def update(self, known: KnownPeer) -> None:
         if known != self.known:
-            self.known, self.trust = known, None
+            self.known, self.tls_context = known, None
             if self.peer.addr not in known.addrs:
                 self._dial_at(known.addrs[0])
 
@@ -97,20 +99,20 @@ class PeerLink:
 
     def disconnected(self, why: str) -> None:
         if self.session is not None:
-            self._heard_at = self.session.heard_at
+            self._received_at = self.session.received_at
         self.session = None
         self.detail = why
         self._since = time.time()
 
     def status(self, now: float) -> PeerLinkStatus:
         """Return the status; `now` is the loop's time."""
-        heard_at = self._heard_at if self.session is None else self.session.heard_at
+        received_at = self._received_at if self.session is None else self.session.received_at
         return PeerLinkStatus(
             id=self.id,
             address=str(self.peer.addr),
             connected=self.session is not None,
             since=self._since,
-            last_seen=None if heard_at is None else max(0.0, now - heard_at),
+            last_seen=None if received_at is None else max(0.0, now - received_at),
             detail=self.detail,
             release=self._release,
             turns_away=self.turns_away,

@@ -8,21 +8,22 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import ipaddress
 import random
 import ssl
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, Protocol
 
-from cmkms.cluster.peers.dialling import OTHER_KEY, call, dial_trouble, is_listening, present_certificate
+from cmkms.cluster.peers.dialling import OTHER_KEY, connect_tls, explain_dial_error, is_listening, present_certificate
 from cmkms.cluster.peers.frames import with_length
 from cmkms.cluster.peers.known_peers import known_peers
 from cmkms.cluster.peers.link_status import LinkState, PeerJournal, PeerLinkStatus
 from cmkms.cluster.peers.links import PeerLink
-from cmkms.cluster.peers.listener import Listener, ListenerCallbacks
+from cmkms.cluster.peers.listener import Listener
 from cmkms.cluster.peers.messages import MAX_MEMBERS, Contact, Contacts, Goodbye, Hello, Message, encode
 from cmkms.cluster.peers.session import Session
-from cmkms.cluster.peers.sockets import is_loopback
 from cmkms.cluster.peers.tls import Credentials
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.common.tcp import listen, why_only_here
@@ -67,7 +68,7 @@ class PeerHandlers(Protocol):
         """Return what this member receives when there is no news."""
 
     def twin(self, member: str, boot: bytes) -> Iterable[Message]:
-        """A replaced process of this member speaks again, so two processes have its identity.
+        """A replaced process of this member connects again, so two processes have its identity.
 
         Returns messages for it before it is refused; none while it is not certain that both are running.
         """
@@ -86,50 +87,49 @@ class PeerNetwork:
         listen: HostPort,
         boot: bytes,
         handlers: PeerHandlers,
-        observer: PeerJournal,
+        journal: PeerJournal,
         fatal: Callable[[BaseException], None],
-        introductions: TrustOnFirstUse | None = None,
+        identity_store: TrustOnFirstUse | None = None,
         removed: frozenset[str] = frozenset(),
         all_typed: Callable[[], bool] = lambda: False,
     ) -> None:
         """`peers` may include this replica. `boot`: 16 random bytes. `removed`: ids that an operator has removed here.
 
-        `introductions`: for members without a fingerprint. `all_typed`: whether an operator lists each new machine
-        here. Raises OperatorError if a file of `introductions` is damaged.
+        `identity_store`: for members without a fingerprint. `all_typed`: whether an operator lists each new machine
+        here. Raises OperatorError if a file of `identity_store` is damaged.
         """
         self._me = me
         self._own_key = identity.public_key
         self._address = listen
         self._boot = boot
         self._handlers = handlers
-        self._observer = observer
-        self._credentials = Credentials(identity, introductions.authorities if introductions else ())
+        self.journal = journal
+        self._credentials = Credentials(identity, identity_store.authorities if identity_store else ())
         self._own, self._removed, self._all_typed = peers, removed, all_typed
         self._links = {peer.id: PeerLink(peer, dials=me < peer.id) for peer in peers if peer.id != me}
         self._signing: Mapping[str, frozenset[bytes]] = {}
         """The identities of the members of rosters in force, by id."""
-        self._identity_store = introductions
-        self._announced = {} if introductions is None else {"": introductions.contacts.known}
+        self._identity_store = identity_store
+        self._announced = {} if identity_store is None else {"": identity_store.contacts.known}
         """The contacts that each peer has announced, and, by "", those of the last run."""
         self._contacts = Contacts(())
         unpinned = [link for link in self._links.values() if not link.pinned]
         is_open = unpinned or not self._links
-        self._trust_on_first_use = introductions if is_open and introductions and introductions.authorities else None
+        self._trust_on_first_use = identity_store if is_open and identity_store and identity_store.authorities else None
         """None if every peer needs a fingerprint."""
-        if introductions is not None:
+        if identity_store is not None:
             for link in unpinned:
                 # Also while the consensus key is in a device, or not loaded yet.
-                link.met = introductions.known(link.id)
+                link.first_use_key = identity_store.known(link.id)
         self._accept_context: ssl.SSLContext | None = None
         self._listener: Listener | None = None
         self._listen_error = ""
         """Why this replica does not listen."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._started = self._stopping = False
-        self._skipped = 0
         # The last message, encoded once for several members.
-        self._written: Message | None = None
-        self._framed = b""
+        self._encoded_message: Message | None = None
+        self._encoded_frame = b""
         # Only spreads redials.
         self._random = random.Random()  # noqa: S311
         self.fatal = fatal
@@ -147,7 +147,7 @@ class PeerNetwork:
             self._dial_forever(link)
 
     async def stop(self) -> None:
-        """Say goodbye and close everything, within 0.2 s."""
+        """Send a Goodbye and close everything, within 0.2 s."""
         self._stopping = True
         # The port first: peers check it when their session ends.
         if self._listener is not None:
@@ -174,10 +174,10 @@ class PeerNetwork:
         link = self._links.get(member)
         if link is None or link.session is None:
             return False
-        if message is not self._written:
-            self._framed = with_length(encode(message))
-            self._written = message
-        return link.session.write(self._framed)
+        if message is not self._encoded_message:
+            self._encoded_frame = with_length(encode(message))
+            self._encoded_message = message
+        return link.session.write(self._encoded_frame)
 
     def statuses(self) -> tuple[PeerLinkStatus, ...]:
         """Return the state of each connection, in the order of the peer list."""
@@ -193,16 +193,6 @@ class PeerNetwork:
         return {link.id: f"{link.id}={link.peer.addr}" for link in self._links.values()}
 
     @property
-    def skipped(self) -> int:
-        """Number of unknown optional messages received."""
-        return self._skipped + sum(link.session.skipped for link in self._links.values() if link.session is not None)
-
-    @property
-    def port(self) -> int:
-        """The TCP port; 0 before `start`."""
-        return 0 if self._listener is None else self._listener.port
-
-    @property
     def trouble(self) -> str:
         """Why the others cannot connect to this replica, if the cause is on this machine; else empty."""
         if self._listener is None:
@@ -216,7 +206,7 @@ class PeerNetwork:
     def hello(self) -> Hello:
         return self._handlers.hello()
 
-    def recognise(self, key: bytes) -> str:
+    def member_with(self, key: bytes) -> str:
         """Return the member with this public key; an empty string for a new one that the consensus key has certified.
 
         Raises PeerError if it is no member.
@@ -234,8 +224,8 @@ class PeerNetwork:
             return f"{session.member} was forgotten: the replica that announced it is disconnected"
         if session.called not in {"", hello.member_id} and not link.is_known_by(session.key):
             return _wrong_address(session, hello.member_id)
-        present = link.session
-        if present is not None and present.key != session.key and not link.signs_by(session.key):
+        current = link.session
+        if current is not None and current.key != session.key and not link.is_in_roster(session.key):
             return _duplicate_name(link.id, session)
         if hello.boot == self._boot:
             return f"the identity of {link.id} is this replica's own: its fingerprint in the peer list is wrong"
@@ -245,12 +235,12 @@ class PeerNetwork:
             f"two processes have the identity of {link.id}: the one at {session.address} was replaced and "
             f"is running again. Stop one; never start a copied home"
         )
-        self._observer.connection(link.id, LinkState.TWIN, why)
+        self.journal.connection(link.id, LinkState.TWIN, why)
         for message in self._handlers.twin(link.id, hello.boot):
             session.send(message)
         return why
 
-    def greeted(self, session: Session, hello: Hello) -> None:
+    def established(self, session: Session, hello: Hello) -> None:
         """Replace the member's old session by this one. Raises PeerError if a new identity cannot be stored."""
         link = self._links[session.member]
         if not link.pinned:
@@ -258,7 +248,7 @@ class PeerNetwork:
         if link.session is not None:
             link.session.end("superseded by a new connection")
         link.connected(session, hello.boot, hello.release)
-        self._observer.connection(link.id, LinkState.CONNECTED, session.address)
+        self.journal.connection(link.id, LinkState.CONNECTED, session.address)
         self._handlers.peer_up(link.id, hashlib.sha256(session.key).digest(), hello)
         if not self._broadcast_contacts():
             session.send(self._contacts)
@@ -270,27 +260,21 @@ class PeerNetwork:
             self._announced[session.member] = message.known
             self._refresh_peers()
 
-    def ignored(self, session: Session, why: str) -> None:
-        self._observer.connection(session.member, LinkState.MISUNDERSTOOD, why)
-
-    def dropped(self, session: Session, error: Exception) -> None:
-        self._observer.bug(session.member or session.address, error)
-
     def keep_alive(self, session: Session) -> None:
         self.send(session.member, self._handlers.heartbeat(session.member))
 
     def ended(self, session: Session) -> None:
         link = self._links.get(session.member or session.called)
         if link is None:
-            self._observer.stranger(session.address, session.why)
+            self.journal.stranger(session.address, session.why)
             return
         if link.session is not session:
-            link.turns_away = session.declined or not session.was_greeted
-            self._trouble(link, LinkState.REFUSED if session.declined else LinkState.UNREACHABLE, session.why)
+            link.turns_away = session.declined or not session.was_established
+            self._report_failure(link, LinkState.REFUSED if session.declined else LinkState.UNREACHABLE, session.why)
             return
-        self._skipped += session.skipped
         link.disconnected(session.why)
-        self._observer.connection(link.id, self._end_of(session), session.why)
+        state = LinkState.LEFT if session.departing or self._stopping else LinkState.ENDED
+        self.journal.connection(link.id, LinkState.REFUSED if session.declined else state, session.why)
         self._handlers.peer_down(link.id, session.why)
         if not self._stopping:
             self._spawn(self._probe(link))
@@ -298,35 +282,30 @@ class PeerNetwork:
                 self._announced.pop(link.id, None)
             self._refresh_peers()
 
-    def _end_of(self, session: Session) -> LinkState:
-        if session.declined:
-            return LinkState.REFUSED
-        return LinkState.LEFT if session.departing or self._stopping else LinkState.ENDED
-
     # -------------------------------------------------------------------------------------------------------- contacts
 
     def _refresh_peers(self, arriving: str = "") -> None:
         """Add links to new peers, and remove those that are neither known nor connected."""
         announcers = sorted(self._announced, key=lambda announcer: announcer not in self._signing)
         # Only a connected replica can announce one that does not sign, which may have been removed since.
-        there = {link.id for link in self._links.values() if link.session is not None} | {arriving} - {""}
-        reported = [
+        connected = {link.id for link in self._links.values() if link.session is not None} | {arriving} - {""}
+        contacts = [
             contact
             for announcer in announcers
             for contact in self._announced[announcer]
-            if announcer in there or contact.id in self._signing
+            if announcer in connected or contact.id in self._signing
         ]
-        peers = known_peers(self._own, self._signing, reported, self._removed, all_typed=self._all_typed())
+        peers = known_peers(self._own, self._signing, contacts, self._removed, all_typed=self._all_typed())
         for link in [*self._links.values()]:
             if link.id not in peers and link.session is None:
                 del self._links[link.id]
         del peers[self._me]
         for known in peers.values():
             if known.id not in self._links:
-                line = Peer(known.id, known.addrs[0], min(known.keys).hex())
-                self._links[known.id] = PeerLink(line, dials=self._me < known.id)
+                peer = Peer(known.id, known.addrs[0], min(known.keys).hex())
+                self._links[known.id] = PeerLink(peer, dials=self._me < known.id)
                 self._dial_forever(self._links[known.id])
-            self._links[known.id].learn(known)
+            self._links[known.id].update(known)
         self._accept_context = None
         self._broadcast_contacts()
 
@@ -338,14 +317,16 @@ class PeerNetwork:
     def _broadcast_contacts(self) -> bool:
         """Send all peers the current contacts. Returns False if nothing changed."""
         own = [(peer.id, peer.addr, self._own_key) for peer in self._own if peer.id == self._me]
-        there = [(link.id, link.peer.addr, key) for link in self._links.values() if (key := link.proven) is not None]
+        others = [
+            (link.id, link.peer.addr, key) for link in self._links.values() if (key := link.verified_key) is not None
+        ]
         # Members of rosters first, because the list is limited.
-        there.sort(key=lambda candidate: (candidate[0] not in self._signing, candidate))
-        known = sorted([*own, *there[: MAX_MEMBERS - len(own)]])
-        contacts = Contacts(tuple(Contact(name, addr.host, addr.port, key) for name, addr, key in known))
+        others.sort(key=lambda other: (other[0] not in self._signing, other))
+        listed = sorted([*own, *others[: MAX_MEMBERS - len(own)]])
+        contacts = Contacts(tuple(Contact(name, addr.host, addr.port, key) for name, addr, key in listed))
         signing = tuple(contact for contact in contacts.known if contact.id in self._signing)
         if self._identity_store is not None and signing and len(signing) == len(self._signing):
-            self._identity_store.keep_contacts(Contacts(signing))
+            self._identity_store.set_contacts(Contacts(signing))
         if contacts == self._contacts:
             return False
         self._contacts = contacts
@@ -360,9 +341,9 @@ class PeerNetwork:
 
         A new identity was certified by the consensus key. `signs`: its hello has an armed guard.
         """
-        known, session.member = session.member, member
-        if known:
-            return "" if known == member else _wrong_address(session, known)
+        recognised, session.member = session.member, member
+        if recognised:
+            return "" if recognised == member else _wrong_address(session, recognised)
         who = f"the replica at {session.address}"
         if session.key == self._own_key:
             return (
@@ -395,10 +376,10 @@ class PeerNetwork:
     def _binding_objection(self, link: PeerLink, key: bytes) -> str:
         """Return why a member without a fingerprint cannot have this identity, as its operator decided last."""
         try:
-            known = None if self._trust_on_first_use is None else self._trust_on_first_use.known(link.id)
+            stored = None if self._trust_on_first_use is None else self._trust_on_first_use.known(link.id)
         except (OperatorError, DiskError) as error:
             return str(error)
-        if known in {None, key} or link.signs_by(key):
+        if stored in {None, key} or link.is_in_roster(key):
             return ""
         return (
             f"{link.id} has another identity than before. If you made a new home for it, run `cmkms "
@@ -413,11 +394,11 @@ class PeerNetwork:
         if objection := self._binding_objection(link, key):
             raise PeerError(objection)
         try:
-            self._trust_on_first_use.bind(link.id, key, again=link.signs_by(key))
+            self._trust_on_first_use.bind(link.id, key, overwrite=link.is_in_roster(key))
         except DiskError as error:
             raise PeerError(f"{link.id} is not talked to before its identity is stored: {error}") from None
-        if link.met != key:
-            link.met, link.trust, self._accept_context = key, None, None
+        if link.first_use_key != key:
+            link.first_use_key, link.tls_context, self._accept_context = key, None, None
 
     # --------------------------------------------------------------------------------------------------------- dialling
 
@@ -433,7 +414,7 @@ class PeerNetwork:
                 self._unreachable(link, error)
                 link.try_next_address()
             except PeerError as error:
-                self._trouble(link, LinkState.UNREACHABLE, str(error))
+                self._report_failure(link, LinkState.UNREACHABLE, str(error))
             await asyncio.sleep(self._random.uniform(*REDIAL_SECONDS))
 
     async def _keep_calling_back(self, link: PeerLink) -> None:
@@ -446,31 +427,33 @@ class PeerNetwork:
 
     async def _hold_session(self, link: PeerLink) -> None:
         address = str(link.peer.addr)
-        session = await call(link, self._trust(link), lambda: Session(self, address, dialled=True, called=link.id))
+        session = await connect_tls(
+            link, self._dialling_context(link), lambda: Session(self, address, dialled=True, called=link.id)
+        )
         try:
             await session.over
         finally:
             session.end("this replica stops")
 
-    def _trust(self, link: PeerLink) -> ssl.SSLContext:
+    def _dialling_context(self, link: PeerLink) -> ssl.SSLContext:
         """Return the TLS context for dialling a peer. Raises PeerError if no key of it is known."""
-        if link.trust is None:
-            known = link.keys
+        if link.tls_context is None:
+            keys = link.keys
             certified = self._trust_on_first_use is not None and not link.pinned
-            if not known and not certified:
+            if not keys and not certified:
                 raise PeerError(
                     f"{link.id} needs a fingerprint, since no whole consensus key is here: write the "
                     f"line into peer that `cmkms identity show` prints there"
                 )
-            link.trust = self._credentials.dialling(*known, certified=certified)
-        return link.trust
+            link.tls_context = self._credentials.dialling(*keys, certified=certified)
+        return link.tls_context
 
     def _unreachable(self, link: PeerLink, error: OSError | UnicodeError) -> None:
         link.turns_away = False
-        detail = dial_trouble(error, link)
+        detail = explain_dial_error(error, link)
         if isinstance(error, ssl.SSLCertVerificationError) and detail != link.detail:
             self._spawn(present_certificate(link, self._credentials))
-        self._trouble(link, LinkState.UNREACHABLE, detail)
+        self._report_failure(link, LinkState.UNREACHABLE, detail)
         if isinstance(error, ConnectionRefusedError):
             self._handlers.peer_refused(link.id)
 
@@ -484,10 +467,10 @@ class PeerNetwork:
                 self._handlers.peer_refused(link.id)
                 return
 
-    def _trouble(self, link: PeerLink, state: LinkState, detail: str) -> None:
+    def _report_failure(self, link: PeerLink, state: LinkState, detail: str) -> None:
         if link.session is None:
             link.detail = detail
-        self._observer.connection(link.id, state, detail)
+        self.journal.connection(link.id, state, detail)
 
     # -------------------------------------------------------------------------------------------------------- listening
 
@@ -496,12 +479,10 @@ class PeerNetwork:
             sock = await listen(self._address)
         except UnavailableError as error:
             self._listen_error = f"raft_addr {error}"
-            self._observer.connection(self._me, LinkState.UNREACHABLE, self._listen_error)
+            self.journal.connection(self._me, LinkState.UNREACHABLE, self._listen_error)
             return
-        callbacks = ListenerCallbacks(
-            self._accepting_context, lambda host: Session(self, host, dialled=False), self._turned_away, self.fatal
-        )
-        self._listener = Listener(sock, callbacks)
+        new_session = partial(Session, self, dialled=False)
+        self._listener = Listener(sock, self._accepting_context, new_session, self._log_rejected_caller, self.fatal)
 
     async def _keep_trying_to_listen(self) -> None:
         while self._listener is None:
@@ -514,19 +495,17 @@ class PeerNetwork:
             self._accept_context = self._credentials.accepting(trusted, certified=self._trust_on_first_use is not None)
         return self._accept_context
 
-    def _turned_away(self, host: str, why: str, error: ssl.SSLError | None) -> None:
-        """Log a failed TLS handshake: for a member, if only one member has that address."""
-        if error is None:
-            self._observer.stranger(host, why)
-            return
-        why = self._tls_trouble(error)
-        there = [] if is_loopback(host) else [link for link in self._links.values() if host in link.host.known]
-        if len(there) == 1 and there[0].session is None:
-            self._trouble(there[0], LinkState.UNREACHABLE, f"the caller from {host} is refused: {why}")
-        else:
-            self._observer.stranger(host, why)
+    def _log_rejected_caller(self, host: str, why: str | ssl.SSLError) -> None:
+        """Log a failed TLS handshake for a member, if only one member has that address; else for a stranger."""
+        if isinstance(why, ssl.SSLError):
+            why = self._explain_tls_error(why)
+            links = [link for link in self._links.values() if host in link.host.known]
+            if len(links) == 1 and links[0].session is None and not ipaddress.ip_address(host).is_loopback:
+                self._report_failure(links[0], LinkState.UNREACHABLE, f"the caller from {host} is refused: {why}")
+                return
+        self.journal.stranger(host, why)
 
-    def _tls_trouble(self, error: ssl.SSLError) -> str:
+    def _explain_tls_error(self, error: ssl.SSLError) -> str:
         if isinstance(error, ssl.SSLCertVerificationError):
             if self._trust_on_first_use is not None:
                 return f"it has {OTHER_KEY}"
@@ -534,8 +513,6 @@ class PeerNetwork:
         if error.reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
             return "it has no certificate, so it is no replica"
         return f"it does not use TLS 1.3: {error.reason or error}"
-
-    # ------------------------------------------------------------------------------------------------------------ tasks
 
     def _spawn(self, job: Coroutine[Any, Any, None]) -> None:
         task = begin_job(job, self.fatal)

@@ -8,13 +8,13 @@ loop would only log them.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 from traceback import walk_tb
 from typing import Final, Protocol, TypeVar, cast
 
 from cmkms.cluster.peers.frames import FrameReader, with_length
 from cmkms.cluster.peers.handshake import hello_objection, version_objection
+from cmkms.cluster.peers.link_status import LinkState, PeerJournal
 from cmkms.cluster.peers.messages import (
     MAX_FRAME_BYTES,
     MAX_HELLO_BYTES,
@@ -49,7 +49,7 @@ _TICK_SECONDS: Final = SILENCE_SECONDS / _TICKS
 _KEEPALIVE_SECONDS: Final = 0.1
 """After this time without a message, the next tick sends a heartbeat."""
 
-_Sent = TypeVar("_Sent")
+_Input = TypeVar("_Input")
 
 
 def until_next(period: float, now: float) -> float:
@@ -61,10 +61,12 @@ def until_next(period: float, now: float) -> float:
 class SessionOwner(Protocol):
     """What a session calls."""
 
+    journal: PeerJournal
+
     def hello(self) -> Hello:
         """Make this replica's hello."""
 
-    def recognise(self, key: bytes) -> str:
+    def member_with(self, key: bytes) -> str:
         """Return the member with this public key, or an empty string for a new one. Raises PeerError."""
 
     def identify(self, session: Session, member: str, *, signs: bool = False) -> str:
@@ -73,17 +75,11 @@ class SessionOwner(Protocol):
     def objection(self, session: Session, hello: Hello) -> str:
         """Return why this session is refused, or an empty string."""
 
-    def greeted(self, session: Session, hello: Hello) -> None:
+    def established(self, session: Session, hello: Hello) -> None:
         """Both hellos are exchanged."""
 
     def received(self, session: Session, message: Message) -> None:
         """Handle a message. Raises PeerError for an invalid one."""
-
-    def ignored(self, session: Session, why: str) -> None:
-        """Log an invalid message."""
-
-    def dropped(self, session: Session, error: Exception) -> None:
-        """Log a message that a bug dropped."""
 
     def keep_alive(self, session: Session) -> None:
         """Send a heartbeat."""
@@ -103,12 +99,11 @@ class Session(asyncio.Protocol):
     """
 
     def __init__(self, owner: SessionOwner, address: str, *, dialled: bool, called: str = "") -> None:
-        loop = asyncio.get_running_loop()
         self._owner = owner
-        self._loop = loop
+        self._loop = loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._frames = FrameReader(MAX_HELLO_BYTES)
-        self._ours: Hello | None = None
+        self._own_hello: Hello | None = None
         self._last_heartbeat: tuple[bytes, Status] | None = None
         self._silent_ticks = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -118,17 +113,14 @@ class Session(asyncio.Protocol):
         self.member = ""
         self.key = b""
         self.up = False
-        self.was_greeted = False
+        self.was_established = False
         self.why = ""
         self.declined = False
         """Whether the hellos did not agree."""
         self.departing = False
-        """Whether the peer has said goodbye."""
-        self.skipped = 0
-        """Number of unknown optional messages."""
-        self.since = time.time()
-        self.heard_at = self._last_sent_at = loop.time()
-        self.settled: asyncio.Future[None] = loop.create_future()
+        """Whether the peer has sent a Goodbye."""
+        self.received_at = self._last_sent_at = loop.time()
+        self.hello_done: asyncio.Future[None] = loop.create_future()
         """Done after the hellos, or at the end."""
         self.over: asyncio.Future[None] = loop.create_future()
         """Done when the connection is closed."""
@@ -138,23 +130,23 @@ class Session(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's transports are no subclass of asyncio.Transport.
         self._transport = stream = cast("asyncio.Transport", transport)
-        self._guarded(self._handle, self._begin, stream)
+        self._run_callback(self._handle, self._start, stream)
 
     def data_received(self, data: bytes) -> None:
         if self.why:
             return
         self._silent_ticks = 0
-        self.heard_at = self._loop.time()
-        self._guarded(self._receive, data)
+        self.received_at = self._loop.time()
+        self._run_callback(self._receive, data)
 
     def pause_writing(self) -> None:
         """End the session of a peer that does not read. Deferred, because `write` is on the stack."""
-        self._loop.call_soon(self._guarded, self.end, "it does not read what it is sent")
+        self._loop.call_soon(self._run_callback, self.end, "it does not read what it is sent")
 
     def connection_lost(self, exc: Exception | None) -> None:
         if not self.over.done():
             self.over.set_result(None)
-        self._guarded(self.end, self._why_ended(exc))
+        self._run_callback(self.end, self._why_ended(exc))
 
     # ------------------------------------------------------------------------------------------- called by the owner
 
@@ -176,8 +168,8 @@ class Session(asyncio.Protocol):
         if self._finish(why):
             self.abort()
 
-    def end_with(self, last_word: Message, why: str) -> None:
-        self.send(last_word)
+    def end_with(self, last_message: Message, why: str) -> None:
+        self.send(last_message)
         if self._finish(why) and (transport := self._transport) is not None:
             transport.close()
             self._loop.call_later(CLOSE_SECONDS, transport.abort)
@@ -189,12 +181,12 @@ class Session(asyncio.Protocol):
 
     # ---------------------------------------------------------------------------------------------------------- details
 
-    def _begin(self, transport: asyncio.Transport) -> None:
+    def _start(self, transport: asyncio.Transport) -> None:
         transport.set_write_buffer_limits(high=MAX_UNSENT_BYTES)
         timeout = f"no hello within {HELLO_SECONDS:.0f} s"
-        self._timer = self._loop.call_later(HELLO_SECONDS, self._guarded, self.end, timeout)
+        self._timer = self._loop.call_later(HELLO_SECONDS, self._run_callback, self.end, timeout)
         self.key = proven_key(transport.get_extra_info("ssl_object"))
-        self.member = self._owner.recognise(self.key)
+        self.member = self._owner.member_with(self.key)
         objection = self._owner.identify(self, self.called) if self.called else ""
         if objection:
             self._decline(objection)
@@ -202,50 +194,51 @@ class Session(asyncio.Protocol):
             self._send_hello()
 
     def _send_hello(self) -> Hello:
-        if self._ours is None:
-            self._ours = self._owner.hello()
-            self.send(self._ours)
-        return self._ours
+        if self._own_hello is None:
+            self._own_hello = self._owner.hello()
+            self.send(self._own_hello)
+        return self._own_hello
 
     def _receive(self, data: bytes) -> None:
         self._frames.feed(data)
         while not self.why and (frame := self._frames.next_frame()) is not None:
             self._handle(self._handle_message if self.up else self._handle_hello, frame)
 
-    def _handle(self, take: Callable[[_Sent], None], sent: _Sent) -> None:
-        """Handle a frame. An error costs this message, or the session before the hellos; in a guard it ends the
-        process.
+    def _handle(self, handler: Callable[[_Input], None], argument: _Input) -> None:
+        """Call a handler. An error drops this message, or ends the session if it happens before the hellos.
+
+        An error in a guard ends the process.
         """
         was_up = self.up
         try:
-            take(sent)
+            handler(argument)
         except PeerError as error:
             if not was_up:
                 raise
-            self._owner.ignored(self, str(error))
+            self._owner.journal.connection(self.member, LinkState.MISUNDERSTOOD, str(error))
         except Exception as error:
             if _is_in_guard(error):
                 raise
-            self._owner.dropped(self, error)
+            self._owner.journal.bug(self.member or self.address, error)
             if not was_up:
                 self.end("an error in cmkms itself")
 
     def _handle_message(self, frame: bytes) -> None:
-        message = self._read(frame)
+        message = self._decode(frame)
         match message:
             case None:
-                self.skipped += 1
+                pass  # an optional message of a newer release
             case Hello():
                 raise PeerProtocolError("a second hello in one session")
             case Declined(reason=reason):
-                self._was_declined(reason)
+                self._handle_declined(reason)
             case Goodbye():
                 self.departing = True
                 self._owner.received(self, message)
             case _:
                 self._owner.received(self, message)
 
-    def _read(self, frame: bytes) -> Message | None:
+    def _decode(self, frame: bytes) -> Message | None:
         """Decode a frame, or return the last heartbeat if it did not change."""
         if self._last_heartbeat is not None and frame == self._last_heartbeat[0]:
             return self._last_heartbeat[1]
@@ -259,7 +252,7 @@ class Session(asyncio.Protocol):
         if versions is None:
             self._handle_refusal(decode(frame))
             return
-        ours = self._ours or self._owner.hello()
+        ours = self._own_hello or self._owner.hello()
         objection = version_objection(ours, versions, self.member or f"the replica at {self.address}")
         hello = None if objection else decode(frame)
         if isinstance(hello, Hello):
@@ -267,7 +260,7 @@ class Session(asyncio.Protocol):
             objection = "" if self.member else self._owner.identify(self, hello.member_id, signs=signs)
             objection = objection or self._owner.objection(self, hello) or hello_objection(ours, hello, self.member)
             if not objection:
-                self._greet(hello)
+                self._establish(hello)
                 return
         self._decline(objection)
 
@@ -281,20 +274,20 @@ class Session(asyncio.Protocol):
                 # A replaced process never gets a hello, and must receive these all the same.
                 self._owner.received(self, message)
             case Declined(reason=reason):
-                self._was_declined(reason)
+                self._handle_declined(reason)
             case _:
                 raise PeerProtocolError("its first message is no hello")
 
-    def _greet(self, hello: Hello) -> None:
+    def _establish(self, hello: Hello) -> None:
         self._send_hello()
         self._stop_timer()
         self._frames.limit = MAX_FRAME_BYTES
-        self.up = self.was_greeted = True
+        self.up = self.was_established = True
         self._watch_silence()
-        self._set_settled()
-        self._owner.greeted(self, hello)
+        self._set_hello_done()
+        self._owner.established(self, hello)
 
-    def _was_declined(self, reason: str) -> None:
+    def _handle_declined(self, reason: str) -> None:
         self.declined = True
         self.end(f"{self.member or self.address} declines: {reason}")
 
@@ -310,7 +303,7 @@ class Session(asyncio.Protocol):
         now = self._loop.time()
         if now - self._last_sent_at > _KEEPALIVE_SECONDS:
             self._owner.keep_alive(self)
-        self._timer = self._loop.call_later(until_next(_TICK_SECONDS, now), self._guarded, self._watch_silence)
+        self._timer = self._loop.call_later(until_next(_TICK_SECONDS, now), self._run_callback, self._watch_silence)
 
     def _finish(self, why: str) -> bool:
         if self.why:
@@ -318,13 +311,13 @@ class Session(asyncio.Protocol):
         self.why = why
         self.up = False
         self._stop_timer()
-        self._set_settled()
-        self._guarded(self._owner.ended, self)
+        self._set_hello_done()
+        self._run_callback(self._owner.ended, self)
         return True
 
-    def _set_settled(self) -> None:
-        if not self.settled.done():
-            self.settled.set_result(None)
+    def _set_hello_done(self) -> None:
+        if not self.hello_done.done():
+            self.hello_done.set_result(None)
 
     def _stop_timer(self) -> None:
         if self._timer is not None:
@@ -334,7 +327,7 @@ class Session(asyncio.Protocol):
     def _why_ended(self, error: Exception | None) -> str:
         if self.departing:
             return "stopped in good order"
-        if not self.was_greeted:
+        if not self.was_established:
             return (
                 "closed the connection before its hello. If this lasts, it does not know this replica. Compare "
                 "`cmkms key show` on both. For a new machine, run `cmkms cluster add LINE` on one that signs, with "
@@ -344,7 +337,7 @@ class Session(asyncio.Protocol):
             return "closed the connection"
         return f"the connection broke: {getattr(error, 'strerror', None) or error}"
 
-    def _guarded(self, callback: Callable[..., None], *args: object) -> None:
+    def _run_callback(self, callback: Callable[..., None], *args: object) -> None:
         """Run a callback of the loop: an error of the peer ends this session, a bug ends the process."""
         try:
             callback(*args)

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import socket
 from typing import Final
 
-from cmkms.common.tcp import connect
+from cmkms.common.tcp import Host, connect
 
 DIAL_SECONDS: Final = 1.0
 """A reachable replica answers within one round trip; the kernel repeats a lost SYN after 1 s."""
@@ -28,23 +27,23 @@ _OPTIONS: Final = (
 )
 
 
-def is_loopback(host: str) -> bool:
-    return ipaddress.ip_address(host).is_loopback
-
-
-def accept_options(sock: socket.socket) -> None:
+def set_options(sock: socket.socket) -> None:
     """Set the socket options. Raises OSError if the connection is closed."""
     sock.settimeout(0)
     for level, option, value in _OPTIONS:
         sock.setsockopt(level, option, value)
 
 
-async def dial(host: str, port: int) -> socket.socket:
-    """Connect to an IP address. Raises OSError."""
+async def dial(host: Host, port: int) -> socket.socket:
+    """Connect to a replica. Raises as `Host.dial`."""
+    return await host.dial(lambda address: _connect(address, port))
+
+
+async def _connect(address: str, port: int) -> socket.socket:
     async with asyncio.timeout(DIAL_SECONDS):
-        sock = await connect(host, port)
+        sock = await connect(address, port)
     try:
-        accept_options(sock)
+        set_options(sock)
     except BaseException:
         sock.close()
         raise

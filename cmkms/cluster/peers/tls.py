@@ -1,7 +1,7 @@
 """TLS 1.3 between replicas; both sides are authenticated by their identity keys.
 
-Each process has a connection key, certified by its identity key. The authority derived from the consensus key certifies
-the identity. A peer is trusted by its identity's public key, or by that authority.
+Each process has a connection key, certified by its identity key. A certificate authority (CA), derived from the
+consensus key, certifies the identity. A peer is trusted by its identity's public key, or by that CA.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _NO_CHECK_TIME: Final = 0x200000
 class Credentials:
     """Makes TLS contexts. Peers are named by their public keys of 32 bytes.
 
-    `authorities`: one for each consensus key in this home.
+    `authorities`: one CA for each consensus key in this home.
     """
 
     def __init__(self, identity: Identity, authorities: tuple[Identity, ...] = ()) -> None:
@@ -42,7 +42,7 @@ class Credentials:
         """Return a context for dialling this peer; `certified`: or any with the consensus key."""
         return self._context(ssl.PROTOCOL_TLS_CLIENT, trusted, certified=certified)
 
-    def showing(self) -> ssl.SSLContext:
+    def trusting_any(self) -> ssl.SSLContext:
         """Return a context that trusts any peer, only to show the own certificate."""
         context = self._context(ssl.PROTOCOL_TLS_CLIENT, (), certified=False)
         context.verify_mode = ssl.CERT_NONE

@@ -22,12 +22,12 @@ _MAX_FILE_BYTES: Final = 4096
 
 
 class TrustOnFirstUse:
-    """`authorities`: one for each consensus key in this home; the first certifies this replica."""
+    """`authorities`: one CA for each consensus key in this home; the first certifies this replica."""
 
     def __init__(self, home: Home, authorities: tuple[Identity, ...]) -> None:
         self.authorities = authorities
         self._home = home
-        self.contacts = self._kept = self._read_contacts()
+        self.contacts = self._written = self._read_contacts()
         """The last known addresses of the members of rosters."""
 
     def known(self, member: str) -> bytes | None:
@@ -44,29 +44,29 @@ class TrustOnFirstUse:
             )
         return bytes.fromhex(content.decode())
 
-    def bind(self, member: str, key: bytes, *, again: bool = False) -> None:
-        """Store the identity key of this member, unless there is one and `again` is false. Raises DiskError."""
+    def bind(self, member: str, key: bytes, *, overwrite: bool = False) -> None:
+        """Store the identity key of this member, unless there is one and `overwrite` is false. Raises DiskError."""
         path = self._home.known_peer_file(member)
-        if not again and not is_missing(path):
+        if not overwrite and not is_missing(path):
             return
         make_private_dir(path.parent)
         write_durably(path, key.hex().encode() + b"\n")
 
-    def keep_contacts(self, contacts: Contacts) -> None:
+    def set_contacts(self, contacts: Contacts) -> None:
         """Store the addresses of the members of rosters, for a start without any peer."""
         self.contacts = contacts
         self.write_contacts()
 
     def write_contacts(self) -> None:
         """Write them if they changed. Called repeatedly, because the disk may be full."""
-        if self.contacts != self._kept:
+        if self.contacts != self._written:
             with suppress(DiskError):
                 write_durably(self._home.contacts_file, encode(self.contacts))
-                self._kept = self.contacts
+                self._written = self.contacts
 
     def _read_contacts(self) -> Contacts:
         with suppress(FileNotFoundError, CmkmsError):
-            kept = decode(read_bounded(self._home.contacts_file, _MAX_FILE_BYTES))
-            if isinstance(kept, Contacts):
-                return kept
+            stored = decode(read_bounded(self._home.contacts_file, _MAX_FILE_BYTES))
+            if isinstance(stored, Contacts):
+                return stored
         return Contacts(())  # The others send them again.

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from cmkms.cluster.peers.dialling import dial_trouble
+from cmkms.cluster.peers.dialling import explain_dial_error
 from cmkms.cluster.peers.links import PeerLink
 from cmkms.cluster.peers.sockets import dial
 from cmkms.common.tcp import Host, connect, listen, why_only_here
@@ -88,9 +88,9 @@ async def _port(name: str, address: HostPort, others: Iterable[str] = ()) -> Fin
 async def _peer(peer: Peer) -> Finding:
     link = PeerLink(peer, dials=False)
     try:
-        (await link.host.dial(lambda host: dial(host, peer.addr.port))).close()
+        (await dial(link.host, peer.addr.port)).close()
     except (OSError, UnicodeError) as error:
-        return Finding("bad", peer.id, dial_trouble(error, link))
+        return Finding("bad", peer.id, explain_dial_error(error, link))
     return Finding("good", peer.id, f"something listens at {peer.addr}")
 
 

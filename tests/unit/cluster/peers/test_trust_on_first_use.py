@@ -125,7 +125,7 @@ async def test_the_first_bound_identity_stays_even_if_another_session_began_befo
         assert one.net.identify(slow, "node-1") == ""
         TrustOnFirstUse(one.home, ()).bind("node-1", identity().public_key)
         with pytest.raises(PeerError, match="node-1 has another identity than before"):
-            one.net.greeted(slow, two.hello())
+            one.net.established(slow, two.hello())
         assert one.events == []
 
 
