@@ -12,7 +12,7 @@ import struct
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Final, Protocol, TypeAlias, cast
+from typing import Final, Protocol, cast
 
 from msgspec import Struct
 
@@ -25,8 +25,9 @@ from cmkms.nodes.connection_errors import Trouble, TroubleKind, from_lost_connec
 from cmkms.nodes.reply import ERROR_CODE
 from cmkms.privval.errors import HandshakeError, RequestKind, WrongNodeError
 from cmkms.privval.messages import PingRequest, Request, encode_error_response, encode_ping_response
-from cmkms.privval.noise import peer_id
-from cmkms.privval.session import Event, HandshakeDone, RequestReceived, RequestUndecodable, SendBytes, ValidatorSession
+from cmkms.privval.noise import NoiseConnection, peer_id
+from cmkms.privval.secret_connection import SecretConnection
+from cmkms.privval.session import Event, HandshakeDone, RequestUndecodable, SendBytes, ValidatorSession
 from cmkms.signing.answers import RejectedBecause
 
 HANDSHAKE_SECONDS: Final = 5.0
@@ -38,12 +39,10 @@ SILENCE_SECONDS: Final = 15.0
 MAX_QUEUED_EVENTS: Final = 8
 """A node sends one request at a time."""
 
-_LINGER_RESET: Final = struct.pack("ii", 1, 0)
-"""Closing sends RST."""
 _OPTIONS: Final = (
-    # Set at once, because a killed process must end with RST, too. After a FIN the node keeps the dead connection, and
-    # wastes a retry of 0.1 s on it.
-    (socket.SO_LINGER, _LINGER_RESET, socket.SOL_SOCKET),
+    # Closing sends RST. Set at once, because a killed process must end with RST, too. After a FIN the node keeps the
+    # dead connection, and wastes a retry of 0.1 s on it.
+    (socket.SO_LINGER, struct.pack("ii", 1, 0), socket.SOL_SOCKET),
     (socket.SO_KEEPALIVE, 1, socket.SOL_SOCKET),
     # Detects dead peers after 5 + 3 * 2 seconds, also in a backlog, where nothing is read.
     (socket.TCP_KEEPIDLE, 5, socket.IPPROTO_TCP),
@@ -59,10 +58,6 @@ def set_options(stream: asyncio.Transport) -> None:
     connection = stream.get_extra_info("socket")
     for option, value, level in _OPTIONS:
         connection.setsockopt(level, option, value)
-
-
-Changed: TypeAlias = "Callable[[NodeConnection], None]"
-"""Called with the connection after its state changed."""
 
 
 class ConnectionObserver(Protocol):
@@ -85,7 +80,7 @@ class Caller(Struct, frozen=True):
     fatal: Callable[[BaseException], None]
     """Ends the process because of a bug."""
 
-    def connect(self, address: ValidatorAddress, changed: Changed) -> NodeConnection:
+    def connect(self, address: ValidatorAddress) -> NodeConnection:
         raise NotImplementedError
 
     def __repr__(self) -> str:
@@ -95,23 +90,23 @@ class Caller(Struct, frozen=True):
 class NodeConnection(asyncio.Protocol):
     """The protocol object of one connection. `ended` gets the reason when it is over.
 
-    A subclass handles requests (`_serve`), answers them (`_answer`), and drops them when the node is gone (`_forget`).
+    A subclass handles requests (`_serve`), answers them (`_answer_pending`), and drops them when the node is gone
+    (`_drop_pending`).
     """
 
-    def __init__(self, address: ValidatorAddress, caller: Caller, changed: Changed) -> None:
+    def __init__(self, address: ValidatorAddress, caller: Caller) -> None:
         self._address = address
         self._caller = caller
-        self._changed = changed
         self._name = str(address)
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._session = _session(address, caller)
-        self._queue: deque[Event] = deque()
+        self._queue: deque[Request | RequestUndecodable] = deque()
         self._pending: object = None
         """The request that waits for an answer, or None."""
         self._received_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
-        self._last_heard = 0.0
+        self._last_data_at = 0.0
         self._trouble: Trouble | None = None
         self.ended: asyncio.Future[Trouble] = self._loop.create_future()
         self.state = "waiting"
@@ -139,9 +134,9 @@ class NodeConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Handle received bytes. An error of the peer ends this connection, a bug ends the process."""
         self._received_at = time.perf_counter()
-        self._last_heard = self._loop.time()
-        if self.state == "waiting":
-            self._node_has_sent()
+        self._last_data_at = self._loop.time()
+        if self.state == "waiting" and self._address.scheme != "unix":
+            self._start_handshake_timer()
         try:
             for event in self._session.receive(data):
                 self._handle_event(event)
@@ -164,7 +159,7 @@ class NodeConnection(asyncio.Protocol):
         self._stop_timer()
         self._queue.clear()
         if self._pending is not None:
-            run_callback(self._caller.fatal, self._forget)
+            run_callback(self._caller.fatal, self._drop_pending)
 
     # ------------------------------------------------------------------------------------------- called by the owner
 
@@ -172,20 +167,16 @@ class NodeConnection(asyncio.Protocol):
         """Close with a reset: the node then tries its next signer after 0.1 s, and after 0.2 s with a FIN."""
         self._end(Trouble(TroubleKind.CLOSED, "closed by us"))
 
-    @property
-    def busy(self) -> bool:
-        return self._pending is not None
-
     # --------------------------------------------------------------------------------------------------- for subclasses
 
     def _serve(self, request: Request) -> None:
         """Handle a request, except pings: answer it now, or set `_pending` until it is answered."""
         raise NotImplementedError
 
-    def _handle_chain_state(self, shown: bytes) -> None:
+    def _handle_chain_state(self, packed: bytes) -> None:
         """Handle the state of the chain that a relay sends."""
 
-    def _forget(self) -> None:
+    def _drop_pending(self) -> None:
         """Drop `_pending`, because the node is gone."""
         raise NotImplementedError
 
@@ -204,11 +195,11 @@ class NodeConnection(asyncio.Protocol):
             case SendBytes(data=data):
                 self._write(data)
             case HandshakeDone(remote_id=remote_id):
-                self._identified(remote_id)
-            case RequestReceived(request=PingRequest(shown=shown)) if shown and shown != self._last_chain_state:
+                self._check_remote_id(remote_id)
+            case PingRequest(chain_state=state) if state and state != self._last_chain_state:
                 # The pending vote may wait for this information.
-                self._last_chain_state = shown
-                self._handle_chain_state(shown)
+                self._last_chain_state = state
+                self._handle_chain_state(state)
                 self._handle_event(event)
             case _ if self._pending is None:
                 self._handle_request(event)
@@ -217,25 +208,23 @@ class NodeConnection(asyncio.Protocol):
             case _:
                 self._end(Trouble(TroubleKind.PROTOCOL, "it sent many requests at once; a node sends one at a time"))
 
-    def _handle_request(self, event: Event) -> None:
+    def _handle_request(self, request: Request | RequestUndecodable) -> None:
         if self._trouble is not None:
             return
         self.requests += 1
         if self.state != "connected":
             self._set_state("connected")
             self._watch_silence()
-        match event:
-            case RequestReceived(request=PingRequest(relay=relay)):
+        match request:
+            case PingRequest(relay=relay):
                 self.relay = relay
                 self._send_message(encode_ping_response())
-            case RequestReceived(request=request):
-                self._serve(request)
             case RequestUndecodable(kind=kind, reason=reason):
                 self._send_message(encode_error_response(kind, ERROR_CODE, reason))
-                known = isinstance(kind, RequestKind)
-                self._observe(RejectedBecause.UNDECODABLE.value if known else "unsupported", reason)
+                is_supported = isinstance(kind, RequestKind)
+                self._report_refusal(RejectedBecause.UNDECODABLE.value if is_supported else "unsupported", reason)
             case _:
-                raise BrokenInvariantError(f"no request: {type(event).__name__}")
+                self._serve(request)
 
     def _send_message(self, message: bytes) -> None:
         self._write(self._session.reply(message))
@@ -246,14 +235,12 @@ class NodeConnection(asyncio.Protocol):
 
     # -------------------------------------------------------------------------------------------------------- states
 
-    def _node_has_sent(self) -> None:
-        if self._address.scheme == "unix":
-            return
+    def _start_handshake_timer(self) -> None:
         self._set_state("handshaking")
         timeout = Trouble(TroubleKind.HANDSHAKE_TIMEOUT, f"the handshake was not done within {HANDSHAKE_SECONDS:.0f} s")
         self._timer = self._loop.call_later(HANDSHAKE_SECONDS, self._end, timeout)
 
-    def _identified(self, remote_id: str) -> None:
+    def _check_remote_id(self, remote_id: str) -> None:
         self._stop_timer()
         self.remote_id = remote_id
         expected = self._address.node_id
@@ -262,7 +249,7 @@ class NodeConnection(asyncio.Protocol):
 
     def _watch_silence(self) -> None:
         """End a connection that was in use and is silent. A pending request is no silence."""
-        quiet = self._loop.time() - self._last_heard
+        quiet = self._loop.time() - self._last_data_at
         if self._pending is None and quiet >= SILENCE_SECONDS:
             self._end(Trouble(TroubleKind.SILENT, f"not even a ping for {quiet:.0f} s"))
             return
@@ -272,7 +259,8 @@ class NodeConnection(asyncio.Protocol):
     def _set_state(self, state: str) -> None:
         self.state = state
         self.since = time.time()
-        self._changed(self)
+        event = ConnectionEvent(self._caller.chain_id, self._name, state, remote_id=self.remote_id)
+        self._caller.observer.connection(event)
 
     def _why_ended(self, error: Exception | None) -> Trouble:
         own = self._caller.noise
@@ -281,7 +269,7 @@ class NodeConnection(asyncio.Protocol):
             named = f"noise://{peer_id(own.public_key)}@"
             why = f"closed right after the handshake: does the node's priv_validator_laddr begin with {named}?"
             return Trouble(TroubleKind.WRONG_ID, why)
-        return from_lost_connection(error, spoke=self._received_at > 0)
+        return from_lost_connection(error, has_sent=self._received_at > 0)
 
     def _stop_timer(self) -> None:
         if self._timer is not None:
@@ -297,9 +285,7 @@ class NodeConnection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    # ----------------------------------------------------------------------------------------------------------- events
-
-    def _observe(self, reason: str, detail: str) -> None:
+    def _report_refusal(self, reason: str, detail: str) -> None:
         event = ConnectionEvent(self._caller.chain_id, self._name, self.state, reason, detail)
         self._caller.observer.connection(event)
 
@@ -307,13 +293,13 @@ class NodeConnection(asyncio.Protocol):
 def _session(address: ValidatorAddress, caller: Caller) -> ValidatorSession:
     match address.scheme:
         case Scheme.UNIX:
-            return ValidatorSession.plain()
+            return ValidatorSession()
         case Scheme.NOISE:
             if caller.noise is None or address.node_id is None:
                 raise BrokenInvariantError("a noise:// address without the ids of both sides")
-            return ValidatorSession.noise(caller.noise.seed, address.node_id)
+            return ValidatorSession(NoiseConnection(caller.noise.seed, address.node_id))
         case Scheme.TCP:
-            return ValidatorSession.secret(caller.identity_seed)
+            return ValidatorSession(SecretConnection(caller.identity_seed))
 
 
 def _wrong_id(found: str, address: ValidatorAddress) -> Trouble:

@@ -15,7 +15,7 @@ from cmkms.core.limits import explain_limit, is_contained, is_service, why_hidde
 
 
 class TroubleKind(Enum):
-    """The labels."""
+    """The label for metrics."""
 
     REFUSED = "refused"
     ABSENT = "absent"
@@ -48,7 +48,7 @@ _WHAT_TO_CHECK: Final = {
 }
 """By the expected listener: a relay's address has an id, a node's at tcp:// has none."""
 
-_SILENTLY_GONE = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, errno.ENETDOWN, errno.EHOSTDOWN, errno.ENONET})
+_NO_ROUTE = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, errno.ENETDOWN, errno.EHOSTDOWN, errno.ENONET})
 
 
 def from_os_error(error: OSError, address: ValidatorAddress) -> Trouble:
@@ -77,20 +77,20 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> Trouble:
         return Trouble(TroubleKind.PERMISSION, why)
     if isinstance(error, ConnectionResetError):
         return Trouble(TroubleKind.RESET, "the connection broke before it was ready")
-    if error.errno in _SILENTLY_GONE:
+    if error.errno in _NO_ROUTE:
         return Trouble(TroubleKind.UNREACHABLE, f"{error.strerror}. Check the route, tunnel or interface")
     if type(error).__name__ == "gaierror":
         return Trouble(TroubleKind.UNRESOLVED, f"the name {address.host} does not resolve: {error.strerror}")
     return Trouble(TroubleKind.UNREACHABLE, (error.strerror or str(error)) + explain_limit(error))
 
 
-def from_lost_connection(error: Exception | None, *, spoke: bool) -> Trouble:
-    """Return why an established connection ended. `spoke`: the node had sent something."""
+def from_lost_connection(error: Exception | None, *, has_sent: bool) -> Trouble:
+    """Return why an established connection ended. `has_sent`: the node had sent something."""
     # If a peer closes before it has read our first bytes, its kernel sends a reset.
-    if error is not None and (spoke or not isinstance(error, ConnectionError)):
+    if error is not None and (has_sent or not isinstance(error, ConnectionError)):
         why = getattr(error, "strerror", None) or str(error) or type(error).__name__
         return Trouble(TroubleKind.RESET, f"the connection broke: {why}")
-    if spoke:
+    if has_sent:
         return Trouble(TroubleKind.CLOSED, "the node closed the connection")
     return Trouble(
         TroubleKind.CLOSED_EARLY,

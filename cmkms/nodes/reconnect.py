@@ -11,6 +11,7 @@ import random
 import socket
 import time
 from collections.abc import Mapping
+from functools import partial
 from typing import Final
 
 from cmkms.common.tcp import Host, connect
@@ -75,14 +76,14 @@ class Link:
 
     def status(self) -> ConnectionStatus:
         connection = self._connection
-        address = self._name
         if connection is None:
             detail = self._complaint or (self._trouble.detail if self._trouble else "")
-            return ConnectionStatus(address, "dialling", rfc3339(self._dialling_since), detail, requests=self._requests)
+            since = rfc3339(self._dialling_since)
+            return ConnectionStatus(self._name, "dialling", since, detail, requests=self._requests)
         requests = self._requests + connection.requests
         since = rfc3339(connection.since)
         return ConnectionStatus(
-            address, self._state, since, connection.complaint, connection.remote_id, requests, connection.relay
+            self._name, self._state, since, connection.complaint, connection.remote_id, requests, connection.relay
         )
 
     @property
@@ -115,21 +116,15 @@ class Link:
 
     async def _dial(self) -> NodeConnection:
         loop, address = asyncio.get_running_loop(), self._address
+        new_connection = partial(self._caller.connect, address)
         if address.scheme == "unix":
             async with asyncio.timeout(DIAL_SECONDS):
-                _, connection = await loop.create_unix_connection(self._make, address.path)
+                _, connection = await loop.create_unix_connection(new_connection, address.path)
             return connection
 
         async def dial(host: str) -> socket.socket:
             async with asyncio.timeout(DIAL_SECONDS):
                 return await connect(host, address.port)
 
-        _, connection = await loop.create_connection(self._make, sock=await self._host.dial(dial))
+        _, connection = await loop.create_connection(new_connection, sock=await self._host.dial(dial))
         return connection
-
-    def _make(self) -> NodeConnection:
-        return self._caller.connect(self._address, self._changed)
-
-    def _changed(self, connection: NodeConnection) -> None:
-        event = ConnectionEvent(self._caller.chain_id, self._name, connection.state, remote_id=connection.remote_id)
-        self._caller.observer.connection(event)

@@ -52,12 +52,12 @@ def sign_event(
 ) -> SignEvent:
     """Return the event of an answered request, or of one whose node hung up first (None)."""
     kind: SignKind = "proposal"
-    asked: Vote | Proposal
+    message: Vote | Proposal
     if isinstance(request, SignVoteRequest):
-        asked = request.vote
+        message = request.vote
         kind = "prevote" if request.vote.type is SignedMsgType.PREVOTE else "precommit"
     else:
-        asked = request.proposal
+        message = request.proposal
     result: SignResult = "gone"
     reason = detail = ""
     match answer:
@@ -72,10 +72,10 @@ def sign_event(
     return SignEvent(
         chain_id=chain_id,
         kind=kind,
-        height=asked.height,
-        round=asked.round,
+        height=message.height,
+        round=message.round,
         step=_STEPS[kind],
-        block_hash=asked.block_id.hash,
+        block_hash=message.block_id.hash,
         who=who,
         result=result,
         reason=reason,

@@ -31,9 +31,9 @@ _BEHIND_SECONDS: Final = 120.0
 """Most chains have a block every few seconds. Behind an older one, newer signatures are unknown."""
 _COMMITS: Final = 3
 """Blocks that are searched for a signature, because one may have come late."""
-_A_PAGE: Final = 100
+_PER_PAGE: Final = 100
 """CometBFT's maximum of validators per answer (rpc/core/env.go)."""
-_MOST_PAGES: Final = 10
+_MAX_PAGES: Final = 10
 ABSENT: Final = 1
 _COMMIT: Final = 2
 """BlockIDFlagAbsent and BlockIDFlagCommit (CometBFT types/block.go)."""
@@ -57,7 +57,7 @@ class NodeRpc:
         # The rest of the URL often contains a provider's key.
         self.name: Final = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
         self._host, self._port = parts.hostname or "", parts.port
-        self._tls, self._path, self._more = parts.scheme == "https", parts.path.rstrip("/"), parts.query
+        self._tls, self._path, self._url_query = parts.scheme == "https", parts.path.rstrip("/"), parts.query
         self._headers: dict[str, str] = {}
         if parts.username is not None:
             login = f"{unquote(parts.username)}:{unquote(parts.password or '')}".encode()
@@ -69,8 +69,8 @@ class NodeRpc:
         """Return the result of a call. Raises UnavailableError, and ValueError for an invalid answer."""
         kind = HTTPSConnection if self._tls else HTTPConnection
         target = self._path + path
-        if self._more:  # A provider wants its key in the query.
-            target += f"{'&' if '?' in target else '?'}{self._more}"
+        if self._url_query:  # A provider wants its key in the query.
+            target += f"{'&' if '?' in target else '?'}{self._url_query}"
         connection = kind(self._host, self._port, timeout=seconds)
         try:
             connection.request("GET", target, headers=self._headers)
@@ -97,9 +97,9 @@ class NodeRpc:
             if (height or status["sync_info"].get("catching_up")) and (why := _why_behind(status["sync_info"])):
                 return OnChain(height=height, trouble=f"{self.name} shows nothing current: {why}", is_behind=True)
             newest = range(height, max(height - _COMMITS, 0), -1)
-            signed = max([block for block in newest if self._has(chain_id, block, address)], default=0)
+            signed = max([block for block in newest if self._find_signature(chain_id, block, address)], default=0)
             is_outside, missed, window, allowed = False, 0, 0, 0
-            with suppress(UnavailableError, KeyError, TypeError):  # A proxy may let only some questions through.
+            with suppress(UnavailableError, KeyError, TypeError):  # A proxy may let only some calls through.
                 is_outside = not signed and address.upper() not in self.powers()
             with suppress(UnavailableError):
                 missed, window, allowed = self._slashing(bytes.fromhex(address))
@@ -116,14 +116,14 @@ class NodeRpc:
         """
         at = f"&height={height}" if height else ""
         powers: dict[str, int] = {}
-        for page in range(1, _MOST_PAGES + 1):
-            answer = self.ask(f"/validators?page={page}&per_page={_A_PAGE}{at}", seconds)
-            powers |= {str(one["address"]).upper(): int(one["voting_power"]) for one in answer["validators"]}
+        for page in range(1, _MAX_PAGES + 1):
+            answer = self.ask(f"/validators?page={page}&per_page={_PER_PAGE}{at}", seconds)
+            powers |= {str(row["address"]).upper(): int(row["voting_power"]) for row in answer["validators"]}
             if not answer["validators"] or len(powers) >= int(answer["total"]):
                 break
         return powers
 
-    def _has(self, chain_id: str, height: int, address: str) -> bool:
+    def _find_signature(self, chain_id: str, height: int, address: str) -> bool:
         """Return whether the commit of this height has the validator's signature, and store it in `votes`."""
         commit = self.ask(f"/commit?height={height}")["signed_header"]["commit"]
         for signature in commit["signatures"]:
@@ -137,9 +137,9 @@ class NodeRpc:
         """Return missed blocks, the window, and how many may be missed; zeros on a chain without slashing."""
         info = read_fields(self._query("/store/slashing/key", _SIGNING_INFO + address))
         params = read_fields(bytes(read_fields(self._query(_PARAMS, b"")).get(1, b"")))
-        window, least = int(params.get(_WINDOW, 0)), params.get(_MIN_SIGNED, b"0")
-        must = (window * int(least) + _DECIMALS // 2) // _DECIMALS
-        return int(info.get(_MISSED, 0)), window, window - must
+        window, min_signed = int(params.get(_WINDOW, 0)), params.get(_MIN_SIGNED, b"0")
+        required = (window * int(min_signed) + _DECIMALS // 2) // _DECIMALS
+        return int(info.get(_MISSED, 0)), window, window - required
 
     def _query(self, path: str, data: bytes) -> bytes:
         """Query the application; empty if it does not know the path."""
@@ -149,7 +149,7 @@ class NodeRpc:
 
 
 def evidence_age(rpcs: Iterable[str]) -> tuple[int, float]:
-    """Return for how many blocks, and seconds, two votes of one key count as evidence; zeros if no node tells."""
+    """Return for how many blocks, and seconds, two votes of one key count as evidence; zeros if no node answers."""
     for node in map(NodeRpc, rpcs):
         with suppress(UnavailableError, KeyError, TypeError, ValueError):
             evidence = node.ask("/consensus_params")["consensus_params"]["evidence"]
@@ -184,8 +184,6 @@ def _why_behind(sync: dict[str, Any]) -> str:
         return "the node is still catching up"
     newest = unix(str(sync.get("latest_block_time", "")))
     age = 0.0 if newest is None else time.time() - newest
-    return (
-        f"its newest block is {duration(age)} old. The chain stands still, or that node has no peers"
-        if age > _BEHIND_SECONDS
-        else ""
-    )
+    if age > _BEHIND_SECONDS:
+        return f"its newest block is {duration(age)} old. The chain stands still, or that node has no peers"
+    return ""

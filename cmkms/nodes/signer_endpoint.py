@@ -14,7 +14,7 @@ from cmkms.core.guard.doubt_rules import ChainObservation
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.monitoring.events import RawBytesEvent, RawBytesResult, SignEvent
 from cmkms.monitoring.unhandled import begin_job
-from cmkms.nodes.connection import Caller, Changed, NodeConnection
+from cmkms.nodes.connection import Caller, NodeConnection
 from cmkms.nodes.connection_errors import Trouble, TroubleKind
 from cmkms.nodes.node_progress import NodeProgress
 from cmkms.nodes.reply import ERROR_CODE, describe_wrong_chain, encode_answer, sign_event
@@ -57,7 +57,7 @@ class SigningContext(Struct, frozen=True):
     key: ConsensusKey
     signer: Signer
     raw_bytes: RawBytes
-    on_chain_state: Callable[[str, ChainObservation], None] = lambda _node, _shown: None
+    on_chain_state: Callable[[str, ChainObservation], None] = lambda _node, _state: None
     """Receives the state of the chain from the node behind a relay."""
     has_signed: Callable[[], bool] = lambda: True
     """Whether a guard has accepted a vote for this key."""
@@ -79,24 +79,24 @@ class ConnectionContext(Caller, frozen=True):
 
     keys: ChainKeys
 
-    def connect(self, address: ValidatorAddress, changed: Changed) -> NodeConnection:
-        return SignerEndpoint(address, self, changed)
+    def connect(self, address: ValidatorAddress) -> NodeConnection:
+        return SignerEndpoint(address, self)
 
 
 class SignerEndpoint(NodeConnection):
     """A connection whose requests the signer answers.
 
-    While the chain replaces the validator's key, there are two. A vote names its key. For the others, the key counts
-    that the node was told last.
+    While the chain replaces the validator's key, there are two. A vote names its key. Other requests use the key
+    that the node received last.
     """
 
-    def __init__(self, address: ValidatorAddress, context: ConnectionContext, changed: Changed) -> None:
-        super().__init__(address, context, changed)
+    def __init__(self, address: ValidatorAddress, context: ConnectionContext) -> None:
+        super().__init__(address, context)
         self._chain_id = context.chain_id
         self._keys = context.keys
-        self._told = ""
-        """The address of the key that the node was told last, if there are several."""
-        self._asked = context.keys.all[0]
+        self._node_key = ""
+        """The address of the key that the node received last, if there are several."""
+        self._signing = context.keys.all[0]
         """The key that signs the pending request."""
         self._progress = NodeProgress()
         self._rpc_is_wrong = False
@@ -105,20 +105,20 @@ class SignerEndpoint(NodeConnection):
     def _serve(self, request: Request) -> None:
         self._progress.follow(request)
         if isinstance(request, PubKeyRequest) and request.validator:
-            self._told = request.validator.hex().upper()
-        self._asked = self._key_of(self._told)
+            self._node_key = request.validator.hex().upper()
+        self._signing = self._key_of(self._node_key)
         match request:
             case PubKeyRequest(chain_id=chain_id):
-                self._choose_key(request, lambda: self._answer_key(chain_id))
+                self._choose_key(request, lambda: self._send_pub_key(chain_id))
             case SignVoteRequest(validator=validator):
                 if len(self._keys.all) > 1:
-                    self._asked = self._key_of(validator.hex().upper())
+                    self._signing = self._key_of(validator.hex().upper())
                 self._submit(request)
             case SignProposalRequest(validator=validator):
-                if self._told or validator:
-                    self._asked = self._key_of(validator.hex().upper() or self._told)
+                if self._node_key or validator:
+                    self._signing = self._key_of(validator.hex().upper() or self._node_key)
                     self._submit(request)
-                else:  # Another replica told the node its key.
+                else:  # The node got its key from another replica.
                     self._choose_key(request, lambda: self._submit(request))
             case SignRawBytesRequest():
                 self._sign_raw_bytes(request)
@@ -128,82 +128,81 @@ class SignerEndpoint(NodeConnection):
         keys = self._keys.all
         if len(keys) == 1:
             return keys[0]
-        return next((one for one in keys if one.key.address == address), keys[0])
+        return next((signing for signing in keys if signing.key.address == address), keys[0])
 
     def _submit(self, request: SignVoteRequest | SignProposalRequest) -> None:
         self._check_chain(request.chain_id)
         pending = PendingRequest(request, lambda answer: self._send_answer(pending, answer), self._hang_up_cut_off)
         self._pending = pending
-        self._asked.signer.submit(pending)
+        self._signing.signer.submit(pending)
 
     def _choose_key(self, request: PubKeyRequest | SignProposalRequest, proceed: Callable[[], None]) -> None:
         keys, voting = self._keys.all, self._keys.voting
         if len(keys) == 1 or request.chain_id != self._chain_id:
-            self._told = ""
+            self._node_key = ""
             proceed()
             return
 
         async def choose() -> None:
-            found = await voting.find([one.key.address for one in keys], self._progress.height)
+            found = await voting.find([signing.key.address for signing in keys], self._progress.height)
             if self._pending is request:
-                self._told = self._chosen(found)
-                self._asked, self._pending = self._key_of(self._told), None
+                self._node_key = self._key_for_node(found)
+                self._signing, self._pending = self._key_of(self._node_key), None
                 proceed()
                 self._handle_queued()
 
         self._pending = request
-        self._choosing = begin_job(choose(), self._caller.fatal)
+        self._key_lookup = begin_job(choose(), self._caller.fatal)
 
-    def _chosen(self, found: str) -> str:
-        """Return the key to tell. The nodes' RPC may be silent or wrong, so it counts, too, whether this node votes."""
-        addresses = [one.key.address for one in self._keys.all]
-        known = next((one.key.address for one in reversed(self._keys.all) if one.has_signed()), addresses[0])
-        told = self._told if self._told in addresses else known
+    def _key_for_node(self, by_rpc: str) -> str:
+        """Return the key to send. The nodes' RPC may be silent or wrong, so it counts, too, whether this node votes."""
+        addresses = [signing.key.address for signing in self._keys.all]
+        used = (signing.key.address for signing in reversed(self._keys.all) if signing.has_signed())
+        current = self._node_key if self._node_key in addresses else next(used, addresses[0])
         height, unvoted = self._progress.height, self._progress.unvoted
         self._rpc_is_wrong |= height > 0 and unvoted > _UNUSED_HEIGHTS
-        found = "" if self._rpc_is_wrong else found
-        if height and unvoted > 1 and not found:
-            return addresses[(addresses.index(told) + 1) % len(addresses)]
-        return found or told
+        by_rpc = "" if self._rpc_is_wrong else by_rpc
+        if height and unvoted > 1 and not by_rpc:
+            return addresses[(addresses.index(current) + 1) % len(addresses)]
+        return by_rpc or current
 
-    def _answer_key(self, chain_id: str) -> None:
-        self._send_message(self._pub_key(chain_id))
+    def _handle_chain_state(self, packed: bytes) -> None:
+        if (reported := unpack(packed)) is not None and reported.chain_id == self._chain_id:
+            for signing in self._keys.all:
+                signing.on_chain_state(self._name, reported)
 
-    def _handle_chain_state(self, shown: bytes) -> None:
-        if (reported := unpack(shown)) is not None and reported.chain_id == self._chain_id:
-            for one in self._keys.all:
-                one.on_chain_state(self._name, reported)
-
-    def _forget(self) -> None:
+    def _drop_pending(self) -> None:
         pending, self._pending = self._pending, None
         if isinstance(pending, SignRawBytesRequest):
             why = "not signed in time; with a key in shares, raw_bytes has to be the same at every replica"
             self._report_raw_bytes(pending, "gone", why)
         elif isinstance(pending, PendingRequest):
-            self._asked.signer.withdraw(pending)
-            self._asked.observer.signed(self._sign_event(pending, None))
+            self._signing.signer.withdraw(pending)
+            self._signing.observer.signed(self._sign_event(pending, None))
 
     def _hang_up_cut_off(self) -> None:
         self._end(Trouble(TroubleKind.CUT_OFF, "cut off from the other replicas: one of them may serve the node"))
 
     def _check_chain(self, chain_id: str) -> None:
-        """Keep what is wrong if the node is of another chain. A replica that restarts meets nodes that have its key."""
+        """Set `complaint`. Votes are checked, too, because a node that has the key already may not request it."""
         ours = self._chain_id
         self.complaint = "" if chain_id == ours else describe_wrong_chain(chain_id, ours)
 
-    def _pub_key(self, chain_id: str) -> bytes:
+    def _send_pub_key(self, chain_id: str) -> None:
         self._check_chain(chain_id)
         if self.complaint:
-            self._observe(RejectedBecause.UNKNOWN_CHAIN.value, self.complaint)
-            return encode_error_response(RequestKind.PUB_KEY, ERROR_CODE, "this connection signs for another chain")
-        return encode_pub_key_response(self._asked.key.type_name, self._asked.key.pub_key)
+            self._report_refusal(RejectedBecause.UNKNOWN_CHAIN.value, self.complaint)
+            answer = encode_error_response(RequestKind.PUB_KEY, ERROR_CODE, "this connection signs for another chain")
+        else:
+            answer = encode_pub_key_response(self._signing.key.type_name, self._signing.key.pub_key)
+        self._send_message(answer)
 
     def _send_answer(self, pending: PendingRequest, answer: Answer) -> None:
         if self._pending is not pending:
             raise BrokenInvariantError("an answer to a request that is not the one in hand")
         self._answer_pending(encode_answer(pending.request, pending.sign_bytes, answer))
         # The loop sends the answer before it runs the callback, so the node does not wait for the log.
-        self._loop.call_soon(self._asked.observer.signed, self._sign_event(pending, answer))
+        self._loop.call_soon(self._signing.observer.signed, self._sign_event(pending, answer))
         self._handle_queued()
 
     def _sign_raw_bytes(self, request: SignRawBytesRequest) -> None:
@@ -215,15 +214,15 @@ class SignerEndpoint(NodeConnection):
                 self._handle_queued()
 
         self._pending = request
-        if why := self._asked.raw_bytes.sign(request, send):
+        if why := self._signing.raw_bytes.sign(request, send):
             self._answer_pending(encode_error_response(RequestKind.SIGN_RAW_BYTES, ERROR_CODE, why))
             self._report_raw_bytes(request, "refused", why)
 
     def _report_raw_bytes(self, request: SignRawBytesRequest, result: RawBytesResult, detail: str = "") -> None:
         seconds = time.perf_counter() - self._received_at
-        known = request.unique_id if request.unique_id in self._asked.raw_bytes.ids else ""
-        event = RawBytesEvent(self._chain_id, known, len(request.raw_bytes), self._name, result, detail, seconds)
-        self._loop.call_soon(self._asked.observer.raw_bytes, event)
+        unique_id = request.unique_id if request.unique_id in self._signing.raw_bytes.ids else ""
+        event = RawBytesEvent(self._chain_id, unique_id, len(request.raw_bytes), self._name, result, detail, seconds)
+        self._loop.call_soon(self._signing.observer.raw_bytes, event)
 
     def _sign_event(self, pending: PendingRequest, answer: Answer | None) -> SignEvent:
         seconds = time.perf_counter() - self._received_at

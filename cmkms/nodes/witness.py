@@ -25,7 +25,7 @@ from cmkms.nodes.rpc import ABSENT, NodeRpc
 
 _SETTLED_SECONDS: Final = 0.3
 """A node that reaches a height gets older votes from its peers within 0.1 s."""
-_SHOWN_OF_ADDRESS: Final = 12
+_ADDRESS_DIGITS: Final = 12
 """Digits of a validator's address in a vote's text (types/vote.go, String)."""
 _HANGING: Final = {"0.34.28", "0.37.1"}
 """Releases of CometBFT that stop sending to a peer after this call (PeerState.MarshalJSON)."""
@@ -47,28 +47,29 @@ class Witness:
         self._others = others
         self._hangs = False
         self._powers: dict[str, int] = {}
-        self._here: tuple[int, int] = (0, 0)
+        self._position: tuple[int, int] = (0, 0)
         self._since = 0.0
 
     def show(self, height: int) -> Iterator[ChainObservation]:
         """Yield what the node knows about a vote at this height, in up to two results."""
         with suppress(UnavailableError, *_FAILURES):
-            shown = self._blocks(height)
-            yield shown
-            is_sentry = shown.chain_id == (self._chain_id or shown.chain_id) and not (shown.is_own or self._hangs)
-            if is_sentry and shown.newest < height:
-                yield self._votes(shown)
+            observed = self._observe_blocks(height)
+            yield observed
+            is_sentry = self._chain_id in {"", observed.chain_id} and not observed.is_own
+            if is_sentry and not self._hangs and observed.newest < height:
+                yield self._add_votes(observed)
 
-    def _blocks(self, height: int) -> ChainObservation:
+    def _observe_blocks(self, height: int) -> ChainObservation:
         status = self._node.ask("/status")
         network = str(status["node_info"]["network"])
         self._hangs = status["node_info"].get("version") in _HANGING
         newest, made = int(status["sync_info"]["latest_block_height"]), 0.0
         if 0 < height - 1 <= newest:
-            made = _made(self._node.ask(f"/commit?height={height - 1}")["signed_header"]["commit"])
-        is_own = any(uses_key(status, address) for address in (self._address, *self._others))
-        needs_key = self._needs_key()
-        return ChainObservation(network, height, newest, made, is_own=is_own, needs_key=needs_key)
+            made = _commit_time(self._node.ask(f"/commit?height={height - 1}")["signed_header"]["commit"])
+        # A node that signs with one of these keys waits for the same signer.
+        node_key = str(status.get("validator_info", {}).get("address", "")).upper()
+        is_own = any(node_key == address.upper() for address in (self._address, *self._others))
+        return ChainObservation(network, height, newest, made, is_own=is_own, needs_key=self._needs_key())
 
     def _needs_key(self) -> bool:
         """Whether this validator has a third of the voting power. That changes slowly, so it is asked once."""
@@ -77,49 +78,44 @@ class Witness:
                 self._powers = self._node.powers()
         return 3 * self._powers.get(self._address.upper(), 0) >= sum(self._powers.values()) > 0
 
-    def _votes(self, shown: ChainObservation) -> ChainObservation:
-        """Add this key's votes at that height, if the node has reached it and heard its peers."""
-        reported = self._node.ask("/dump_consensus_state")
-        state = reported["round_state"]
-        here = int(state["height"]), max(int(state["round"]), 0)
-        peers = [int(peer["peer_state"]["round_state"]["height"]) for peer in reported["peers"]]
+    def _add_votes(self, observed: ChainObservation) -> ChainObservation:
+        """Add this key's votes at that height, if the node has reached it and has the votes of its peers."""
+        dump = self._node.ask("/dump_consensus_state")
+        state = dump["round_state"]
+        position = int(state["height"]), max(int(state["round"]), 0)
+        peers = [int(peer["peer_state"]["round_state"]["height"]) for peer in dump["peers"]]
         now = time.monotonic()
         # If most peers are at a higher height, they do not send the old votes.
-        if self._here != here or here[0] not in peers or median(peers) > here[0]:
-            self._here, self._since = here, now
-        is_there = here[0] == shown.height and now >= self._since + _SETTLED_SECONDS
-        voted = max((vote for vote in self._own(state) if vote.height == shown.height), default=NEVER)
-        newest = max(shown.newest, here[0] - 1)
-        return replace(shown, newest=newest, round=here[1] if is_there else -1, voted=voted)
+        if self._position != position or position[0] not in peers or median(peers) > position[0]:
+            self._position, self._since = position, now
+        is_settled = position[0] == observed.height and now >= self._since + _SETTLED_SECONDS
+        voted = max((vote for vote in self._own_votes(state) if vote.height == observed.height), default=NEVER)
+        newest = max(observed.newest, position[0] - 1)
+        return replace(observed, newest=newest, round=position[1] if is_settled else -1, voted=voted)
 
-    def _own(self, state: dict[str, Any]) -> Iterator[HRS]:
-        """Yield the places at the node's height with a vote or proposal of this key."""
-        height, mark = int(state["height"]), f":{self._address[:_SHOWN_OF_ADDRESS]} "
+    def _own_votes(self, state: dict[str, Any]) -> Iterator[HRS]:
+        """Yield each vote or proposal of this key at the node's height."""
+        height, short_address = int(state["height"]), f":{self._address[:_ADDRESS_DIGITS]} "
         for votes in state["votes"]:
             for step, kind in ((Step.PREVOTE, "prevotes"), (Step.PRECOMMIT, "precommits")):
-                if any(mark in vote for vote in votes[kind]):
+                if any(short_address in vote for vote in votes[kind]):
                     yield HRS(height, int(votes["round"]), step)
         if state.get("proposal") and state["validators"]["proposer"]["address"] == self._address:
             yield HRS(height, int(state["proposal"]["round"]), Step.PROPOSE)
 
 
-def uses_key(status: dict[str, Any], address: str) -> bool:
-    """Return whether a node signs with this key, by its `/status`: then it waits for the same signer."""
-    return str(status.get("validator_info", {}).get("address", "")).upper() == address.upper()
-
-
-def _made(commit: dict[str, Any]) -> float:
+def _commit_time(commit: dict[str, Any]) -> float:
     """Return the median time of a block's signatures, which is when the next height began."""
-    times = [unix(one["timestamp"]) or 0.0 for one in commit["signatures"] if one["block_id_flag"] != ABSENT]
+    times = [unix(vote["timestamp"]) or 0.0 for vote in commit["signatures"] if vote["block_id_flag"] != ABSENT]
     return median(times)
 
 
-def pack(shown: ChainObservation) -> bytes:
+def pack(observed: ChainObservation) -> bytes:
     """Return the form in which a relay reports what its node shows.
 
     Replicas of earlier releases wait for two more fields: this node shows no votes, and the chain may wait for the key.
     """
-    return encode(asdict(shown) | {"sight": 1, "waits": True})
+    return encode(asdict(observed) | {"sight": 1, "waits": True})
 
 
 def unpack(data: bytes) -> ChainObservation | None:

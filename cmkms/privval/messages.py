@@ -60,13 +60,13 @@ byte is a field's tag, which `O` is not (celestia-core, types/priv_validator.go)
 
 _RELAY = 1000
 """The field of a ping for a relay's data. CometBFT skips it as unknown."""
-_SHOWN = 1001
+_CHAIN_STATE = 1001
 """The field of a ping for the state of the chain, from the relay's node."""
 _VALIDATOR = 1002
 """The field of a proposal for `SignProposalRequest.validator`."""
 _FROM_RELAY = 1003
 """The field of a request for the key: `height`, `unvoted` and `validator`."""
-MAX_SHOWN_BYTES = 1024
+MAX_CHAIN_STATE_BYTES = 1024
 """A few numbers and a chain id."""
 _REPLICA_ID = re.compile(rb"[A-Za-z0-9._-]{1,32}")
 
@@ -94,7 +94,7 @@ class PubKeyRequest(Struct, frozen=True):
 
     chain_id: str
     validator: bytes = b""
-    """The address of the key that the node was told last."""
+    """The address of the key that the node received last."""
     height: int = 0
     """The height that the node votes on; 0 if unknown."""
     unvoted: int = 0
@@ -135,7 +135,7 @@ class PingRequest(Struct, frozen=True):
     """
 
     relay: str = ""
-    shown: bytes = b""
+    chain_state: bytes = b""
     """The state of the chain from the relay's node, encoded by `nodes/witness.py`."""
 
 
@@ -197,8 +197,8 @@ def _ping_request(ping: bytes) -> PingRequest:
     except WireFormatError:
         # Nodes ignore the content of a ping, so errors in it do not matter.
         return PingRequest()
-    name, shown = chunks.get(_RELAY, b""), chunks.get(_SHOWN, b"")
-    return PingRequest(name.decode() if _REPLICA_ID.fullmatch(name) else "", shown[:MAX_SHOWN_BYTES])
+    name, chain_state = chunks.get(_RELAY, b""), chunks.get(_CHAIN_STATE, b"")
+    return PingRequest(name.decode() if _REPLICA_ID.fullmatch(name) else "", chain_state[:MAX_CHAIN_STATE_BYTES])
 
 
 def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
@@ -327,20 +327,20 @@ def encode_request(request: Request) -> bytes:
     """Encode a request as a node does, to forward it. `decode_request` reads it."""
     match request:
         case SignVoteRequest(chain_id=chain_id, vote=vote, skip_extension_signing=skips, validator=validator):
-            voted = message_field(1, _vote_bytes(vote, chunk_field(6, validator) + chunk_field(9, vote.extension)))
-            return message_field(_SIGN_VOTE, voted + chunk_field(2, chain_id.encode()) + varint_field(3, skips))
+            vote_field = message_field(1, _vote_bytes(vote, chunk_field(6, validator) + chunk_field(9, vote.extension)))
+            return message_field(_SIGN_VOTE, vote_field + chunk_field(2, chain_id.encode()) + varint_field(3, skips))
         case SignProposalRequest(chain_id=chain_id, proposal=proposal, validator=validator):
-            proposed = message_field(1, _proposal_bytes(proposal)) + chunk_field(2, chain_id.encode())
-            return message_field(_SIGN_PROPOSAL, proposed + chunk_field(_VALIDATOR, validator))
+            fields = message_field(1, _proposal_bytes(proposal)) + chunk_field(2, chain_id.encode())
+            return message_field(_SIGN_PROPOSAL, fields + chunk_field(_VALIDATOR, validator))
         case PubKeyRequest(chain_id=chain_id, validator=validator, height=height, unvoted=unvoted):
             added = varint_field(1, height) + varint_field(2, unvoted) + chunk_field(3, validator)
-            asked = chunk_field(1, chain_id.encode()) + chunk_field(_FROM_RELAY, added)
-            return message_field(RequestKind.PUB_KEY, asked)
+            fields = chunk_field(1, chain_id.encode()) + chunk_field(_FROM_RELAY, added)
+            return message_field(RequestKind.PUB_KEY, fields)
         case SignRawBytesRequest():
             return message_field(RequestKind.SIGN_RAW_BYTES, _wire_raw_bytes(request).SerializeToString())
-        case PingRequest(relay=relay, shown=shown):
-            reported = message_field(_RELAY, relay.encode()) if relay else b""
-            return message_field(RequestKind.PING, reported + (message_field(_SHOWN, shown) if shown else b""))
+        case PingRequest(relay=relay, chain_state=chain_state):
+            added = chunk_field(_RELAY, relay.encode()) + chunk_field(_CHAIN_STATE, chain_state)
+            return message_field(RequestKind.PING, added)
 
 
 def encode_signed_vote_response(vote: Vote, signature: bytes, extension_signature: bytes) -> bytes:
@@ -437,6 +437,6 @@ def encode_error_response(kind: int, code: int, description: str) -> bytes:
     """
     if kind == RequestKind.PING:
         raise BrokenInvariantError("the answer to a ping has no room for an error")
-    shown = description.encode(errors="replace")[:MAX_DESCRIPTION_BYTES].decode(errors="ignore")
-    error = privval_pb2.RemoteSignerError(code=code, description=shown).SerializeToString()
+    text = description.encode(errors="replace")[:MAX_DESCRIPTION_BYTES].decode(errors="ignore")
+    error = privval_pb2.RemoteSignerError(code=code, description=text).SerializeToString()
     return message_field(kind + 1, message_field(2, error))

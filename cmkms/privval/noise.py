@@ -26,17 +26,17 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.votes.errors import WireFormatError
-from cmkms.core.votes.wire import WireType, encode_uvarint
+from cmkms.core.votes.wire import message_field
 from cmkms.privval.errors import CipherError, HandshakeError, WrongNodeError
 from cmkms.privval.framing import read_fields
-from cmkms.privval.secret_connection import CountingCipher
+from cmkms.privval.secret_connection import EPHEMERAL_PREFIX, CountingCipher, x25519_key
 
 _NAME = b"Noise_XX_25519_ChaChaPoly_SHA256"
 """As long as a hash, so it is the first hash (Noise, section 5.2)."""
 _KEY_BYTES = 32
 _TAG_BYTES = 16
 _LENGTH = struct.Struct(">H")
-_MOST_PLAINTEXT = 0xFFFF - _TAG_BYTES
+_MAX_PLAINTEXT_BYTES = 0xFFFF - _TAG_BYTES
 
 _STATIC_KEY = b"noise-libp2p-static-key:"
 """The prefix of the static key in the signed data."""
@@ -44,11 +44,7 @@ _ED25519 = bytes.fromhex("08011220")
 """The prefix of the key in libp2p's PublicKey message, of type Ed25519."""
 _IDENTITY_MULTIHASH = bytes([0, len(_ED25519) + _KEY_BYTES])
 """A peer id contains such a short key itself, not its hash."""
-_SECRET_CONNECTION = bytes.fromhex("220a20")
-"""The first bytes of a node at tcp://. No Noise handshake begins with them: as a length they mean 8714."""
-
 _NODE_ID_DIGITS = 40
-
 _BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 
 
@@ -139,8 +135,8 @@ class NoiseConnection:
         """
         self._identity = Ed25519PrivateKey.from_private_bytes(identity_seed)
         self.remote_id = node_id
-        self._static = _private_key(static_seed)
-        self._ephemeral = _private_key(ephemeral_seed)
+        self._static = x25519_key(static_seed)
+        self._ephemeral = x25519_key(ephemeral_seed)
         self._handshake = _Handshake()
         self._incoming = bytearray()
         self._outgoing = b""
@@ -178,13 +174,14 @@ class NoiseConnection:
         if sealer is None:
             raise BrokenInvariantError("something was to be sent before the handshake was done")
         return b"".join(
-            _framed(sealer.encrypt(plaintext[start : start + _MOST_PLAINTEXT]))
-            for start in range(0, len(plaintext), _MOST_PLAINTEXT)
+            _framed(sealer.encrypt(plaintext[start : start + _MAX_PLAINTEXT_BYTES]))
+            for start in range(0, len(plaintext), _MAX_PLAINTEXT_BYTES)
         )
 
     def _next_frame(self) -> bytes | None:
         incoming = self._incoming
-        if self._opener is None and incoming[: len(_SECRET_CONNECTION)] == _SECRET_CONNECTION:
+        # No Noise handshake begins with these bytes: as a length they mean 8714.
+        if self._opener is None and incoming.startswith(EPHEMERAL_PREFIX):
             raise HandshakeError(
                 "the node speaks tcp:// there: write tcp:// into validator_addr, or noise:// into priv_validator_laddr"
             )
@@ -225,10 +222,9 @@ class NoiseConnection:
 
     def _proof(self) -> bytes:
         signature = self._identity.sign(_STATIC_KEY + self._static.public_key().public_bytes_raw())
+        public_key = _ED25519 + self._identity.public_key().public_bytes_raw()
         # The last field, for extensions, is empty; Go sends it, too.
-        return (
-            _field(1, _ED25519 + self._identity.public_key().public_bytes_raw()) + _field(2, signature) + _field(4, b"")
-        )
+        return message_field(1, public_key) + message_field(2, signature) + message_field(4, b"")
 
 
 def _proven_key(payload: bytes, static: bytes) -> bytes:
@@ -247,13 +243,5 @@ def _proven_key(payload: bytes, static: bytes) -> bytes:
     return key[len(_ED25519) :]
 
 
-def _private_key(seed: bytes | None) -> X25519PrivateKey:
-    return X25519PrivateKey.generate() if seed is None else X25519PrivateKey.from_private_bytes(seed)
-
-
 def _framed(message: bytes) -> bytes:
     return _LENGTH.pack(len(message)) + message
-
-
-def _field(number: int, content: bytes) -> bytes:
-    return encode_uvarint(number << 3 | WireType.CHUNK) + encode_uvarint(len(content)) + content

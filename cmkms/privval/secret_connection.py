@@ -15,7 +15,6 @@ Source: CometBFT p2p/conn/secret_connection.go, the same protocol in every versi
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass
 from hashlib import sha256
 
 from cryptography.exceptions import InvalidSignature, InvalidTag
@@ -51,28 +50,24 @@ MAX_AUTH_BYTES = 1024 * 1024
 _KEY_BYTES = 32
 _NODE_ID_BYTES = 20
 _ALL_ZERO = bytes(_KEY_BYTES)
-_EPHEMERAL_PREFIX = bytes([2 + _KEY_BYTES, 0x0A, _KEY_BYTES])
-"""The prefix of a delimited google.protobuf.BytesValue with 32 bytes."""
+EPHEMERAL_PREFIX = bytes([2 + _KEY_BYTES, 0x0A, _KEY_BYTES])
+"""The first bytes of each side: the prefix of a delimited google.protobuf.BytesValue with 32 bytes."""
 
-_EPHEMERAL_MESSAGE_BYTES = len(_EPHEMERAL_PREFIX) + _KEY_BYTES
+_EPHEMERAL_MESSAGE_BYTES = len(EPHEMERAL_PREFIX) + _KEY_BYTES
 _KEY_DERIVATION_INFO = b"TENDERMINT_SECRET_CONNECTION_KEY_AND_CHALLENGE_GEN"
 _TRANSCRIPT_LABEL = b"TENDERMINT_SECRET_CONNECTION_TRANSCRIPT_HASH"
 
 
-@dataclass(frozen=True, slots=True, repr=False)
-class SessionKeys:
-    """One symmetric key per direction, 32 bytes each, from this side's point of view."""
-
-    receive: bytes
-    send: bytes
-
-
-def derive_session_keys(shared_secret: bytes, *, local_is_least: bool) -> SessionKeys:
-    """Return the keys of both directions (deriveSecrets). `local_is_least`: our ephemeral key is the smaller one."""
+def derive_session_keys(shared_secret: bytes, *, local_is_least: bool) -> tuple[bytes, bytes]:
+    """Return the keys to receive and to send (deriveSecrets). `local_is_least`: our ephemeral key is smaller."""
     # 96 bytes as in Go; the last 32 are unused.
     derived = HKDF(SHA256(), length=3 * _KEY_BYTES, salt=None, info=_KEY_DERIVATION_INFO).derive(shared_secret)
     first, second = derived[:_KEY_BYTES], derived[_KEY_BYTES : 2 * _KEY_BYTES]
-    return SessionKeys(receive=first, send=second) if local_is_least else SessionKeys(receive=second, send=first)
+    return (first, second) if local_is_least else (second, first)
+
+
+def x25519_key(seed: bytes | None) -> X25519PrivateKey:
+    return X25519PrivateKey.generate() if seed is None else X25519PrivateKey.from_private_bytes(seed)
 
 
 class CountingCipher:
@@ -84,14 +79,14 @@ class CountingCipher:
         self._cipher = ChaCha20Poly1305(key)
         self._frames = frames_so_far
 
-    def encrypt(self, plaintext: bytes, about: bytes | None = None) -> bytes:
-        """Encrypt the next frame; `about` is authenticated with it. Raises CipherError if the nonces are used up."""
-        return self._cipher.encrypt(self._nonce(), plaintext, about)
+    def encrypt(self, plaintext: bytes, associated_data: bytes | None = None) -> bytes:
+        """Encrypt the next frame. Raises CipherError if the nonces are used up."""
+        return self._cipher.encrypt(self._nonce(), plaintext, associated_data)
 
-    def decrypt(self, frame: bytes, about: bytes | None = None) -> bytes:
+    def decrypt(self, frame: bytes, associated_data: bytes | None = None) -> bytes:
         """Decrypt the next frame. Raises CipherError."""
         try:
-            return self._cipher.decrypt(self._nonce(), frame, about)
+            return self._cipher.decrypt(self._nonce(), frame, associated_data)
         except InvalidTag:
             raise CipherError("an encrypted frame did not open: it was altered, or is out of order") from None
 
@@ -147,11 +142,7 @@ class SecretConnection:
     def __init__(self, identity_seed: bytes, *, ephemeral_seed: bytes | None = None) -> None:
         """`identity_seed`: 32 bytes. `ephemeral_seed`: an X25519 scalar, only for tests."""
         self._identity = Ed25519PrivateKey.from_private_bytes(identity_seed)
-        self._ephemeral: X25519PrivateKey | None = (
-            X25519PrivateKey.generate()
-            if ephemeral_seed is None
-            else X25519PrivateKey.from_private_bytes(ephemeral_seed)
-        )
+        self._ephemeral: X25519PrivateKey | None = x25519_key(ephemeral_seed)
         self._ephemeral_public = self._ephemeral.public_key().public_bytes_raw()
         self._started = False
         self._incoming = bytearray()
@@ -173,7 +164,7 @@ class SecretConnection:
         if self._started:
             raise BrokenInvariantError("a SecretConnection was started twice")
         self._started = True
-        return _EPHEMERAL_PREFIX + self._ephemeral_public
+        return EPHEMERAL_PREFIX + self._ephemeral_public
 
     def receive(self, data: bytes) -> bytes:
         """Handle received bytes, and return the plaintext after the handshake.
@@ -222,8 +213,8 @@ class SecretConnection:
 
     def _read_ephemeral(self) -> FrameOpener | None:
         """Derive the keys once the peer's ephemeral key is complete. Raises HandshakeError at the first wrong byte."""
-        prefix = bytes(self._incoming[: len(_EPHEMERAL_PREFIX)])
-        if not _EPHEMERAL_PREFIX.startswith(prefix):
+        prefix = bytes(self._incoming[: len(EPHEMERAL_PREFIX)])
+        if not EPHEMERAL_PREFIX.startswith(prefix):
             http = b"HTTP".startswith(prefix)
             what = (
                 "a web server, such as the node's RPC port," if http else f"something that begins with {prefix.hex()}"
@@ -231,7 +222,7 @@ class SecretConnection:
             raise HandshakeError(f"{what} answers there; validator_addr has to name the node's priv_validator_laddr")
         if len(self._incoming) < _EPHEMERAL_MESSAGE_BYTES:
             return None
-        remote = bytes(self._incoming[len(_EPHEMERAL_PREFIX) : _EPHEMERAL_MESSAGE_BYTES])
+        remote = bytes(self._incoming[len(EPHEMERAL_PREFIX) : _EPHEMERAL_MESSAGE_BYTES])
         del self._incoming[:_EPHEMERAL_MESSAGE_BYTES]
         return self._agree(remote)
 
@@ -255,10 +246,10 @@ class SecretConnection:
         transcript.append_message(b"EPHEMERAL_UPPER_PUBLIC_KEY", greatest)
         transcript.append_message(b"DH_SECRET", shared)
         self._challenge = transcript.challenge_bytes(b"SECRET_CONNECTION_MAC", _KEY_BYTES)
-        keys = derive_session_keys(shared, local_is_least=local == least)
-        self._sealer = FrameSealer(keys.send)
+        receive_key, send_key = derive_session_keys(shared, local_is_least=local == least)
+        self._sealer = FrameSealer(send_key)
         self._outgoing = self._sealer.seal(delimit(self._proof()))
-        return FrameOpener(keys.receive)
+        return FrameOpener(receive_key)
 
     def _proof(self) -> bytes:
         public_key = types_pb2.PublicKey(ed25519=self._identity.public_key().public_bytes_raw())

@@ -27,16 +27,9 @@ class SendBytes(Struct, frozen=True):
 
 
 class HandshakeDone(Struct, frozen=True):
-    """The peer has authenticated itself by this Ed25519 key (32 bytes). `remote_id`: its node id."""
+    """The peer has authenticated itself with this node id."""
 
-    remote_public_key: bytes
     remote_id: str
-
-
-class RequestReceived(Struct, frozen=True):
-    """A valid request, to be answered by `reply`."""
-
-    request: Request
 
 
 class RequestUndecodable(Struct, frozen=True):
@@ -46,35 +39,23 @@ class RequestUndecodable(Struct, frozen=True):
     reason: str
 
 
-Event = SendBytes | HandshakeDone | RequestReceived | RequestUndecodable
+Event = SendBytes | HandshakeDone | Request | RequestUndecodable
+"""Each request, also an invalid one, is answered by `reply`."""
 
 
 class ValidatorSession:
-    """One connection to one node: `secret` for tcp, `noise` for noise, `plain` for a unix socket."""
+    """One connection to one node: `encryption` is None for a unix socket."""
 
-    __slots__ = ("_failure", "_reader", "_secret")
+    __slots__ = ("_encryption", "_failure", "_reader")
 
-    def __init__(self, secret: SecretConnection | NoiseConnection | None) -> None:
-        self._secret = secret
+    def __init__(self, encryption: SecretConnection | NoiseConnection | None = None) -> None:
+        self._encryption = encryption
         self._reader = MessageReader(MAX_REQUEST_BYTES)
         self._failure: PeerError | None = None
 
-    @classmethod
-    def secret(cls, identity_seed: bytes, *, ephemeral_seed: bytes | None = None) -> ValidatorSession:
-        """Return a session over SecretConnection. Seeds have 32 bytes; only tests pass an ephemeral one."""
-        return cls(SecretConnection(identity_seed, ephemeral_seed=ephemeral_seed))
-
-    @classmethod
-    def noise(cls, identity_seed: bytes, node_id: str) -> ValidatorSession:
-        return cls(NoiseConnection(identity_seed, node_id))
-
-    @classmethod
-    def plain(cls) -> ValidatorSession:
-        return cls(None)
-
     def start(self) -> bytes:
         """Return the first bytes to send; none on a plain connection."""
-        return b"" if self._secret is None else self._secret.start()
+        return b"" if self._encryption is None else self._encryption.start()
 
     def receive(self, data: bytes) -> list[Event]:
         """Handle received bytes, and return their events in order.
@@ -93,17 +74,17 @@ class ValidatorSession:
     def reply(self, message: bytes) -> bytes:
         """Return the bytes to send for an answer, which has no length prefix."""
         framed = delimit(message)
-        return framed if self._secret is None else self._secret.seal(framed)
+        return framed if self._encryption is None else self._encryption.seal(framed)
 
     def _receive(self, data: bytes) -> list[Event]:
         events: list[Event] = []
-        secret = self._secret
-        if secret is None:
+        encryption = self._encryption
+        if encryption is None:
             plaintext = data
-        elif secret.remote_public_key is not None:
-            plaintext = secret.receive(data)
+        elif encryption.remote_public_key is not None:
+            plaintext = encryption.receive(data)
         else:
-            plaintext = self._shake_hands(secret, data, events)
+            plaintext = self._handshake(encryption, data, events)
         self._reader.feed(plaintext)
         requests = 0
         while (message := self._reader.next_message()) is not None:
@@ -113,18 +94,18 @@ class ValidatorSession:
             events.append(_decode(message))
         return events
 
-    def _shake_hands(self, secret: SecretConnection | NoiseConnection, data: bytes, events: list[Event]) -> bytes:
-        plaintext = secret.receive(data)
-        if outgoing := secret.take_outgoing():
+    def _handshake(self, encryption: SecretConnection | NoiseConnection, data: bytes, events: list[Event]) -> bytes:
+        plaintext = encryption.receive(data)
+        if outgoing := encryption.take_outgoing():
             events.append(SendBytes(outgoing))
-        if secret.remote_public_key is not None:
-            events.append(HandshakeDone(secret.remote_public_key, secret.remote_id))
+        if encryption.remote_public_key is not None:
+            events.append(HandshakeDone(encryption.remote_id))
         return plaintext
 
 
-def _decode(message: bytes) -> RequestReceived | RequestUndecodable:
+def _decode(message: bytes) -> Request | RequestUndecodable:
     try:
-        return RequestReceived(decode_request(message))
+        return decode_request(message)
     except UndecodableRequestError as error:
         if error.kind is None:
             raise

@@ -88,6 +88,7 @@ from cmkms.privval.messages import (
     decode_response,
     encode_request,
 )
+from cmkms.privval.secret_connection import SecretConnection
 from cmkms.privval.session import ValidatorSession
 from cmkms.replica.control import encode_line, parse_line
 from cmkms.replica.guard_opening import inspect_guard
@@ -193,7 +194,8 @@ def noise_session():
     return begun
 
 
-SECRET_SESSION = partial(ValidatorSession.secret, SIGNER_SEED, ephemeral_seed=HANDSHAKE["ephemeral_seed_a"])
+def secret_session():
+    return ValidatorSession(SecretConnection(SIGNER_SEED, ephemeral_seed=HANDSHAKE["ephemeral_seed_a"]))
 
 
 def request(data):
@@ -223,7 +225,7 @@ def sign_bytes(data):
 
 
 def secret_opening():
-    node = ValidatorSession.secret(NODE_SEED, ephemeral_seed=HANDSHAKE["ephemeral_seed_b"])
+    node = SecretConnection(NODE_SEED, ephemeral_seed=HANDSHAKE["ephemeral_seed_b"])
     return [node.start(), b"\x22\x0a\x20" + bytes(32), b"\x22\x0a"]
 
 
@@ -570,8 +572,8 @@ REGISTRY = abi([(1, "http://a", bytes(32)), (2, "http://b", bytes(32))])
 PAGES = [b"GET /status x=1 localhost", b"HEAD /metrics  localhost"]
 
 DECODERS = (
-    Decoder("privval-session", session(ValidatorSession.plain), [*FRAMED, b"".join(FRAMED[:4])], (PeerError,)),
-    Decoder("secret-connection", session(SECRET_SESSION), secret_opening(), (PeerError,)),
+    Decoder("privval-session", session(ValidatorSession), [*FRAMED, b"".join(FRAMED[:4])], (PeerError,)),
+    Decoder("secret-connection", session(secret_session), secret_opening(), (PeerError,)),
     Decoder("noise-connection", session(noise_session), NOISE, (PeerError,)),
     Decoder("relay-answer", relay_answer, list(MESSAGES.values())),
     Decoder("privval-request", request, [*MESSAGES.values(), RAW_BYTES], (PeerError,)),

@@ -75,7 +75,7 @@ class Refusal(Struct, frozen=True):
     description: str
 
 
-def shown_key(message: bytes) -> ValidatorKey | None:
+def read_pub_key(message: bytes) -> ValidatorKey | None:
     """Return the key that a replica answers to a `PubKeyRequest`; None for anything else."""
     with suppress(PeerError, ValueError):
         return ValidatorKey.of(decode_response(RequestKind.PUB_KEY, message).pub_key)
@@ -101,9 +101,9 @@ def read_answer(request: Request, message: bytes, key: ValidatorKey) -> bytes | 
             if key.verify(raw_sign_bytes(request), response.signature):
                 return encode_signed_raw_bytes_response(response.signature)
         case SignVoteRequest() | SignProposalRequest():
-            asked, signed = _signed(request, response)
-            if is_answer_to(request, asked, signed, key.verify):
-                return encode_answer(request, asked, signed)
+            requested, signed = _signed(request, response)
+            if is_answer_to(request, requested, signed, key.verify):
+                return encode_answer(request, requested, signed)
     raise FalseAnswerError("its signature is wrong: not by the validator's key, or not for what the node asked")
 
 
@@ -116,8 +116,8 @@ def _signed(request: SignVoteRequest | SignProposalRequest, response: Response) 
     timestamp.
     """
     if isinstance(request, SignVoteRequest):
-        asked = vote_sign_bytes(request.chain_id, request.vote)
-        over = vote_sign_bytes(request.chain_id, replace(request.vote, timestamp=response.timestamp))
+        requested = vote_sign_bytes(request.chain_id, request.vote)
+        signed_bytes = vote_sign_bytes(request.chain_id, replace(request.vote, timestamp=response.timestamp))
     else:
-        asked = over = proposal_sign_bytes(request.chain_id, request.proposal)
-    return asked, Signed(over, response.signature, response.extension_signature, replayed=False)
+        requested = signed_bytes = proposal_sign_bytes(request.chain_id, request.proposal)
+    return requested, Signed(signed_bytes, response.signature, response.extension_signature, replayed=False)

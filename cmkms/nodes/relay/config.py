@@ -44,7 +44,7 @@ from cmkms.config.syntax import (
 from cmkms.keys.types import type_of
 
 _PIN: Final = re.compile(r"[0-9A-Fa-f]{64}")
-_SHORT: Final = 8
+_NAME_DIGITS: Final = 8
 """Hex digits that name a replica without a name."""
 
 
@@ -89,24 +89,24 @@ def load_relay_config(flags: RelayFlags, environ: Mapping[str, str]) -> RelayCon
         values=tuple(reader.values),
     )
     raise_problems(reader.problems)
-    raise_problems(_faults(config, replicas))
+    raise_problems(_problems(config, replicas))
     return replace(config, replicas={key: name for name, key in replicas})
 
 
-def _faults(config: RelayConfig, replicas: tuple[tuple[str, bytes], ...]) -> list[str]:
-    faults: list[str] = []
+def _problems(config: RelayConfig, replicas: tuple[tuple[str, bytes], ...]) -> list[str]:
+    problems: list[str] = []
     for what, values in (("name", [name for name, _ in replicas]), ("identity", [key.hex() for _, key in replicas])):
-        faults += [
+        problems += [
             f"replica: two replicas have the {what} {value}; expected each replica once"
             for value in sorted(set(values))
             if values.count(value) > 1
         ]
     if config.listen.port == 0:
-        faults.append(f"listen {config.listen}: port 0 is any free one, where no replica would find the relay")
+        problems.append(f"listen {config.listen}: port 0 is any free one, where no replica would find the relay")
     node = config.node
     if node.scheme is not Scheme.UNIX and config.listen.is_certainly_at(HostPort(node.host, node.port)):
-        faults.append(f"listen {config.listen}: is the node's own address (node); give the relay another port")
-    return faults
+        problems.append(f"listen {config.listen}: is the node's own address (node); give the relay another port")
+    return problems
 
 
 def _parse_replica(text: str) -> tuple[str, bytes]:
@@ -115,7 +115,7 @@ def _parse_replica(text: str) -> tuple[str, bytes]:
     if not _PIN.fullmatch(pin):
         raise ValueError("expected 64 hex digits: what `cmkms identity show` prints behind the #")
     name = name.partition("=")[0]
-    return parse_replica_id(name) if name else pin[:_SHORT].lower(), bytes.fromhex(pin)
+    return parse_replica_id(name) if name else pin[:_NAME_DIGITS].lower(), bytes.fromhex(pin)
 
 
 def _parse_pub_key(text: str) -> bytes:

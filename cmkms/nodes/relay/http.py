@@ -15,8 +15,8 @@ from cmkms.nodes.relay.reporting import RelayMonitor
 def make_server(address: HostPort, monitor: RelayMonitor) -> HttpServer:
 
     def readyz(_request: Request) -> Response:
-        obstacles = monitor.obstacles()
-        return PlainTextResponse("\n".join(obstacles) or "ok", 503 if obstacles else 200)
+        problems = monitor.problems()
+        return PlainTextResponse("\n".join(problems) or "ok", 503 if problems else 200)
 
     return HttpServer(
         serve_pages(

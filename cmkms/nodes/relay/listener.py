@@ -47,9 +47,9 @@ class ReplicaListener:
         self.dispatcher: Final = dispatcher
         self.monitor: Final = monitor
         self.fatal: Final = fatal
-        self.speaks = False
+        self.is_serving = False
         self._server: asyncio.Server | None = None
-        self._unknown: dict[ReplicaLine, None] = {}
+        self._unknown: dict[ReplicaProtocol, None] = {}
 
     @property
     def is_open(self) -> bool:
@@ -57,18 +57,18 @@ class ReplicaListener:
 
     async def open(self, listening: socket.socket) -> None:
         loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(lambda: ReplicaLine(self), sock=listening)
+        self._server = await loop.create_server(lambda: ReplicaProtocol(self), sock=listening)
 
     def start_handshakes(self) -> None:
         """The node sends requests: start handshakes, now and with new callers."""
-        self.speaks = True
-        for line in tuple(self._unknown):
-            line.begin()
+        self.is_serving = True
+        for connection in tuple(self._unknown):
+            connection.start_handshake()
 
     def disconnect_all(self, why: str) -> None:
         """The node is silent: disconnect all replicas, and let new callers wait."""
-        if self.speaks:
-            self.speaks = False
+        if self.is_serving:
+            self.is_serving = False
             self.dispatcher.hang_up(why)
 
     def close(self) -> None:
@@ -76,27 +76,27 @@ class ReplicaListener:
         if self._server is not None:
             self._server.close()
             self._server = None
-        for line in tuple(self._unknown):
-            line.hang_up("the node is gone")
+        for connection in tuple(self._unknown):
+            connection.hang_up("the node is gone")
 
-    def called(self, line: ReplicaLine) -> None:
+    def accepted(self, connection: ReplicaProtocol) -> None:
         if len(self._unknown) >= MAX_UNKNOWN_CALLERS:
             next(iter(self._unknown)).hang_up(f"more than {MAX_UNKNOWN_CALLERS} connections without an identity")
-        self._unknown[line] = None
-        if self.speaks:
-            line.begin()
+        self._unknown[connection] = None
+        if self.is_serving:
+            connection.start_handshake()
 
-    def known(self, line: ReplicaLine) -> None:
-        self._unknown.pop(line, None)
-        self.monitor.joined(line.name)
-        self.dispatcher.joined(line)
+    def authenticated(self, connection: ReplicaProtocol) -> None:
+        self._unknown.pop(connection, None)
+        self.monitor.replica_connected(connection.name)
+        self.dispatcher.connected(connection)
 
-    def disconnected(self, line: ReplicaLine) -> None:
-        self._unknown.pop(line, None)
-        self.dispatcher.left(line)
+    def disconnected(self, connection: ReplicaProtocol) -> None:
+        self._unknown.pop(connection, None)
+        self.dispatcher.disconnected(connection)
 
 
-class ReplicaLine(asyncio.Protocol):
+class ReplicaProtocol(asyncio.Protocol):
     """The connection of one caller."""
 
     def __init__(self, listener: ReplicaListener) -> None:
@@ -105,8 +105,8 @@ class ReplicaLine(asyncio.Protocol):
         self._secret = SecretConnection(listener.identity_seed)
         self._reader = MessageReader(MAX_ANSWER_BYTES)
         self._transport: asyncio.Transport | None = None
-        self._has_begun = False
         self._timeout: asyncio.TimerHandle | None = None
+        """Set when the handshake starts."""
 
     # ------------------------------------------------------------------------------------------ called by the loop
 
@@ -116,7 +116,7 @@ class ReplicaLine(asyncio.Protocol):
         self._transport = stream = cast("asyncio.Transport", transport)
         set_options(stream)
         stream.set_write_buffer_limits(high=UNREAD_BYTES)
-        run_callback(self._listener.fatal, self._listener.called, self)
+        run_callback(self._listener.fatal, self._listener.accepted, self)
 
     def data_received(self, data: bytes) -> None:
         """Handle received bytes. An error of the peer ends this connection, a bug ends the process."""
@@ -126,15 +126,14 @@ class ReplicaLine(asyncio.Protocol):
         self.hang_up("it does not read its requests")
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - why does not matter: it will call again
-        self._stop_waiting()
+        self._cancel_timeout()
         run_callback(self._listener.fatal, self._listener.disconnected, self)
 
     # ----------------------------------------------------------------------------------------- called by the dispatcher
 
-    def begin(self) -> None:
-        if self._has_begun or self._transport is None:
+    def start_handshake(self) -> None:
+        if self._timeout is not None or self._transport is None:
             return
-        self._has_begun = True
         self._transport.write(self._secret.start() + self._secret.take_outgoing())
         why = f"no handshake within {HANDSHAKE_SECONDS:.0f} s"
         self._timeout = asyncio.get_running_loop().call_later(HANDSHAKE_SECONDS, self.hang_up, why)
@@ -153,25 +152,24 @@ class ReplicaLine(asyncio.Protocol):
     def _receive(self, data: bytes) -> None:
         try:
             plaintext = self._secret.receive(data)
-            if self._has_begun and self._transport is not None and (outgoing := self._secret.take_outgoing()):
+            if self._timeout is not None and self._transport is not None and (outgoing := self._secret.take_outgoing()):
                 self._transport.write(outgoing)
             if not self.name and self._secret.remote_public_key is not None:
                 self._identified(self._secret.remote_public_key)
             self._reader.feed(plaintext)
             while self.name and (message := self._reader.next_message()) is not None:
-                self._listener.dispatcher.heard(self, message)
+                self._listener.dispatcher.handle_answer(self, message)
         except PeerError as error:
             self.hang_up(str(error))
 
     def _identified(self, public_key: bytes) -> None:
-        self._stop_waiting()
+        self._cancel_timeout()
         self.name = self._listener.replicas.get(public_key, "")
-        if not self.name:
+        if self.name:
+            self._listener.authenticated(self)
+        else:
             self.hang_up(f"its fingerprint is not in the relay's list (replica): {public_key.hex()}")
-            return
-        self._listener.known(self)
 
-    def _stop_waiting(self) -> None:
+    def _cancel_timeout(self) -> None:
         if self._timeout is not None:
             self._timeout.cancel()
-            self._timeout = None

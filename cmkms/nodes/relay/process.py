@@ -77,7 +77,7 @@ async def _serve(config: RelayConfig, identity: Identity, log: Log) -> int:
 async def _serve_http(address: HostPort, monitor: RelayMonitor, log: Log) -> None:
     """Serve health, status and metrics. The node comes first."""
     end = time.monotonic() + NODE_FIRST_SECONDS
-    while time.monotonic() < end and monitor.obstacles():  # noqa: ASYNC110 - looked at a few times, once
+    while time.monotonic() < end and monitor.problems():  # noqa: ASYNC110 - looked at a few times, once
         await asyncio.sleep(NODE_FIRST_SECONDS / 20)
 
     def failed(why: str, times: int) -> None:

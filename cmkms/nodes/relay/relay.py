@@ -16,7 +16,7 @@ from cmkms.keys.types import address_of
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.retry import retry
-from cmkms.nodes.connection import Caller, Changed, NodeConnection
+from cmkms.nodes.connection import Caller, NodeConnection
 from cmkms.nodes.reconnect import Link
 from cmkms.nodes.relay.answers import ValidatorKey
 from cmkms.nodes.relay.config import RelayConfig
@@ -33,8 +33,6 @@ SILENT_SECONDS: Final = 4.0
 PING_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 1.0
 """Another process may have the address for a while, or it may come up later."""
-
-
 OBSERVE_SECONDS: Final = 30.0
 """Replicas forget a node's state after two minutes."""
 
@@ -48,7 +46,6 @@ class Relay:
         loop = asyncio.get_running_loop()
         self._listen_at = config.listen
         self._log = log
-        self._node = "dialling"
         self._changed = asyncio.Event()
         """Set when the node's connection has a new state."""
         self._silence: asyncio.TimerHandle | None = None
@@ -70,13 +67,10 @@ class Relay:
     async def run(self) -> None:
         try:
             async with asyncio.TaskGroup() as tasks:
-                for job in (
-                    self._link.run(),
-                    self._keep_listening(),
-                    self._keep_pinging(),
-                    self._keep_observing_chain(),
-                ):
-                    tasks.create_task(job)
+                tasks.create_task(self._link.run())
+                tasks.create_task(self._keep_listening())
+                tasks.create_task(self._keep_pinging())
+                tasks.create_task(self._keep_observing_chain())
         finally:
             if self._silence is not None:
                 self._silence.cancel()
@@ -85,7 +79,6 @@ class Relay:
 
     def connection(self, event: ConnectionEvent) -> None:
         self.monitor.connection(event)
-        self._node = event.state
         if event.state == "connected":
             if self._silence is not None:
                 self._silence.cancel()
@@ -111,10 +104,10 @@ class Relay:
 
         while True:
             self._changed.clear()
-            is_there = self._listener.speaks or self._node != "dialling"
-            if self._listener.is_open and not is_there:
+            has_node = self._listener.is_serving or self.monitor.node_state != "dialling"
+            if self._listener.is_open and not has_node:
                 self._listener.close()
-            elif is_there and not self._listener.is_open:
+            elif has_node and not self._listener.is_open:
                 sock = await retry(partial(listen, self._listen_at), failed, RETRY_SECONDS)
                 why = why_only_here(self._listen_at, sock)
                 self.monitor.trouble = why and f"listen {why}"
@@ -130,10 +123,9 @@ class Relay:
     async def _keep_observing_chain(self) -> None:
         """Send the state of the chain to the replicas: when a vote needs it, and regularly."""
         while self._witness is not None:
-            for shown in await asyncio.to_thread(
-                lambda witness, height: [*witness.show(height)], self._witness, self._height
-            ):
-                self._dispatcher.announce(pack(shown))
+            # `show` is a generator, so its calls run in the thread.
+            for observed in await asyncio.to_thread(list, self._witness.show(self._height)):
+                self._dispatcher.announce(pack(observed))
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._chain_state_wanted.wait(), OBSERVE_SECONDS)
             self._chain_state_wanted.clear()
@@ -141,7 +133,7 @@ class Relay:
     async def _keep_pinging(self) -> None:
         while True:
             await asyncio.sleep(PING_SECONDS)
-            if self._listener.speaks:
+            if self._listener.is_serving:
                 self._dispatcher.ping()
 
 
@@ -150,15 +142,15 @@ class RelayCaller(Caller, frozen=True):
 
     dispatcher: Dispatcher
 
-    def connect(self, address: ValidatorAddress, changed: Changed) -> NodeConnection:
-        return RelayedConnection(address, self, changed)
+    def connect(self, address: ValidatorAddress) -> NodeConnection:
+        return RelayedConnection(address, self)
 
 
 class RelayedConnection(NodeConnection):
     """A connection whose requests the replicas answer."""
 
-    def __init__(self, address: ValidatorAddress, caller: RelayCaller, changed: Changed) -> None:
-        super().__init__(address, caller, changed)
+    def __init__(self, address: ValidatorAddress, caller: RelayCaller) -> None:
+        super().__init__(address, caller)
         self._dispatcher = caller.dispatcher
 
     def _serve(self, request: Request) -> None:
@@ -169,6 +161,6 @@ class RelayedConnection(NodeConnection):
         self._answer_pending(answer)
         self._handle_queued()
 
-    def _forget(self) -> None:
+    def _drop_pending(self) -> None:
         self._pending = None
         self._dispatcher.withdraw()

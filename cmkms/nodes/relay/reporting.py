@@ -31,12 +31,12 @@ class RelayMonitor:
         self._node = node
         self._replicas = sorted(replicas)
         self._order = order
-        self._state, self._since = "dialling", time.time()
+        self.node_state = "dialling"
         self._detail = ""
         self._first = ""
         self.trouble = ""
         """Why no replica can connect to this machine; else empty."""
-        self._troubles = {name: RepeatFilter() for name in ("node", "callers", "refusals", *self._replicas)}
+        self._repeats = {name: RepeatFilter() for name in ("node", "callers", "refusals", *self._replicas)}
         self._registry = registry = new_registry()
         self._requests = Counter(
             "cmkms_relay_requests", "Requests of the node, by how they ended.", ["result"], registry=registry
@@ -76,18 +76,17 @@ class RelayMonitor:
 
     def refused(self, replica: str, why: str) -> None:
         self._refusals.labels(replica).inc()
-        if times := self._troubles["refusals"].should_log((replica, why), time.monotonic()):
+        if times := self._repeats["refusals"].should_log((replica, why), time.monotonic()):
             self._log.warning("replica refused a request", replica=replica, reason=why[:_MAX_SHOWN], times=times)
 
-    def passed(self, why: str) -> None:
+    def refusal_sent(self, why: str) -> None:
         self._requests.labels("refused").inc()
         self._log.warning("no signature for the node", reason=why[:_MAX_SHOWN])
 
     def connection(self, event: ConnectionEvent) -> None:
-        if event.state != self._state:
-            self._state, self._since = event.state, time.time()
+        self.node_state = event.state
         self._detail = event.detail
-        repeats = self._troubles["node"]
+        repeats = self._repeats["node"]
         if event.reason:
             if times := repeats.should_log(event.reason, time.monotonic()):
                 self._log.warning(f"node: {event.reason}", addr=self._node, detail=event.detail, times=times)
@@ -95,38 +94,38 @@ class RelayMonitor:
             repeats.resolve()
             self._log.info("node connected", addr=self._node)
 
-    def joined(self, replica: str) -> None:
-        if self._troubles[replica].should_log("connected", time.monotonic()):
+    def replica_connected(self, replica: str) -> None:
+        if self._repeats[replica].should_log("connected", time.monotonic()):
             self._log.info("replica connected", replica=replica)
 
     def hung_up(self, who: str, why: str) -> None:
         """Log why a replica, or an unknown caller with this address, was disconnected."""
-        if times := self._troubles.get(who, self._troubles["callers"]).should_log(why, time.monotonic()):
+        if times := self._repeats.get(who, self._repeats["callers"]).should_log(why, time.monotonic()):
             self._log.warning("connection closed", to=who, reason=why, times=times)
 
     # ---------------------------------------------------------------------------------------------------------- reports
 
-    def obstacles(self) -> list[str]:
-        found: list[str] = []
-        if self._state != "connected":
-            found.append(f"the node at {self._node}: {self._detail or 'no request yet'}")
+    def problems(self) -> list[str]:
+        problems: list[str] = []
+        if self.node_state != "connected":
+            problems.append(f"the node at {self._node}: {self._detail or 'no request yet'}")
         if not self._order():
             why = self.trouble or "check their validator_addr, and the firewall"
-            found.append(f"no replica is connected: {why}")
-        return found
+            problems.append(f"no replica is connected: {why}")
+        return problems
 
     def status(self) -> str:
         """Return the body of `GET /status`."""
         order = self._order()
         replicas = [{"id": name, "connected": name in order, "answers": order[:1] == [name]} for name in self._replicas]
-        node = {"address": self._node, "state": self._state, "detail": self._detail}
-        body = {"version": __version__, "can_answer": not self.obstacles(), "node": node, "replicas": replicas}
+        node = {"address": self._node, "state": self.node_state, "detail": self._detail}
+        body = {"version": __version__, "can_answer": not self.problems(), "node": node, "replicas": replicas}
         return json.dumps(body)
 
     def expose(self) -> bytes:
         """Return the body of `GET /metrics`."""
         order = self._order()
-        self._node_connected.set(self._state == "connected")
+        self._node_connected.set(self.node_state == "connected")
         for replica in self._replicas:
             self._connected.labels(replica).set(replica in order)
         return generate_latest(self._registry)

@@ -19,6 +19,7 @@ from cmkms.common.tcp import Host, connect, listen, why_only_here
 from cmkms.config.model import HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
 from cmkms.core.errors import UnavailableError
 from cmkms.nodes.connection_errors import from_lost_connection, from_os_error
+from cmkms.privval.secret_connection import EPHEMERAL_PREFIX
 from cmkms.replica.doctor import Finding
 
 _DIAL_SECONDS: Final = 3.0
@@ -26,32 +27,29 @@ _DISTANCE_SECONDS: Final = 2.0
 """Enough for three dials around the world."""
 _DIALS: Final = 3
 """The shortest round trip counts, because a replica may have been busy during the others."""
-_FIRST_WORD_SECONDS: Final = 1.0
+_FIRST_BYTES_SECONDS: Final = 1.0
 """A node without a signer starts its handshake immediately."""
-_FIRST_WORD: Final = bytes.fromhex("220a20")
-"""The beginning of a SecretConnection: 34 bytes, field 1, 32 bytes of a public key (CometBFT p2p/conn)."""
 
 
 async def diagnose_network(config: NodeConfig) -> list[Finding]:
     """Check everything in parallel, for a stopped replica."""
-    others = [peer.addr.host for peer in config.peers if peer.id != config.id]
-    found = await asyncio.gather(
-        _port("http_addr", config.http_addr),
-        *([_port("raft_addr", config.raft_addr, others)] if others else []),
-        *(_peer(peer) for peer in config.peers if peer.id != config.id),
-        *(_node(address) for chain in config.chains for address in chain.validator_addrs),
+    others = [peer for peer in config.peers if peer.id != config.id]
+    return await asyncio.gather(
+        _check_port("http_addr", config.http_addr),
+        *([_check_port("raft_addr", config.raft_addr, others)] if others else []),
+        *map(_check_peer, others),
+        *(_check_node(address) for chain in config.chains for address in chain.validator_addrs),
     )
-    return list(found)
 
 
 async def distance(peers: Sequence[Peer]) -> float:
     """Return the longest round trip (s) from this machine to other replicas; 0 if none runs."""
-    here = next((peer for peer in peers if _is_here(peer.addr.host)), None)
+    here = next((peer for peer in peers if _is_local(peer.addr.host)), None)
     times = [_round_trip(peer.addr) for peer in peers if here is not None and peer is not here]
     return max(await asyncio.gather(*times), default=0.0)
 
 
-def _is_here(host: str) -> bool:
+def _is_local(host: str) -> bool:
     """Return whether an IP address belongs to this machine. A name is not resolved."""
     with suppress(OSError), socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as sock:
         socket.inet_pton(sock.family, host)
@@ -66,26 +64,26 @@ async def _round_trip(address: HostPort) -> float:
     with suppress(OSError, UnicodeError):  # TimeoutError is one
         async with asyncio.timeout(_DISTANCE_SECONDS):
             for _ in range(_DIALS):
-                begun = time.perf_counter()
+                started = time.perf_counter()
                 with suppress(ConnectionRefusedError):
                     (await Host(address.host).dial(lambda host: connect(host, address.port))).close()
-                times.append(time.perf_counter() - begun)
+                times.append(time.perf_counter() - started)
     return min(times, default=0.0)
 
 
-async def _port(name: str, address: HostPort, others: Iterable[str] = ()) -> Finding:
+async def _check_port(name: str, address: HostPort, others: Iterable[Peer] = ()) -> Finding:
     """Check whether this replica can listen at the address, and whether `others` can connect to it."""
     try:
         sock = await listen(address)
     except UnavailableError as error:
         return Finding("bad", name, str(error))
     with sock:
-        known = await asyncio.gather(*(Host(other).get() for other in others), return_exceptions=True)
-        why = why_only_here(address, sock, [() if isinstance(ips, BaseException) else ips for ips in known])
+        resolved = await asyncio.gather(*(Host(other.addr.host).get() for other in others), return_exceptions=True)
+        why = why_only_here(address, sock, [() if isinstance(ips, BaseException) else ips for ips in resolved])
     return Finding("bad", name, why) if why else Finding("good", name, f"{address} is free")
 
 
-async def _peer(peer: Peer) -> Finding:
+async def _check_peer(peer: Peer) -> Finding:
     link = PeerLink(peer, dials=False)
     try:
         (await dial(link.host, peer.addr.port)).close()
@@ -94,7 +92,7 @@ async def _peer(peer: Peer) -> Finding:
     return Finding("good", peer.id, f"something listens at {peer.addr}")
 
 
-async def _node(address: ValidatorAddress) -> Finding:
+async def _check_node(address: ValidatorAddress) -> Finding:
     about = str(address)
     try:
         async with asyncio.timeout(_DIAL_SECONDS):
@@ -104,25 +102,25 @@ async def _node(address: ValidatorAddress) -> Finding:
     except UnicodeError:
         return Finding("bad", about, f"{address.host} is not a host name. Correct validator_addr")
     try:
-        async with asyncio.timeout(_FIRST_WORD_SECONDS):
-            word = b"" if address.scheme is Scheme.UNIX else await reader.read(len(_FIRST_WORD))
+        async with asyncio.timeout(_FIRST_BYTES_SECONDS):
+            received = b"" if address.scheme is Scheme.UNIX else await reader.read(len(EPHEMERAL_PREFIX))
     except TimeoutError:
         if address.scheme is Scheme.NOISE:
             return Finding("good", about, "something listens there, as a node does at noise://")
         text = "accepts connections, but sends nothing: it uses another signer, or this is not its priv_validator_laddr"
         return Finding("doubt", about, text)
     except OSError as error:
-        return Finding("bad", about, from_lost_connection(error, spoke=False).detail)
+        return Finding("bad", about, from_lost_connection(error, has_sent=False).detail)
     finally:
         writer.transport.abort()
-    if address.scheme is Scheme.NOISE and word == _FIRST_WORD:
+    if address.scheme is Scheme.NOISE and received == EPHEMERAL_PREFIX:
         return Finding(
             "bad", about, "the node uses tcp:// there. Write tcp:// here, or noise:// into its priv_validator_laddr"
         )
-    if address.scheme is Scheme.UNIX or word == _FIRST_WORD:
+    if address.scheme is Scheme.UNIX or received == EPHEMERAL_PREFIX:
         return Finding("good", about, "a node is ready for its signer there")
-    if not word:
-        return Finding("bad", about, from_lost_connection(None, spoke=False).detail)
+    if not received:
+        return Finding("bad", about, from_lost_connection(None, has_sent=False).detail)
     return Finding("bad", about, "this is not a node. Write the address of its priv_validator_laddr")
 
 

@@ -105,8 +105,8 @@ LIES = (refuse, sign_by_another_key, talk_nonsense, answer_another_request)
 class _Dialler(Caller, frozen=True):
     replica: object
 
-    def connect(self, address, changed):
-        return _Connection(address, self, changed)
+    def connect(self, address):
+        return _Connection(address, self)
 
 
 class _Connection(NodeConnection):
@@ -122,7 +122,7 @@ class _Connection(NodeConnection):
             self._answer_pending(message)
             self._handle_queued()
 
-    def _forget(self):
+    def _drop_pending(self):
         self._pending = None
 
 

@@ -64,7 +64,7 @@ def proof(public_key=None, signature=None):
 def test_keys_are_derived_as_go_derives_them(line):
     keys = derive_session_keys(bytes.fromhex(line["shared_secret"]), local_is_least=bool(line["local_is_least"]))
 
-    assert (keys.receive.hex(), keys.send.hex()) == (line["receive"], line["send"])
+    assert [key.hex() for key in keys] == [line["receive"], line["send"]]
 
 
 def test_the_first_bytes_are_gos():
