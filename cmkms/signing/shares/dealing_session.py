@@ -3,8 +3,8 @@
 1. Each member of the new epoch sends a fresh encryption key to each dealer.
 2. Each dealer chooses a polynomial: a random one for a new key, else one through its old share. It sends each member
    the commitments, a proof that it knows its secret, and, encrypted, the member's value.
-3. Each member checks the values against the commitments and adds them up: its new share. It sends everybody digests of
-   what it received, and a proof that it knows its new share.
+3. Each member checks the values against the commitments and adds them up: its new share. It sends all parties digests
+   of what it received, and a proof that it knows its new share.
 4. A replica that received equal digests from all members has the new epoch. If it only dealt, it may delete its old
    share after the members have stored theirs.
 
@@ -238,13 +238,13 @@ class DealingSession:
         except PeerProtocolError as error:
             self._blame(sender, str(error))
             return
-        speaks_as = self._dealers if isinstance(message, _Deal) else self._index
-        if sender in speaks_as or isinstance(message, _Blame):
-            self._take(sender, message)
+        allowed_senders = self._dealers if isinstance(message, _Deal) else self._index
+        if sender in allowed_senders or isinstance(message, _Blame):
+            self._handle(sender, message)
         else:
             self._blame(sender, "it sent a message that its role does not allow")
 
-    def _take(self, sender: str, message: _Message) -> None:
+    def _handle(self, sender: str, message: _Message) -> None:
         if self.outcome is not None:
             return
         match message:
@@ -262,10 +262,10 @@ class DealingSession:
             case _Blame(who=who, why=why):
                 self._end(Failed(who, why, sender))
 
-    def _is_new(self, known: dict[str, _T], sender: str, message: _T) -> bool:
-        if sender in known and known[sender] != message:
+    def _is_new(self, received: dict[str, _T], sender: str, message: _T) -> bool:
+        if sender in received and received[sender] != message:
             self._blame(sender, "it sent two different messages, as after a restart")
-        return known.setdefault(sender, message) is message
+        return received.setdefault(sender, message) is message
 
     # -------------------------------------------------------------------------------------------------- its three steps
 
@@ -302,9 +302,9 @@ class DealingSession:
                 self._blame(dealer.id, str(error))
                 return
             if plan.group_key:
-                counts = weight(group, dealer.index, dealing)
-                share = group.multiply(counts, share)
-                public = {index: group.scale(counts, share) for index, share in public.items()}
+                factor = weight(group, dealer.index, dealing)
+                share = group.multiply(factor, share)
+                public = {index: group.scale(factor, share) for index, share in public.items()}
             shares.append(share)
             publics.append(public)
         self._share = reduce(group.add, shares)
@@ -381,7 +381,7 @@ class DealingSession:
             if member != self._me:
                 self.outbox.setdefault(member, []).append(data)
         if self._me in receivers:
-            self._take(self._me, message)
+            self._handle(self._me, message)
 
     def _blame(self, who: str, why: str) -> None:
         self._send(self._parties, _Blame(who, why))

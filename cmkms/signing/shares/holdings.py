@@ -38,7 +38,7 @@ class StoredEpoch(Struct, frozen=True):
 
 
 class Holdings:
-    """`guards` are the members of the roster, `told` the reports of the connected replicas."""
+    """`guards` are the members of the roster, `reported` the epochs of the connected replicas."""
 
     def __init__(self, me: str, store: ShareStore, guards: tuple[str, ...]) -> None:
         self._me, self._store = me, store
@@ -158,12 +158,12 @@ class Holdings:
             return self.serves(epoch), enough, self.is_used(epoch), self._fits(epoch), can, epoch.number
 
         # Before there is a key, only a complete epoch may be used.
-        may = [
+        usable = [
             epoch
             for epoch in self._store.epochs
             if self.is_used(epoch) or (self._store.marker.key and self._is_enough(epoch))
         ]
-        return max(may, key=rank, default=None)
+        return max(usable, key=rank, default=None)
 
     def _is_enough(self, epoch: Epoch) -> bool:
         return len({*self.guards} & {*self.having(epoch)}) >= epoch.threshold
@@ -204,14 +204,16 @@ class Holdings:
         # The guards report a newer epoch. As many of them may lie as shares may be lost, and at least one.
         liars = max([1, *(len(epoch.holders) - epoch.threshold for epoch in epochs)])
         newest = max((epoch.number for epoch in epochs), default=0)
-        gone_on = all(any(held.number > newest and not held.staged for held in self.of(guard)) for guard in guards)
+        all_have_newer = all(
+            any(held.number > newest and not held.staged for held in self.of(guard)) for guard in guards
+        )
         needed = self._needed if self.keeps_a_spare else 0
-        return epochs if gone_on and len(guards) > max(liars, needed) else ()
+        return epochs if all_have_newer and len(guards) > max(liars, needed) else ()
 
     def to_announce(self, current: Epoch | None) -> tuple[StoredEpoch, ...]:
-        beside = [epoch for epoch in self._store.epochs if epoch is not current]
+        others = [epoch for epoch in self._store.epochs if epoch is not current]
         used = () if current is None else (current,)
-        return self._held((*beside[len(used) - MOST_TOLD :], *used))
+        return self._held((*others[len(used) - MOST_TOLD :], *used))
 
     def _held(self, epochs: Iterable[Epoch]) -> tuple[StoredEpoch, ...]:
         return tuple(StoredEpoch(epoch.id, epoch.number, not self.is_used(epoch)) for epoch in epochs)

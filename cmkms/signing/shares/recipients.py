@@ -1,7 +1,7 @@
 """Decides which replicas get key shares.
 
-> Each machine works out by itself who gets shares, from its own peer list, its threshold, and the public key once there
-is > one. A plan of another replica has to fit that.
+Each machine computes that by itself, from its own peer list, its threshold, and the public key once there is one. A
+plan of another replica has to fit that.
 
 Only `hand_to` changes the list, and only the control socket calls it. Any other replica may be compromised, and lie.
 
@@ -98,9 +98,8 @@ class Dealing:
 
     def plan_first_shares(self) -> DealingPlan | str:
         """Return the plan for a new key; or why there is none; or an empty string, if another replica plans it."""
-        missing = [member for member in self.listed.members if member not in self._held.connected]
-        if missing:
-            return f"the key is made when all who are to hold it have met; not connected: {', '.join(missing)}"
+        if why := self._why_not_all_connected():
+            return why
         if any(self._keys.values()) or any(self._held.reported.values()):
             return f"the others have a key already: {self.joining}"
         if self._me != self.listed.members[0]:
@@ -109,6 +108,10 @@ class Dealing:
         if why := self.listed.objection_to(self.listed.members, threshold):
             return why
         return plan_first(self._ports.random(32), int(self._ports.wall()), self.listed.members, threshold)
+
+    def _why_not_all_connected(self) -> str:
+        missing = ", ".join(member for member in self.listed.members if member not in self._held.connected)
+        return missing and f"the key is made when all who are to hold it have met; not connected: {missing}"
 
     def _plan_next(self, members: tuple[str, ...]) -> DealingPlan | str:
         """Return the plan for new shares for these replicas, or why there can be none."""
@@ -123,9 +126,9 @@ class Dealing:
             return "those who stay make new shares"
         if why := self._write(self._store.check_disk):
             return why
-        known, highest = self._store.epochs[-1].number, self._highest_number
+        newest, highest = self._store.epochs[-1].number, self._highest_number
         reported = (held.number for others in self._held.reported.values() for held in others)
-        number = 1 + max([known, *(other for other in reported if other <= highest)])
+        number = 1 + max([newest, *(other for other in reported if other <= highest)])
         now, threshold = int(self._ports.wall()), self.listed.needed
         return plan_next(self._ports.random(32), now, source, number, dealers, members, threshold)
 
@@ -193,9 +196,7 @@ class Dealing:
         return sum({*epoch.holders} == {*members} for epoch in counted) >= MOST_KEPT
 
     def _objection_to_key(self, plan: DealingPlan, known: bytes) -> str:
-        """Return why this replica accepts no share of this key. A replica without the key cannot know who else
-        has it.
-        """
+        """Return why this replica takes no share of this key. Without the key, it cannot know who else has it."""
         if plan.group_key == known:
             return ""
         return "it has another key" if known else f"it does not know this public key: {self.joining}"

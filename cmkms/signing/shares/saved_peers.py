@@ -77,15 +77,13 @@ class SavedPeers:
         reported, sure, number = self.lists[member], {member, self.me}, self.needed
         return (
             reported.keys() == {*self.members}
-            and all(it in sure or reported[it] == self.typed[it] for it in reported)
+            and all(name in sure or reported[name] == self.typed[name] for name in reported)
             and self.numbers.get(member, number) == number
         )
 
-    def takers(self, there: Iterable[str]) -> tuple[str, ...]:
-        """Return who gets a share during a change: the connected replicas, if one of them may be lost, else the whole
-        list.
-        """
-        willing = tuple(member for member in self.members if member in {*there} and self.agrees(member))
+    def takers(self, connected: Iterable[str]) -> tuple[str, ...]:
+        """Return who gets a share during a change: the connected replicas if one may be lost, else the whole list."""
+        willing = tuple(member for member in self.members if member in {*connected} and self.agrees(member))
         return willing if len(willing) > self.needed else self.members
 
     def what_to_type(self, members: tuple[str, ...]) -> str:

@@ -105,10 +105,10 @@ class Sharing(Dealing):
         """Why there is no next epoch, for people."""
         self.on_key: Callable[[], None] = lambda: None
         """Called when the key becomes known."""
-        self.on_dealt: Callable[[str], None] = lambda _told: None
+        self.on_dealt: Callable[[str], None] = lambda _text: None
         """Called with a text for people about every session in which this replica deals."""
 
-    # ------------------------------------------------------------------------------------------------------- telling
+    # ----------------------------------------------------------------------------------------------------------- status
 
     @property
     def is_new(self) -> bool:
@@ -153,8 +153,8 @@ class Sharing(Dealing):
 
     def held_beside(self, guards: Iterable[str]) -> list[str]:
         """Return the other replicas that still have a share. Stop them only after it is deleted."""
-        known = {*guards}
-        return [member for member in self._held.connected if member not in known and self._held.of(member)]
+        members = {*guards}
+        return [member for member in self._held.connected if member not in members and self._held.of(member)]
 
     def status(self) -> dict[str, Any]:
         """Return the state as plain values for JSON, without secrets."""
@@ -192,11 +192,9 @@ class Sharing(Dealing):
     # ------------------------------------------------------------------------------------------------ by the peer link
 
     def peer_up(self, member: str, identity: bytes = b"") -> None:
-        """A replica with this identity (SHA-256) is connected: send it the state, and the messages of the current
-        session.
-        """
-        known = self.listed.proven.get(member) or self.listed.typed.get(member) or identity
-        if known != identity and self.under_way and member in self._sent:
+        """Send the state and the current session's messages to a replica with this identity (SHA-256)."""
+        expected = self.listed.proven.get(member) or self.listed.typed.get(member) or identity
+        if expected != identity and self.under_way and member in self._sent:
             self._fail(f"{member} is another machine than a moment ago")
         self.listed.proven[member] = identity
         self._connected[member] = None
@@ -209,50 +207,48 @@ class Sharing(Dealing):
 
     def peer_down(self, member: str) -> None:
         self._connected.pop(member, None)
-        for known in (self._held.reported, self._keys, self.listed.lists, self.listed.numbers):
-            known.pop(member, None)
+        for reports in (self._held.reported, self._keys, self.listed.lists, self.listed.numbers):
+            reports.pop(member, None)
         self.current = self._held.current
 
     def received(self, member: str, data: bytes) -> None:
         """Handle a message. Raises PeerProtocolError for an invalid one."""
-        match message := MESSAGES.unpack(data):
+        match MESSAGES.unpack(data):
             case State(key=key, held=held):
                 self._keys[member], self._held.reported[member] = key, held
                 self._use_complete()
                 self.current = self._held.current
-            case Listed() | Together():
-                self._store_list(member, message)
+            case Listed(members=lines):
+                self.listed.lists[member] = {line.id: line.identity for line in lines}
+            case Together(number=threshold):
+                self.listed.numbers[member] = threshold
             case Asked(session=name, why=why) if not self.under_way or name == self._started_by[1]:
                 self._started_by = member, name, why
             case Open(plan=plan):
                 self._join(member, plan)
-            case Said(session=name, data=said) if self._session is not None and self._session.id == name:
-                self._session.receive(member, said)
+            case Said(session=name, data=payload) if self._session is not None and self._session.id == name:
+                self._session.receive(member, payload)
                 self._flush()
             case Refused(session=name, why=why) if self._session is not None and self._session.id == name:
-                if self.under_way and member in self._sent:
-                    self._fail(f"{member} takes no part: {quoted(why)}")
-                    if why not in {_BUSY, _FINISHED}:
-                        self._refused_at, self._refusal = self._ports.clock(), self.why
+                self._handle_refusal(member, why)
             # Limited to known epochs.
             case Sealed(number=number, data=sealed) if any(epoch.number == number for epoch in self._store.epochs):
                 self._write(lambda: self._store.keep_sealed(member, number, sealed))
             case _:
                 pass  # of a newer release
 
-    def _store_list(self, member: str, message: Listed | Together) -> None:
-        if isinstance(message, Listed):
-            self.listed.lists[member] = {line.id: line.identity for line in message.members}
-        else:
-            self.listed.numbers[member] = message.number
+    def _handle_refusal(self, member: str, why: str) -> None:
+        if self.under_way and member in self._sent:
+            self._fail(f"{member} takes no part: {quoted(why)}")
+            if why not in {_BUSY, _FINISHED}:
+                self._refused_at, self._refusal = self._ports.clock(), self.why
 
     # --------------------------------------------------------------------------------------------------- by the clock
 
     def run_periodic(self, guards: Iterable[str], *, changing: bool = False) -> None:
-        """Handle timeouts and the schedule, a few times per second. `guards`: the members of the roster, if there is
-        one.
+        """Handle timeouts and the schedule, a few times per second.
 
-        `changing`: a new roster comes next.
+        `guards`: the members of the roster, if there is one. `changing`: a new roster comes next.
         """
         guards = tuple(sorted(guards)) or self.listed.members
         if guards != self._held.guards:
@@ -294,7 +290,7 @@ class Sharing(Dealing):
         return self.renew()
 
     def hand_to(self, machines: Mapping[str, bytes], needed: int) -> str:
-        """See `Dealing.hand_to`. The others get the new list."""
+        """Also send the new list to the others."""
         before = self.listed.typed, self.listed.needed
         why = super().hand_to(machines, needed)
         if (self.listed.typed, self.listed.needed) != before:
@@ -351,7 +347,7 @@ class Sharing(Dealing):
             self._begin(plan, "by `cmkms cluster change`")
         return self._refusal or _BEING_MADE
 
-    # -------------------------------------------------------------------------------------------------- when it is time
+    # --------------------------------------------------------------------------------------------------------- schedule
 
     def _plan_due(self) -> DealingPlan | str:
         """Return the plan of a session that is due; or why it waits; or an empty string."""
@@ -409,8 +405,8 @@ class Sharing(Dealing):
 
     def _forget_unused_key(self) -> str:
         """Delete a new key that not all have stored: it is made again."""
-        if missing := [member for member in self.listed.members if member not in self._held.connected]:
-            return f"the key is made when all who are to hold it have met; not connected: {', '.join(missing)}"
+        if why := self._why_not_all_connected():
+            return why
         if self._ports.clock() >= self._made_at + SETTLE_SECONDS:
             for epoch in self._store.epochs:
                 self._write(partial(self._store.wipe, epoch.id))
@@ -456,12 +452,12 @@ class Sharing(Dealing):
             session.has_dealt = False
             self._report_dealing(session.plan)
         for member, sent in self._sent.items():
-            said = session.outbox.get(member, [])
+            outbox = session.outbox.get(member, [])
             if not sent:
                 self._send(member, Open(session.plan))
-            for data in said[max(0, sent - 1) :]:
+            for data in outbox[max(0, sent - 1) :]:
                 self._send(member, Said(session.id, data))
-            self._sent[member] = 1 + len(said)
+            self._sent[member] = 1 + len(outbox)
         if session.outcome is not None and self._times_out_at:
             self._times_out_at = 0.0
             self._finish(session.outcome)

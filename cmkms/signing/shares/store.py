@@ -30,6 +30,7 @@ if TYPE_CHECKING:  # A key in shares may be kept without any encryption.
     _Sealer = OwnSealer | EitherSealer
 
 _MAX_FILE_BYTES: Final = 64 * 1024
+_MAX_KEY_BYTES: Final = 4096
 _PROBE_BYTES: Final = 8 * 1024
 """More than an epoch with nine holders."""
 _STAGED: Final = ".staged"
@@ -144,7 +145,7 @@ class ShareStore:
     def disown(self, epoch: Epoch) -> None:
         """Ignore a share of another replica. The next epoch deletes its file."""
         self.damage.append(f"{self._paths.pop(epoch.id)}: is another replica's share, or was changed")
-        self.epochs = tuple(known for known in self.epochs if known is not epoch)
+        self.epochs = tuple(other for other in self.epochs if other is not epoch)
         self.staged -= {epoch.id}
 
     def use(self, epoch_id: bytes) -> None:
@@ -212,11 +213,8 @@ class ShareStore:
 
     def _add(self, epoch: Epoch, path: Path, *, staged: bool) -> None:
         self._paths[epoch.id] = path
-        self.epochs = tuple(sorted((*self.epochs, epoch), key=lambda known: known.number))
+        self.epochs = tuple(sorted((*self.epochs, epoch), key=lambda stored: stored.number))
         self.staged |= {epoch.id} if staged else set()
-
-
-_MAX_KEY_BYTES: Final = 4096
 
 
 def open_kept(store: ShareStore, group: Group, key_file: Path) -> list[Epoch]:
