@@ -18,7 +18,7 @@ def harden_process() -> None:
     """Make new files private, and this process unreadable for debuggers and core dumps."""
     os.umask(_PRIVATE_UMASK)
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    least, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if 0 <= least < _FILES:  # -1: any number
-        resource.setrlimit(resource.RLIMIT_NOFILE, (_FILES if most < 0 else min(most, _FILES), most))
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if 0 <= soft < _FILES:  # -1: any number
+        resource.setrlimit(resource.RLIMIT_NOFILE, (_FILES if hard < 0 else min(hard, _FILES), hard))
     ctypes.CDLL(None).prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)

@@ -25,11 +25,11 @@ HEAD_START_SECONDS: Final = 0.25
 """After this time without an answer, the next address is tried, too (RFC 8305, section 5)."""
 
 
-class _Closes(Protocol):
+class _Closable(Protocol):
     def close(self) -> None: ...
 
 
-_Made = TypeVar("_Made", bound=_Closes)
+_Connection = TypeVar("_Connection", bound=_Closable)
 
 
 class Host:
@@ -53,7 +53,7 @@ class Host:
             await asyncio.shield(lookup)
         return self.known
 
-    async def dial(self, connect: Callable[[str], Awaitable[_Made]]) -> _Made:
+    async def dial(self, connect: Callable[[str], Awaitable[_Connection]]) -> _Connection:
         """Connect to the first of its addresses that accepts. Starts again if the name gets new addresses meanwhile.
 
         Raises what `get` raises, ConnectionRefusedError if every address refuses, else OSError.
@@ -107,11 +107,11 @@ class Host:
             self._lookup = None
 
 
-async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable[_Made]]) -> _Made:
+async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable[_Connection]]) -> _Connection:
     """Connect to the first address that accepts. Retry refused ones while another is silent."""
     failed: OSError = ConnectionRefusedError(errno.ECONNREFUSED, "nothing listens there")
     untried, refused = [*hosts], list[str]()
-    trying: dict[asyncio.Future[_Made], str] = {}
+    trying: dict[asyncio.Future[_Connection], str] = {}
     try:
         while untried or trying:
             if untried:
@@ -123,7 +123,7 @@ async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable
                 untried, refused = refused, []
             for attempt in done:
                 try:
-                    made = attempt.result()
+                    connection = attempt.result()
                 except ConnectionRefusedError:
                     refused.append(trying.pop(attempt))
                 except OSError as error:
@@ -132,7 +132,7 @@ async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable
                         failed = error
                 else:
                     del trying[attempt]
-                    return made
+                    return connection
     finally:
         for attempt in trying:
             attempt.cancel()
@@ -140,7 +140,7 @@ async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable
     raise failed
 
 
-def _close_unused(attempt: asyncio.Future[_Made]) -> None:
+def _close_unused(attempt: asyncio.Future[_Connection]) -> None:
     """Close a connection that is not needed: a node would serve it as a second signer."""
     if not attempt.cancelled() and attempt.exception() is None:
         attempt.result().close()

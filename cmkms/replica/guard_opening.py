@@ -64,12 +64,12 @@ def open_guard(
     disabled_state = DisabledState(disk, files.home.fuse_file(files.chain_id))
     if disabled_state.disabled is not None:
         return VotingGuard(files, None, disabled_state, clocks)
-    marker, proven = read_expected_guard(files.marker_file), _read_proven(files)
+    marker, proofs = read_expected_guard(files.marker_file), _read_proofs(files)
     try:
         file = GuardFile.open(disk, files.path)
     except FileNotFoundError:
-        if against := _beside_others(files, proven) or _why_lost(files, marker) or _under_another_name(files):
-            raise GuardRefusedError(against) from None
+        if objection := _peer_list_objection(files, proofs) or _why_lost(files, marker) or _under_another_name(files):
+            raise GuardRefusedError(objection) from None
         disk.make_dir(files.path.parent)
         GuardFile.create(disk, files.path, new_record(files))
         file = GuardFile.open(disk, files.path)
@@ -77,8 +77,8 @@ def open_guard(
         disabled_state.disable(str(error), clocks.wall())
         return VotingGuard(files, None, disabled_state, clocks)
     try:
-        marker = _repaired_marker(files, disk, file, marker, proven, tell)
-        return _resume(files, VotingGuard(files, file, disabled_state, clocks), file.record, marker, proven, tell)
+        marker = _repaired_marker(files, disk, file, marker, proofs, tell)
+        return _resume(files, VotingGuard(files, file, disabled_state, clocks), file.record, marker, proofs, tell)
     except BaseException:
         file.close()
         raise
@@ -98,7 +98,7 @@ def new_record(files: GuardFiles) -> GuardRecord:
     )  # fmt: skip
 
 
-def _read_proven(files: GuardFiles) -> tuple[MembershipProof, ...]:
+def _read_proofs(files: GuardFiles) -> tuple[MembershipProof, ...]:
     """Read the member lists of this home once. A list that cannot be read proves nothing."""
     try:
         return read_rosters(files)
@@ -111,17 +111,15 @@ def _repaired_marker(
     disk: Disk,
     file: GuardFile,
     marker: ExpectedGuard | None,
-    proven: tuple[MembershipProof, ...],
+    proofs: tuple[MembershipProof, ...],
     tell: Callable[[str], object],
 ) -> ExpectedGuard | None:
-    """Return the marker, and write it again if it is missing. Raises GuardRefusedError for a guard that may not
-    sign.
-    """
+    """Return the marker, and write it again if it is missing. Raises GuardRefusedError if the guard may not sign."""
     for why in file.damage:
         tell(f"the guard's file had a damaged copy, mended from the other ({why})")
-    if against := _objections(files, file.record, marker, proven):
-        raise GuardRefusedError(against[0])
-    if marker is None and (marker := reconstruct_marker(files, file.record, proven)) is not None:
+    if objections := _objections(files, file.record, marker, proofs):
+        raise GuardRefusedError(objections[0])
+    if marker is None and (marker := reconstruct_marker(files, file.record, proofs)) is not None:
         write_expected_guard(files, disk, file.record, marker.link, marker.members)
         tell(f"{files.marker_file} was missing, and is written again")
     return marker
@@ -132,19 +130,19 @@ def _resume(
     guard: VotingGuard,
     record: GuardRecord,
     marker: ExpectedGuard | None,
-    proven: tuple[MembershipProof, ...],
+    proofs: tuple[MembershipProof, ...],
     tell: Callable[[str], object],
 ) -> VotingGuard:
-    """Continue the life of a guard. Its process may have ended between any two writes.
+    """Resume a guard. Its process may have ended between any two writes.
 
     So several files may name the members. The latest one counts:
 
-    1. A proven member list that this guard has not installed yet. Its sender takes it for installed.
+    1. A proven member list that this guard has not installed yet. Its sender assumes that it is installed.
     2. The marker of the member list in the guard's record, or a file with the same content. The guard signs, or was
        about to.
     3. Otherwise the guard is between two member lists, and continues with its promises; or it is not activated yet.
     """
-    if _finish_installing(guard, record, proven):
+    if _finish_installing(guard, record, proofs):
         tell(f"ready: member list {guard.record.roster_id if guard.record else record.roster_id}")
         return guard
     if marker is not None and marker.roster_id == record.roster_id:
@@ -167,27 +165,27 @@ def _resume(
     return guard
 
 
-def _finish_installing(guard: VotingGuard, record: GuardRecord, proven: tuple[MembershipProof, ...]) -> bool:
+def _finish_installing(guard: VotingGuard, record: GuardRecord, proofs: tuple[MembershipProof, ...]) -> bool:
     """Install the newest member list that this home has a proof of, if a process died after it had written the proof.
 
     No other replica would send it again. Returns whether there was one.
     """
-    if not proven or (record.armed and proven[-1].roster.id == record.roster_id):
+    if not proofs or (record.armed and proofs[-1].roster.id == record.roster_id):
         return False
     try:
-        guard.install(None, proven)
+        guard.install(None, proofs)
     except RosterError:
         return False
     return True
 
 
 def reconstruct_marker(
-    files: GuardFiles, record: GuardRecord, proven: tuple[MembershipProof, ...]
+    files: GuardFiles, record: GuardRecord, proofs: tuple[MembershipProof, ...]
 ) -> ExpectedGuard | None:
     """Return the content of the marker of an armed guard, if other files of the home contain it."""
     if not record.armed:
         return None
-    rosters = (elected.roster for elected in proven if elected.roster.id == record.roster_id)
+    rosters = (proof.roster for proof in proofs if proof.roster.id == record.roster_id)
     if (roster := next(rosters, None)) is not None:
         return ExpectedGuard(roster.id, roster.link, roster.members)
     change = read_older_change(files)
@@ -197,35 +195,35 @@ def reconstruct_marker(
     return None if alone.mismatch(record) else alone
 
 
-# ----------------------------------------------------------------------------------------------- what speaks against it
+# ----------------------------------------------------------------------------------------------------------- objections
 
 
 def _objections(
-    files: GuardFiles, record: GuardRecord, marker: ExpectedGuard | None, proven: tuple[MembershipProof, ...]
+    files: GuardFiles, record: GuardRecord, marker: ExpectedGuard | None, proofs: tuple[MembershipProof, ...]
 ) -> tuple[str, ...]:
     """Return every objection to a readable guard file, the most serious first. Empty: it may be used."""
     found = [
-        f"{files.path} is the guard of {what} {said!r}, but the configuration says {expected!r}: put the right one "
+        f"{files.path} is the guard of {what} {actual!r}, but the configuration says {expected!r}: put the right one "
         f"into the configuration, or: {recovery_hint(files)}"
-        for what, said, expected in (
+        for what, actual, expected in (
             ("chain", record.chain_id, files.chain_id),
             ("replica", record.member_id, files.member_id),
         )
-        if said != expected
+        if actual != expected
     ]
     if record.key_hash != files.key_hash:
-        found.append(_of_another_key(files))
-    if marker is None and record.armed and reconstruct_marker(files, record, proven) is None:
+        found.append(_key_objection(files))
+    if marker is None and record.armed and reconstruct_marker(files, record, proofs) is None:
         found.append(
             f"{files.path} is activated, and nothing here tells who signs with it: restore {files.marker_file} and "
             f"{files.home.identity_file} from this home's backup. If there is none: {recovery_hint(files)}"
         )
     elif marker is not None:
-        found.append(_of_marker(files, record, marker))
-    found.append(_beside_others(files, proven))
+        found.append(_marker_objection(files, record, marker))
+    found.append(_peer_list_objection(files, proofs))
     if record.armed and files.alone:
         # One guard of several may be behind the signatures that the others reported. It catches up by itself.
-        found.append(_behind_its_signature(files, record))
+        found.append(_rollback_objection(files, record))
     if record.armed or marker is not None:
         # Otherwise it waits until the others are armed, and reads the file until then.
         try:
@@ -246,9 +244,7 @@ def _why_lost(files: GuardFiles, marker: ExpectedGuard | None) -> str:
 
 
 def _under_another_name(files: GuardFiles) -> str:
-    """Two guards for one key would sign twice. So refuse the second name of a key, also if the first one was
-    removed.
-    """
+    """Two guards for one key would sign twice. So refuse a key's second name, also if the first one was removed."""
     for path in sorted(files.home.data_dir.glob("*/guard")):
         record = readable_record(path)
         if record is None or record.key_hash != files.key_hash or record.chain_id == files.chain_id:
@@ -261,7 +257,7 @@ def _under_another_name(files: GuardFiles) -> str:
     return ""
 
 
-def _of_another_key(files: GuardFiles) -> str:
+def _key_objection(files: GuardFiles) -> str:
     """A guard never changes its key. The old guard keeps its watermark, in case the old key is used again."""
     new = "cmkms init --alone" if files.alone else "cmkms cluster init --key FILE"
     return (
@@ -271,14 +267,14 @@ def _of_another_key(files: GuardFiles) -> str:
     )
 
 
-def _of_marker(files: GuardFiles, record: GuardRecord, marker: ExpectedGuard) -> str:
+def _marker_objection(files: GuardFiles, record: GuardRecord, marker: ExpectedGuard) -> str:
     member = marker.member(files.member_id)
     if member is None or member.identity != files.identity:
         kept = files.home.identity_file
         return f"it was activated with another identity than {kept} holds: put the old identity back, from its backup"
     # A guard that left the member list of its marker for a later one, and is not armed there yet, differs only in that.
-    on_its_way = not record.armed and record.roster_id.number > marker.roster_id.number
-    why = marker.mismatch(replace(record, roster_id=marker.roster_id) if on_its_way else record)
+    is_between_rosters = not record.armed and record.roster_id.number > marker.roster_id.number
+    why = marker.mismatch(replace(record, roster_id=marker.roster_id) if is_between_rosters else record)
     if not why:
         return ""
     return (
@@ -287,7 +283,7 @@ def _of_marker(files: GuardFiles, record: GuardRecord, marker: ExpectedGuard) ->
     )
 
 
-def _beside_others(files: GuardFiles, proven: tuple[MembershipProof, ...]) -> str:
+def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...]) -> str:
     """Check that a replica that signs alone has the only guard, because it asks no other.
 
     With several replicas the member list decides which guards are asked, not the configuration. But a replica that
@@ -295,8 +291,8 @@ def _beside_others(files: GuardFiles, proven: tuple[MembershipProof, ...]) -> st
     this guard is armed.
     """
     if not files.alone:
-        return _unlisted(files)
-    if not (others := _others_that_sign(files, proven)):
+        return _unlisted_founders(files)
+    if not (others := _others_that_sign(files, proofs)):
         return ""
     return (
         f"the peer list names {files.member_id} only, and {', '.join(others)} may sign for chain {files.chain_id}, "
@@ -305,20 +301,20 @@ def _beside_others(files: GuardFiles, proven: tuple[MembershipProof, ...]) -> st
     )
 
 
-def _unlisted(files: GuardFiles) -> str:
+def _unlisted_founders(files: GuardFiles) -> str:
     record = readable_record(files.path)
     if files.marker_file.exists() or files.joins_file.exists() or (record is not None and record.armed):
         return ""  # No activation follows, so these names have no effect.
-    gone = [member.id for member in members_in(files.founders_file, None) if member.id not in files.members]
-    if not gone:
+    missing = [member.id for member in members_in(files.founders_file, None) if member.id not in files.members]
+    if not missing:
         return ""
     return (
-        f"an activation was begun here with {', '.join(gone)}, who may have finished it and sign, and the peer list "
+        f"an activation was begun here with {', '.join(missing)}, who may have finished it and sign, and the peer list "
         f"does not name them. Put the old peer list back. If they never will sign, begin with a new home instead"
     )
 
 
-def _behind_its_signature(files: GuardFiles, record: GuardRecord) -> str:
+def _rollback_objection(files: GuardFiles, record: GuardRecord) -> str:
     released = load_released(files)
     if released is None or released.hrs <= record.hrs or is_forgotten(released, record.roster_id.number):
         return ""
@@ -367,16 +363,16 @@ def others_that_sign(files: GuardFiles) -> tuple[str, ...]:
     These are the members of the last list in which the own guard was armed, of all later lists, and of those that it
     voted for. Also those with which it is bound to an activation, because they may have armed without it.
     """
-    return _others_that_sign(files, _read_proven(files))
+    return _others_that_sign(files, _read_proofs(files))
 
 
-def _others_that_sign(files: GuardFiles, proven: tuple[MembershipProof, ...]) -> tuple[str, ...]:
+def _others_that_sign(files: GuardFiles, proofs: tuple[MembershipProof, ...]) -> tuple[str, ...]:
     marker, record = readable_expected_guard(files.marker_file), readable_record(files.path)
     if marker is None and record is not None:
-        marker = reconstruct_marker(files, record, proven)
+        marker = reconstruct_marker(files, record, proofs)
     activated = 0 if marker is None else marker.roster_id.number
     members = members_in(files.founders_file, None) if marker is None else marker.members
-    members += _members_since(files, activated, proven)
+    members += _members_since(files, activated, proofs)
     if others := {member.id for member in members} - {files.member_id}:
         return tuple(sorted(others))
     # The guard went to other members, or was activated with them, and no file of this home names them any more.
@@ -386,15 +382,15 @@ def _others_that_sign(files: GuardFiles, proven: tuple[MembershipProof, ...]) ->
     return UNNAMED if with_others or (marker is None and files.joins_file.exists()) else ()
 
 
-def _members_since(files: GuardFiles, number: int, proven: tuple[MembershipProof, ...]) -> tuple[Member, ...]:
+def _members_since(files: GuardFiles, number: int, proofs: tuple[MembershipProof, ...]) -> tuple[Member, ...]:
     """Return the members of all later lists that this home knows, in force or voted for."""
-    rosters = (*(elected.roster for elected in proven), *voted_for(files))
+    rosters = (*(proof.roster for proof in proofs), *voted_for(files))
     members = tuple(member for roster in rosters if roster.number > number for member in roster.members)
     change = read_older_change(files)
     return members if change is None or change.number < number else members + change.members
 
 
-# -------------------------------------------------------------------------------------------------------------- looking
+# ----------------------------------------------------------------------------------------------------------- inspection
 
 
 class GuardReport(Struct, frozen=True):
@@ -445,10 +441,10 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
         found = survey(read_bounded(files.path, MAX_READ_BYTES))
         record, damage = found.highest, found.damage
         if record is not None:
-            proven = _read_proven(files)
-            successors = _successors(files, record, proven)
-            problems.append(_unfinished(files, record, successors))
-            problems += _objections(files, record, marker, proven)
+            proofs = _read_proofs(files)
+            successors = _successors(files, record, proofs)
+            problems.append(_why_not_armed(files, record, successors))
+            problems += _objections(files, record, marker, proofs)
         problems.append(f"rotten: {found.rot}" if found.rot else "")
     except FileNotFoundError:
         problems.append(_why_lost(files, marker) or "not activated yet")
@@ -459,13 +455,13 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
     return GuardReport(files.chain_id, files.path, record, disabled, damage, reported, members, successors)
 
 
-def _successors(files: GuardFiles, record: GuardRecord, proven: tuple[MembershipProof, ...]) -> tuple[str, ...]:
+def _successors(files: GuardFiles, record: GuardRecord, proofs: tuple[MembershipProof, ...]) -> tuple[str, ...]:
     """Return the members that sign since this replica was removed; empty if it was not."""
-    members = tuple(member.id for member in proven[-1].roster.members) if proven else ()
+    members = tuple(member.id for member in proofs[-1].roster.members) if proofs else ()
     return () if record.armed or files.member_id in members else members
 
 
-def _unfinished(files: GuardFiles, record: GuardRecord, successors: tuple[str, ...]) -> str:
+def _why_not_armed(files: GuardFiles, record: GuardRecord, successors: tuple[str, ...]) -> str:
     if record.armed:
         return ""
     if successors:

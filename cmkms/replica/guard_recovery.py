@@ -18,7 +18,6 @@ from msgspec.structs import replace
 from cmkms.config.home import HomeLock
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.disk_operations import Disk, LockHeldError
-from cmkms.core.guard.doubts import GuardClocks
 from cmkms.core.guard.expected_guard import (
     ExpectedGuard,
     GuardRefusedError,
@@ -40,7 +39,6 @@ from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, load_released, store_released
 from cmkms.keys.state_file import SignState
 from cmkms.replica.guard_opening import (
-    SYSTEM_CLOCKS,
     inspect_guard,
     new_record,
     open_guard,
@@ -68,13 +66,13 @@ class WatermarkChange(Struct, frozen=True):
     moved: bool
 
 
-def import_state(files: GuardFiles, disk: Disk, path: Path, *, clocks: GuardClocks = SYSTEM_CLOCKS) -> WatermarkChange:
+def import_state(files: GuardFiles, disk: Disk, path: Path) -> WatermarkChange:
     """Raise the guard to the state file `path`. Never lowers it.
 
     Raises StateFileError, LowersWatermarkError, GuardRefusedError, HomeLockedError, DiskError.
     """
     state = _read_state(files, path)
-    with _opened(files, disk, "cmkms state import", clocks) as guard:
+    with _opened(files, disk, "cmkms state import") as guard:
         before = _record_of(guard).hrs
         moved = guard.raise_to(state.hrs, state.sign_bytes, elsewhere=True)
         after = _record_of(guard)
@@ -83,10 +81,10 @@ def import_state(files: GuardFiles, disk: Disk, path: Path, *, clocks: GuardCloc
     return WatermarkChange(before, after.hrs, after.sign_bytes is None, moved)
 
 
-def allow_height(files: GuardFiles, disk: Disk, height: int, *, clocks: GuardClocks = SYSTEM_CLOCKS) -> int | None:
+def allow_height(files: GuardFiles, disk: Disk, height: int) -> int | None:
     """Raise the height ceiling to at least `height`. The watermark stays. Returns the ceiling in force."""
     _check_height(height)
-    with _opened(files, disk, "cmkms chain allow-height", clocks) as guard:
+    with _opened(files, disk, "cmkms chain allow-height") as guard:
         return guard.allow_height(height)
 
 
@@ -128,47 +126,47 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
             f"certain what was signed last. What to do: {recovery_hint(files)}"
         )
     lowered = released is not None and released.hrs > record.hrs and is_forgotten(released, record.roster_id.number)
-    known = (None if lowered else released, home_state(files))
-    if reported := [state for state in known if state is not None and state.hrs >= record.hrs]:
+    states = (None if lowered else released, home_state(files))
+    if later := [state for state in states if state is not None and state.hrs >= record.hrs]:
         # This signature is above the guard, because the others signed without it, or a state file was not applied yet.
-        return max(reported, key=lambda state: state.hrs)
-    proven = read_rosters(files)
-    marker = readable_expected_guard(files.marker_file) or reconstruct_marker(files, record, proven)
+        return max(later, key=lambda state: state.hrs)
+    proofs = read_rosters(files)
+    marker = readable_expected_guard(files.marker_file) or reconstruct_marker(files, record, proofs)
     if record.sign_bytes is None or not files.alone or marker is None:
         return SignState(record.hrs)
-    roster = roster_of(files, marker, proven)
+    roster = roster_of(files, marker, proofs)
     signature: list[bytes] = []
     UnsharedKey(key).sign(granted_by(record, record.sign_bytes, roster), signature.append)
     return SignState(record.hrs, record.sign_bytes, signature[0])
 
 
-def give_away(files: GuardFiles, disk: Disk, *, clocks: GuardClocks = SYSTEM_CLOCKS) -> None:
+def give_away(files: GuardFiles, disk: Disk) -> None:
     """Make the guard sign nothing any more, because its state was exported. Raises as `import_state`."""
-    with _opened(files, disk, "cmkms state export", clocks) as guard:
+    with _opened(files, disk, "cmkms state export") as guard:
         guard.give_away()
 
 
 @contextmanager
-def _opened(files: GuardFiles, disk: Disk, command: str, clocks: GuardClocks) -> Generator[Guard]:
+def _opened(files: GuardFiles, disk: Disk, command: str) -> Generator[Guard]:
     """Open a guard that answers. No replica uses it meanwhile."""
     with HomeLock(files.home, command):
         # The state file in the home may be the one to import, above the guard. It must not prevent the import.
-        elsewhere = replace(files, state_file=files.path.with_name("no-state-file"))
+        without_state = replace(files, state_file=files.path.with_name("no-state-file"))
         if not files.path.exists() and not files.marker_file.exists():
-            raise GuardRefusedError(_yet_to_begin(files))
-        guard = open_guard(elsewhere, disk, clocks=clocks)
+            raise GuardRefusedError(_not_activated(files))
+        guard = open_guard(without_state, disk)
         try:
             if guard.disabled:
                 why = f"the guard of {files.chain_id} is disabled ({guard.disabled})"
                 raise GuardRefusedError(f"{why}. What to do: {recovery_hint(files)}")
             if guard.phase is not GuardPhase.ARMED:
-                raise GuardRefusedError(_yet_to_begin(files))
+                raise GuardRefusedError(_not_activated(files))
             yield guard
         finally:
             guard.close()
 
 
-def _yet_to_begin(files: GuardFiles) -> str:
+def _not_activated(files: GuardFiles) -> str:
     return (
         f"the guard of chain {files.chain_id} is not activated yet: start all replicas, and run `cmkms cluster begin "
         f"{files.chain_id} --from FILE` on one. If others sign already, run `cmkms cluster renew-guard "
@@ -209,9 +207,9 @@ def may_have_answered(files: GuardFiles) -> bool:
     return record is not None and (record.armed or record.roster_id.number > FIRST_ROSTER)
 
 
-def give_up_guard(files: GuardFiles, disk: Disk, command: str = "cmkms guard replace") -> tuple[Path, ...]:
+def give_up_guard(files: GuardFiles, disk: Disk) -> tuple[Path, ...]:
     """Call `set_guard_aside` in a home that no process uses. Also raises HomeLockedError."""
-    with HomeLock(files.home, command):
+    with HomeLock(files.home, "cmkms guard replace"):
         return set_guard_aside(files, disk)
 
 
@@ -309,10 +307,10 @@ def plan_replacement(files: GuardFiles, source: Path | int, *, lowers: bool = Fa
         return Replacement(source, readable, seal, origin, lowers=True, state=state)
     if seal == NEVER:
         raise GuardRefusedError(f"{origin} says that nothing was ever signed; a guard that is activated has signed")
-    known = {"the old guard's record, which can still be read, stands at": readable.hrs if readable else NEVER}
+    bounds = {"the old guard's record, which can still be read, stands at": readable.hrs if readable else NEVER}
     # This key has signed it, so it is certain, whatever the guard's record contains.
-    known[f"{files.home.released_file(files.chain_id)} holds a signature at"] = released.hrs if released else NEVER
-    for what, hrs in known.items():
+    bounds[f"{files.home.released_file(files.chain_id)} holds a signature at"] = released.hrs if released else NEVER
+    for what, hrs in bounds.items():
         if hrs > seal:
             raise GuardRefusedError(
                 f"{what} {hrs}, above {seal}: the given point is too low, and more may have been signed since. Name a "
@@ -333,9 +331,9 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
         plan = plan_replacement(files, plan.source, lowers=plan.lowers)
         marker = readable_expected_guard(files.marker_file)
         record = new_record(files)
-        elected = _successor(files, marker, plan, files.member(record), sign)
-        keep_rosters(files, disk, (elected,))
-        roster = elected.roster
+        proof = _successor(files, marker, plan, files.member(record), sign)
+        keep_rosters(files, disk, (proof,))
+        roster = proof.roster
         # More may have been signed than a file or an operator knows. A reset test network starts immediately.
         note = None if plan.lowers else UNPROVEN
         lowered_at = int(time.time()) if plan.lowers else 0
@@ -343,16 +341,17 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
             record, roster_id=roster.id, armed=True, hrs=plan.seal, allowed_height=note, accepted_at=lowered_at
         )
         write_expected_guard(files, disk, record, roster.link, roster.members)
-        if plan.lowers and files.home.released_file(files.chain_id).exists():
+        released, fuse = files.home.released_file(files.chain_id), files.home.fuse_file(files.chain_id)
+        if plan.lowers and released.exists():
             # In its old place, the file would object to every height below it, now and at the next replacement.
-            _set_aside(disk, files.home.released_file(files.chain_id), "replaced")
+            _set_aside(disk, released, "replaced")
         if plan.state is not None and plan.state.signature is not None:
             store_released(files, disk, replace(plan.state, roster_number=roster.number))
         disk.make_dir(files.path.parent)
         _keep_a_copy(files.path, disk)
         GuardFile.create(disk, files.path, record, lowers=plan.lowers)
-        if files.home.fuse_file(files.chain_id).exists():
-            _set_aside(disk, files.home.fuse_file(files.chain_id), "replaced")
+        if fuse.exists():
+            _set_aside(disk, fuse, "replaced")
         return record
 
 
@@ -360,11 +359,11 @@ def _successor(
     files: GuardFiles, marker: ExpectedGuard | None, plan: Replacement, member: Member, sign: Sign
 ) -> MembershipProof:
     """Return the member list of the new guard alone. It follows that of the lost guard."""
-    proven = read_rosters(files)
+    proofs = read_rosters(files)
     if marker is not None:
-        before = roster_of(files, marker, proven)
-    elif proven:
-        before = max((elected.roster for elected in proven), key=lambda roster: roster.number)
+        before = roster_of(files, marker, proofs)
+    elif proofs:
+        before = max((proof.roster for proof in proofs), key=lambda roster: roster.number)
     else:
         lost = plan.readable.roster_id if plan.readable else NO_ROSTER
         before = Roster(files.chain_id, files.key_hash, lost.number, lost.hash, (member,), 1)
@@ -392,8 +391,7 @@ def lowering_objection(state_file: Path) -> str:
 
 def _why_not_alone(files: GuardFiles) -> str:
     """Return why this replica cannot repair its guard alone: the others count on the lost records."""
-    known = others_that_sign(files)
-    others = known or tuple(member for member in files.members if member != files.member_id)
+    others = others_that_sign(files) or tuple(member for member in files.members if member != files.member_id)
     if not others:
         return ""
     listed = f"put the peer list with {', '.join(others)} back, and " if files.alone else ""

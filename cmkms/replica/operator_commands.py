@@ -31,7 +31,7 @@ from cmkms.signing.shares.sharing import Sharing
 Reply = dict[str, Any]
 """Plain values for JSON: `ok`, and `why` if the command is refused."""
 
-_OF_SHARES: Final = frozenset({"shares", "renew shares", "set threshold", "share the key", "delete old shares"})
+_SHARE_COMMANDS: Final = frozenset({"shares", "renew shares", "set threshold", "share the key", "delete old shares"})
 _MAX_SHOWN: Final = 80
 """Characters of the request in an answer."""
 
@@ -47,7 +47,7 @@ def operate(replica: Replica, request: dict[str, Any]) -> Reply:
         if new is None:
             return _refused(why)
         return {"ok": True, "chain": new.chain_id, "pub_key": new.key.pub_key.hex(), "waiting": why}
-    return (_operate_shares if request.get("do") in _OF_SHARES else _operate_guards)(replica, request)
+    return (_operate_shares if request.get("do") in _SHARE_COMMANDS else _operate_guards)(replica, request)
 
 
 def _operate_guards(replica: Replica, request: dict[str, Any]) -> Reply:
@@ -62,11 +62,11 @@ def _operate_guards(replica: Replica, request: dict[str, Any]) -> Reply:
         return _refused(why)
     match request.get("do"):
         case "known":
-            return _known(replica, chain)
+            return _activation_status(replica, chain)
         case "begin":
             return _begin(replica, chain, request)
         case "open" | "leave" | "come back":
-            return _operate_what_is_skipped(replica, chain, request)
+            return _pause_or_resume(replica, chain, request)
         case "progress":
             return _progress(chain)
         case "plan":
@@ -77,7 +77,7 @@ def _operate_guards(replica: Replica, request: dict[str, Any]) -> Reply:
             return {"ok": False, "code": UNKNOWN_REQUEST, "why": f"{_as_json(other)} {UNKNOWN_BEFORE}"}
 
 
-def _operate_what_is_skipped(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Reply:
+def _pause_or_resume(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Reply:
     """Sign a skipped height, or stop signing because another signer gets the key, or take the key back."""
     height = request.get("height")
     match request.get("do"):
@@ -150,32 +150,32 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
     machines = _machines(replica, chain, roster, request)
     if isinstance(machines, str):
         return _refused(machines)
-    seen = chain.everyone
-    sharers = () if chain.sharing is None else {Machine(other.member, other.identity) for other in replica.others}
-    standing = {
-        machine.id: _standing(machine, roster, seen.get(machine.id), gets_share=machine in sharers)
+    guards = chain.everyone
+    connected = () if chain.sharing is None else {Machine(other.member, other.identity) for other in replica.others}
+    statuses = {
+        machine.id: _join_status(machine, roster, guards.get(machine.id), gets_share=machine in connected)
         for machine in machines
     }
-    unfit = [f"{member} {why}" for member, why in standing.items() if why not in _STANDINGS]
+    unfit = [f"{member} {why}" for member, why in statuses.items() if why not in _JOIN_STATUSES]
     unfit += [
         f"{member} has a guard that signs with others, or did: if that is over, stop the replica, run "
         f"`cmkms guard replace {chain.chain_id}` there, start it, and run this again"
-        for member, what in standing.items()
-        if what == "new" and chain.roster_change.is_foreign(member)
+        for member, status in statuses.items()
+        if status == "new" and chain.roster_change.is_foreign(member)
     ]
     needed = request.get("threshold") or chain.roster_change.approvals.needed_for(machines)
     if not isinstance(needed, int) or not len(machines) // 2 < needed <= len(machines):
         return _refused(f"expected {majority(len(machines))} to {len(machines)} that sign together")
-    dropped = [member.id for member in roster.members if member.id not in standing]
     if unfit:
         return _refused("; ".join(unfit))
-    changes = bool("new" in standing.values() or dropped or needed != roster.needed)
-    away = [member for member, what in standing.items() if what == "away"]
+    dropped = [member.id for member in roster.members if member.id not in statuses]
+    changes = bool("new" in statuses.values() or dropped or needed != roster.needed)
+    away = [member for member, status in statuses.items() if status == "away"]
     # With key shares the command also writes the list of this machine, even if the others have finished the change.
     if lowers_to is None and not changes and chain.sharing is None:
         gone = f"; {', '.join(away)} cannot be used or reached, and would stay so" if away else ""
         return _refused(f"these replicas sign for chain {chain.chain_id} already: nothing to change{gone}")
-    highest = max(guard.claim.hrs for guard in seen.values())
+    highest = max(guard.claim.hrs for guard in guards.values())
     if lowers_to is not None and (away or highest <= lowers_to):
         return _refused(
             f"{', '.join(away)}: not there, and all guards are lowered at once"
@@ -189,7 +189,7 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
         "from": roster.number,
         "members": [machine.id for machine in machines],
         "before": [member.id for member in roster.members],
-        "new": [member for member, what in standing.items() if what == "new"],
+        "new": [member for member, status in statuses.items() if status == "new"],
         "away": away,
         "dropped": dropped,
         "together": needed,
@@ -201,27 +201,25 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
     }
 
 
-_STANDINGS: Final = {"kept", "new", "away"}
+_JOIN_STATUSES: Final = {"kept", "new", "away"}
 
 
-def _standing(machine: Machine, roster: Roster, seen: ObservedGuard | None, *, gets_share: bool) -> str:
+def _join_status(machine: Machine, roster: Roster, guard: ObservedGuard | None, *, gets_share: bool) -> str:
     """Return how a machine would join: "kept", "new" or "away"; or why it cannot.
 
     `gets_share`: it is connected. With key shares it makes its guard after the change gave it a share.
     """
-    former = next(
-        (member for member in roster.members if (member.id, member.identity) == (machine.id, machine.identity)), None
-    )
-    if seen is None and former is None and gets_share:
+    former = next((member for member in roster.members if Machine(member.id, member.identity) == machine), None)
+    if guard is None and former is None and gets_share:
         return "new"
-    if seen is None or seen.identity != machine.identity:
+    if guard is None or guard.identity != machine.identity:
         if former:
             return "away"
         return "is not connected. Start it. If it runs already, run this on a replica that its `peer` names"
-    claim = seen.claim
+    claim = guard.claim
     if claim.phase in {GuardPhase.REFUSED, GuardPhase.FUSED} or claim.nonce == NO_NONCE:
         return "away" if former else f"has a guard that cannot be used: {claim.reason or claim.phase.name.lower()}"
-    return "kept" if seen.member == former else "new"
+    return "kept" if guard.member == former else "new"
 
 
 def _change(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Reply:
@@ -269,50 +267,44 @@ def _machines(
     if request.get("lower_to") is not None:
         wanted: tuple[str, ...] | None = tuple(present)
     elif named is None:
-        former = {member.id for elected in chain.roster_change.proofs for member in elected.before.members}
+        former = {member.id for proof in chain.roster_change.proofs for member in proof.before.members}
         wanted = (*present, *(member for member in listed if member not in {*present, *former}))
     else:
         wanted = _ids(named)
     if wanted is None:
         return "expected a list of replica ids, each once"
-    if all(word.startswith(("+", "!")) for word in wanted):
-        joining, leaving = ({word[1:] for word in wanted if word[0] == sign} for sign in "+!")
+    if all(entry.startswith(("+", "!")) for entry in wanted):
+        joining, leaving = ({entry[1:] for entry in wanted if entry[0] == sign} for sign in "+!")
         wanted = tuple(({*present} | joining) - leaving)
-    typed, seen = request.get("identities") or {}, chain.everyone
+    typed, guards = request.get("identities") or {}, chain.everyone
 
     def identity(member: str) -> bytes:
+        if given := bytes.fromhex(typed.get(member, "")):
+            return given
         if chain.sharing is not None:
             # It gets a share, so only an identity counts that was typed on this machine.
-            return (
-                bytes.fromhex(typed.get(member, ""))
-                or chain.sharing.listed.identity_of(member)
-                or listed.get(member, b"")
-            )
-        there = seen[member].identity if member in seen else b""
-        is_listed = bool(there) and member in listed and listed[member] in {there, b""}
-        return (
-            bytes.fromhex(typed.get(member, ""))
-            or (there if is_listed else present.get(member) or listed.get(member))
-            or there
-        )
+            return chain.sharing.listed.identity_of(member) or listed.get(member, b"")
+        connected = guards[member].identity if member in guards else b""
+        is_listed = bool(connected) and member in listed and listed[member] in {connected, b""}
+        return connected if is_listed else present.get(member) or listed.get(member) or connected
 
     machines = [Machine(member, identity(member)) for member in wanted]
-    if strangers := sorted(machine.id for machine in machines if not machine.identity):
+    if unknown := sorted(machine.id for machine in machines if not machine.identity):
         if chain.sharing is not None:
-            return f"{', '.join(strangers)}: its key was not typed on {replica.others.me}. Use `cmkms cluster add LINE`"
-        return f"{', '.join(strangers)}: not in the peer list ({', '.join(sorted({**listed, **present}))})"
+            return f"{', '.join(unknown)}: its key was not typed on {replica.others.me}. Use `cmkms cluster add LINE`"
+        return f"{', '.join(unknown)}: not in the peer list ({', '.join(sorted({**listed, **present}))})"
     return tuple(sorted(machines, key=lambda machine: machine.id))
 
 
 def _ids(members: object) -> tuple[str, ...] | None:
     if not isinstance(members, list):
         return None
-    reported = cast("list[object]", members)
-    found = tuple(member for member in reported if isinstance(member, str))
-    return found if 0 < len(found) <= MAX_MEMBERS and len(found) == len(reported) == len(set(found)) else None
+    entries = cast("list[object]", members)
+    found = tuple(member for member in entries if isinstance(member, str))
+    return found if 0 < len(found) <= MAX_MEMBERS and len(found) == len(entries) == len(set(found)) else None
 
 
-def _known(replica: Replica, chain: ReplicaChain) -> Reply:
+def _activation_status(replica: Replica, chain: ReplicaChain) -> Reply:
     """Return the progress of the activation: the connected replicas, what each one knows, and what a node requests."""
     others, on_chain = replica.others, chain.on_chain.newest_report or OnChain(trouble="no node is asked")
     guards = chain.everyone
@@ -329,7 +321,7 @@ def _known(replica: Replica, chain: ReplicaChain) -> Reply:
         "members": list(others.members),
         "absent": absent(others, chain.chain_id),
         "nodes": sum(other.status.nodes for other in others if other.status is not None) + replica.nodes,
-        "served": sum(node.state == "served" for seen in chain.nodes.values() for node in seen),
+        "served": sum(node.state == "served" for nodes in chain.nodes.values() for node in nodes),
         "elsewhere": node_served_elsewhere(chain.nodes, 0),
         # The height that the chain has reached at least. A signature there implies that the node now requests the next
         # one.
@@ -368,14 +360,14 @@ def _begin(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Re
             return _refused(f"{member} knows of {guard.claim.beyond.hrs.words}: the key cannot begin below that")
     together = tuple(member for member in replica.others.members if member in members)
     why = replica.begin(chain.chain_id, initial, together)
-    return _refused(why) if why else _known(replica, chain)
+    return _refused(why) if why else _activation_status(replica, chain)
 
 
 def _progress(chain: ReplicaChain) -> Reply:
     roster, roster_change = chain.roster, chain.roster_change
-    seen = chain.everyone
+    guards = chain.everyone
     members = [] if roster is None else [member.id for member in roster.members]
-    ready = {member for member in members if member in seen and roster and seen[member].claim.answers_for(roster.id)}
+    ready = {member for member, guard in guards.items() if roster and guard.claim.answers_for(roster.id)}
     sharing = chain.sharing
     keeping = [] if sharing is None or sharing.is_whole else sharing.held_beside(members)
     wanted = roster_change.approvals.wanted
@@ -389,13 +381,13 @@ def _progress(chain: ReplicaChain) -> Reply:
         "together": 0 if roster is None else roster.needed,
         "left_behind": [*(member for member in members if member not in ready), *keeping],
         "in_shares": sharing is not None,
-        "guards": {member: _words(guard.claim) for member, guard in seen.items()},
+        "guards": {member: _describe_guard(guard.claim) for member, guard in guards.items()},
         "lower_to": None if wanted is None or wanted.lowers_to is None else wanted.lowers_to.height,
         "approved": [] if wanted is None else roster_change.approvals.approved_by(wanted),
     }
 
 
-def _words(claim: GuardStatus) -> str:
+def _describe_guard(claim: GuardStatus) -> str:
     why = f"; {claim.reason}" if claim.reason else ""
     return f"{guard_state_name(claim.phase, claim.roster_id)}, at {claim.hrs}{why}"
 

@@ -18,14 +18,14 @@ MAX_ANSWER_BYTES: Final = 4 * 1024 * 1024
 """A status of a thousand chains has about 2 MiB."""
 _CHUNK: Final = 65536
 _OTHER_RELEASE: Final = "the running replica is of another release, and"
-_WITH_WHICH: Final = "Use the cmkms that started it, or restart it with this one"
+_REMEDY: Final = "Use the cmkms that started it, or restart it with this one"
 
 
 class _Answer(Fields):
     """The answer of a replica. One of another release may lack fields that a command needs."""
 
     def __missing__(self, name: str) -> NoReturn:
-        raise UnavailableError(f"{_OTHER_RELEASE} does not report {name!r}. {_WITH_WHICH}")
+        raise UnavailableError(f"{_OTHER_RELEASE} does not report {name!r}. {_REMEDY}")
 
 
 def control(path: Path, request: Fields) -> Fields:
@@ -62,6 +62,6 @@ def control(path: Path, request: Fields) -> Fields:
     if fields.get("ok") is not True:
         why = str(fields.get("why", "the replica refused, and gave no reason"))
         if fields.get("code") == UNKNOWN_REQUEST or why.endswith(UNKNOWN_BEFORE):
-            why = f"{_OTHER_RELEASE} does not know this command. {_WITH_WHICH}"
+            why = f"{_OTHER_RELEASE} does not know this command. {_REMEDY}"
         raise OperatorError(why)
     return _Answer(fields)

@@ -20,21 +20,21 @@ from cmkms.replica.rotated_keys import retired_addresses
 
 
 def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
-    said, lacking = headline(status), {line for chain in status.chains for line in chain.lacking}
-    verdict = f"{said.verdict.lower()} {said.count}".strip()
-    yield Finding(said.tone, "signing", ", ".join(filter(None, (verdict, said.prospects))))
+    summary, lacking = headline(status), {line for chain in status.chains for line in chain.lacking}
+    verdict = f"{summary.verdict.lower()} {summary.count}".strip()
+    yield Finding(summary.tone, "signing", ", ".join(filter(None, (verdict, summary.prospects))))
     notes = {row.id: "; ".join(row.notes) for row in table(status)}
-    found = [_peer(peer, notes[peer.id]) for peer in status.peers]
+    found = [_diagnose_peer(peer, notes[peer.id]) for peer in status.peers]
     for chain in status.chains:
         found += (Finding("doubt", chain.chain_id, what) for what in chain.to_do)
         for node in chain.connections:
             tone, text = status.describe(node, chain)
             found.append(Finding(tone, node.address, text))
     reported = [f"{finding.about}: {finding.text}" for finding in found]
-    for line in said.lines:
+    for line in summary.lines:
         if not any(finding.startswith(line) for finding in reported):
-            announced = status.maintenance and line == said.lines[-1]
-            yield Finding("doubt" if announced else "bad" if line in lacking else said.tone, "signing", line)
+            announced = status.maintenance and line == summary.lines[-1]
+            yield Finding("doubt" if announced else "bad" if line in lacking else summary.tone, "signing", line)
     yield from found
 
 
@@ -51,7 +51,7 @@ def diagnose_guard(loaded: LoadedChain) -> Finding:
     return Finding("bad", report.chain_id, f"its guard: {why}" + f". What to do: {hint}" * (hint not in why))
 
 
-def _peer(peer: PeerStatus, notes: str) -> Finding:
+def _diagnose_peer(peer: PeerStatus, notes: str) -> Finding:
     if not peer.connected:
         return Finding("bad", peer.id, peer.absence)
     return Finding("doubt" if notes else "good", peer.id, notes or f"connected, cmkms {peer.release}")
@@ -70,7 +70,7 @@ def diagnose_validators(rpc: str, chains: list[LoadedChain]) -> Iterator[Finding
             return
         if status["sync_info"]["catching_up"]:
             yield Finding("doubt", "validator", f"{node.name} is still catching up, and needs no signatures until then")
-        yield _in_set(node, keys)
+        yield _diagnose_validator_set(node, keys)
     except (UnavailableError, KeyError, TypeError, ValueError) as error:
         why = str(error) if isinstance(error, UnavailableError) else f"{node.name} is not the RPC of a node"
         yield Finding("bad", "validator", why)
@@ -78,29 +78,29 @@ def diagnose_validators(rpc: str, chains: list[LoadedChain]) -> Iterator[Finding
 
 def diagnose_witnesses(chain: LoadedChain) -> Finding:
     """Ask each sentry what a guard in doubt will ask it: which votes of this key it shows."""
-    shows, why, name = "", [], chain_of(chain.config.id)
+    sentry, problems, name = "", [], chain_of(chain.config.id)
     former = retired_addresses(chain.files.home, name)
     for url in chain.config.rpc:
         node = NodeRpc(url)
         match [*Witness(node, name, chain.key.address, former).show(MAX_HEIGHT)]:
             case []:
-                why.append(f"{node.name} does not answer")
-            case [shown] if shown.chain_id != name:
-                why.append(f"{node.name} is a node of {shown.chain_id}")
-            case [shown] if not shown.is_own:
-                why.append(f"{node.name} does not show votes (/dump_consensus_state)")
+                problems.append(f"{node.name} does not answer")
+            case [observed] if observed.chain_id != name:
+                problems.append(f"{node.name} is a node of {observed.chain_id}")
+            case [observed] if not observed.is_own:
+                problems.append(f"{node.name} does not show votes (/dump_consensus_state)")
             case [_, _]:
-                shows = node.name
-    if why:
-        text = f"{'; '.join(why)}: after a restart votes of {chain.config.id} may wait for it"
+                sentry = node.name
+    if problems:
+        text = f"{'; '.join(problems)}: after a restart votes of {chain.config.id} may wait for it"
         return Finding("doubt", "rpc", f"{text}. Repair it, or remove it from rpc in config.toml")
-    if shows:
-        return Finding("good", "rpc", f"{shows} shows what the key of {chain.config.id} has signed")
+    if sentry:
+        return Finding("good", "rpc", f"{sentry} shows what the key of {chain.config.id} has signed")
     text = f"no node can show what the key of {chain.config.id} has signed"
     return Finding("doubt", "rpc", f"{text}: after a restore it may sign twice. Add a sentry to rpc in config.toml")
 
 
-def _in_set(node: NodeRpc, keys: list[LoadedChain]) -> Finding:
+def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedChain]) -> Finding:
     powers = node.powers()
     chain = next((chain for chain in keys if chain.key.address.upper() in powers), keys[0])
     address, power = chain.key.address, powers.get(chain.key.address.upper())

@@ -23,7 +23,7 @@ from cmkms.replica.guard_recovery import may_have_answered
 
 
 def check_home(config: NodeConfig) -> list[str]:
-    """Return what can be run with and is seldom meant. Raises OperatorError for what cannot be run with."""
+    """Return the warnings about a home. Raises OperatorError if a replica cannot run with it."""
     findings = tuple(diagnose_home(config))
     if faults := [finding.text for finding in findings if finding.kind == "bad"]:
         raise OperatorError("\n".join(faults))
@@ -35,7 +35,7 @@ def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
     checks: list[Callable[[], None]] = [
         lambda: check_private_dir(home.path),
         lambda: check_private_dir(home.priv_dir),
-        # A home from a backup has no data/. What was in it is lost, and the markers say so.
+        # A home from a backup has no data/. What was in it is lost, and the files in priv/born/ show that.
         lambda: None if is_missing(home.data_dir) else check_private_dir(home.data_dir),
         lambda: check_own_pin(config),
     ]
@@ -61,14 +61,14 @@ def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
 
 
 def check_own_pin(config: NodeConfig) -> None:
-    """Hold this replica's own pin, if its entry has one, against the identity in its home. Raises OperatorError."""
+    """Compare the own fingerprint in the peer list, if any, with the identity in the home. Raises OperatorError."""
     pin = load_identity(config.home.identity_file).public_key.hex()
     if fault := foreign_pin(config.peers, config.own_peer, pin):
         raise ConfigError(f"{config.home.identity_file}: {fault}")
 
 
 def diagnose_chains(config: NodeConfig, loaded: list[LoadedChain]) -> Iterator[Finding]:
-    """Load the key of every chain; those that can be had are added to `loaded`."""
+    """Load the key of every chain, and add the chains to `loaded` for which that works."""
     for chain in config.chains:
         try:
             loaded.append(opened := load_chain(config, chain))
@@ -79,11 +79,12 @@ def diagnose_chains(config: NodeConfig, loaded: list[LoadedChain]) -> Iterator[F
             yield Finding("bad", chain.id, str(error))
         else:
             yield Finding("good", chain.id, f"the key of validator {opened.key.address} is there")
-            yield from (Finding("bad", chain.id, why) for why in (missing,) if why)
+            if missing:
+                yield Finding("bad", chain.id, missing)
 
 
 def why_not_started(files: GuardFiles) -> str:
-    """Say why `cmkms start` refuses this guard; empty where it starts, though perhaps without it."""
+    """Return why `cmkms start` refuses this guard; empty if the replica starts, perhaps without the guard."""
     report, marker = inspect_guard(files), readable_expected_guard(files.marker_file)
     starts_without = not files.alone and marker is not None and marker.is_of(files)
     if report.disabled is not None or starts_without or not may_have_answered(files):
@@ -92,7 +93,7 @@ def why_not_started(files: GuardFiles) -> str:
 
 
 def _file_systems(config: NodeConfig) -> Iterator[Finding]:
-    """Refuse a guard's folder that lies where nothing is kept; a chain's own may be a mount or a link elsewhere."""
+    """Check the file system of each folder, because a chain's folder may be a mount or a link."""
     folders = (config.home.path, config.home.data_dir, *(config.home.chain_dir(chain.id) for chain in config.chains))
     found = {why: folder for folder in folders if folder.exists() and (why := untrusted_file_system(folder))}
     for why, folder in found.items():
@@ -149,5 +150,5 @@ def untrusted_file_system(path: Path) -> str:
     if libc.statfs(os.fsencode(path), ctypes.byref(buffer)) != 0:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code), str(path))
-    known = _UNTRUSTED.get(buffer.f_type & _F_TYPE_MASK)
-    return f"{known[0]}: {known[1]}" if known else ""
+    untrusted = _UNTRUSTED.get(buffer.f_type & _F_TYPE_MASK)
+    return f"{untrusted[0]}: {untrusted[1]}" if untrusted else ""

@@ -21,7 +21,7 @@ from cmkms.monitoring.status import short_duration
 from cmkms.replica.doctor import Finding
 
 _WRITES: Final = 25
-_MOST_SECONDS: Final = 2.0
+_MAX_SECONDS: Final = 2.0
 """The limit for all test writes. A disk that is slower has been measured well enough."""
 _RECORD_BYTES: Final = 512
 """The size of a guard's record."""
@@ -31,16 +31,14 @@ _TIMEX_BYTES: Final = 512
 _TIME_ERROR: Final = 5
 """<sys/timex.h>: the clock is not synchronised."""
 
-
 NEWEST_PYTHON: Final = (3, 14)
 """The latest version that a release has packages for (release/build.sh)."""
 _APT_SECONDS: Final = 5.0
-"""Python keeps its compiled files on this disk."""
 
 
 def diagnose_machine(config: NodeConfig) -> Iterator[Finding]:
     """Time a disk, ask the kernel for its clock, and Python how it was built. Takes up to two seconds."""
-    yield _disk(config)
+    yield _diagnose_disk(config)
     if not _is_optimised():
         text = (
             "built without optimisation, so signatures take about 6 % longer. Use the Python of your distribution, or "
@@ -56,7 +54,7 @@ def diagnose_machine(config: NodeConfig) -> Iterator[Finding]:
 
 
 def _is_optimised() -> bool:
-    """Return whether this Python was compiled with its own profile, as Distributions do."""
+    """Return whether this Python was compiled with profile-guided optimisation, as distributions do."""
     arguments: str = sysconfig.get_config_var("CONFIG_ARGS") or ""
     return "--enable-optimizations" in arguments or "'--prefix=/usr'" in arguments
 
@@ -85,18 +83,18 @@ def _next_python() -> Iterator[Finding]:
         yield Finding("doubt", "python", text)
 
 
-def _disk(config: NodeConfig) -> Finding:
+def _diagnose_disk(config: NodeConfig) -> Finding:
     folder = config.home.path if is_missing(config.home.data_dir) else config.home.data_dir
     times: list[float] = []
     try:
         with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
             os.pwrite(file.fileno(), bytes(_RECORD_BYTES), 0)
             os.fsync(file.fileno())
-            while len(times) < _WRITES and sum(times) < _MOST_SECONDS:
-                begun = time.perf_counter()
+            while len(times) < _WRITES and sum(times) < _MAX_SECONDS:
+                started = time.perf_counter()
                 os.pwrite(file.fileno(), os.urandom(_RECORD_BYTES), 0)
                 os.fdatasync(file.fileno())
-                times.append(time.perf_counter() - begun)
+                times.append(time.perf_counter() - started)
     except OSError as error:
         return Finding(
             "bad", "disk", f"{folder} cannot be written: {error.strerror}. Free some space, or replace the disk"

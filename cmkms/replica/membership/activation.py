@@ -20,20 +20,20 @@ from cmkms.monitoring.logs import Log
 from cmkms.replica.chain_state import ChainState
 from cmkms.replica.membership.activation_rules import Activated, Announce, Arm, Bind, Blocked, NextStep, Wait, next_step
 
-_MOST_STEPS: Final = 8
+_MAX_STEPS: Final = 8
 """An activation takes three steps at one replica. More at once would be an endless loop."""
 
 
 def absent(others: OtherReplicas, chain_id: str) -> dict[str, str]:
     """Return for each missing member why its guard is not known."""
-    absent = others.absent()
+    reasons = others.absent()
     for other in others:
         of_chain = [name for name in other.guards if chain_of(name) == chain_of(chain_id)]
         later = [name for name in of_chain if number_of(name) > number_of(chain_id)]
         if chain_id not in other.guards:
             hint = f". It has the key {later[-1]}: with that key, write this as chain_id" if later else ""
-            absent[other.member] = f"connected, but does not serve chain {chain_id}{hint}"
-    return absent
+            reasons[other.member] = f"connected, but does not serve chain {chain_id}{hint}"
+    return reasons
 
 
 class HighestRequest:
@@ -66,11 +66,9 @@ class Activation:
         self._log = log
         self._takes_part = not guard.joins and guard.phase not in {GuardPhase.REFUSED, GuardPhase.ARMED}
         self.initial = NEVER_SIGNED if never_signed and self._takes_part else UNKNOWN
-        """Where the key starts, if this replica's operator said so."""
+        """Where the key starts, if this replica's operator has set it."""
         self.members = chain.others.members
-        """The replicas whose guards start together: all that are configured, except for those that an operator left
-        out.
-        """
+        """The replicas whose guards start together: all configured ones that no operator left out."""
         self.refused = ""
         """Why the state file excludes this guard from the activation; empty if it does not."""
         self.beyond = UNKNOWN
@@ -84,7 +82,7 @@ class Activation:
         guard = self._chain.guard
         if self.refused or guard.phase is not GuardPhase.UNBOUND or not self._takes_part:
             return self.refused or f"the guard of this replica has no part in it: {self.waiting}"
-        if not self._may_begin(members):
+        if not self._is_majority_with_me(members):
             return f"{', '.join(members)} are no majority of the replicas with this one"
         self.initial, self.members = initial, members
         return ""
@@ -95,16 +93,14 @@ class Activation:
         With key shares each operator has to confirm that, because the excluded replicas have shares, too.
         """
         together = tuple(member for member in self.members if member in members)
-        if self._chain.sharing is None and self._may_begin(together):
+        if self._chain.sharing is None and self._is_majority_with_me(together):
             self.members = together
 
-    def _may_begin(self, members: tuple[str, ...]) -> bool:
-        """Return whether these are a majority with this replica. Two majorities share a guard, and it binds only
-        once, so two activations never both finish.
-        """
-        everybody = self._others.members
+    def _is_majority_with_me(self, members: tuple[str, ...]) -> bool:
+        """Two majorities share a guard, and a guard binds only once. So two activations never both finish."""
+        configured = self._others.members
         own = self._others.me in members
-        return own and set(members) <= set(everybody) and len(members) >= majority(len(everybody))
+        return own and set(members) <= set(configured) and len(members) >= majority(len(configured))
 
     def step(self) -> bool:
         """Continue as far as the reports of the others allow. Returns whether the own status changed."""
@@ -112,8 +108,8 @@ class Activation:
         if not self._takes_part:
             return False
         changed = self.read_home(guard)
-        for _ in range(_MOST_STEPS):
-            if self.refused or self._chain.is_active or not self._carry_out(guard, self._next(guard)):
+        for _ in range(_MAX_STEPS):
+            if self.refused or self._chain.is_active or not self._execute(guard, self._next_step(guard)):
                 break
             changed = True
         return changed
@@ -127,8 +123,8 @@ class Activation:
         if why != self.waiting:
             self.waiting = why
             self._chain.signer.pause(why)
-            tell = self._log.debug if progress else self._log.warning
-            tell("nothing is signed yet", chain=self._chain.chain_id, waiting_for=why)
+            log = self._log.debug if progress else self._log.warning
+            log("nothing is signed yet", chain=self._chain.chain_id, waiting_for=why)
 
     def read_home(self, guard: Guard) -> bool:
         """Read the files of this home again. Returns whether the own status changed.
@@ -150,14 +146,14 @@ class Activation:
             self._log.info("found in this home", chain=self._chain.chain_id, signed_at=str(self.beyond.hrs))
         return (self.beyond, self.refused) != before
 
-    def _next(self, guard: Guard) -> NextStep:
+    def _next_step(self, guard: Guard) -> NextStep:
         chain_id = self._chain.chain_id
         others, missing = self._chain.heard, absent(self._others, chain_id)
         if guard.members:
             self.members = tuple(member.id for member in guard.members)
         return next_step(chain_id, self.members, self._chain.own_guard, others, known=guard.members, absent=missing)
 
-    def _carry_out(self, guard: Guard, step: NextStep) -> bool:
+    def _execute(self, guard: Guard, step: NextStep) -> bool:
         """Take one step. Returns whether the own status changed, so that another step may follow."""
         try:
             match step:
@@ -172,7 +168,7 @@ class Activation:
                     self.report(why, progress=True)
                     return True
                 case Arm(members=members, above=above):
-                    guard.activate(members, [known.claim for known in self._chain.everyone.values()])
+                    guard.activate(members, [other.claim for other in self._chain.everyone.values()])
                     # A guard that is armed later may not receive it from the replica that found it.
                     self.beyond = joined((self.beyond, above))
                     hrs, replicas = self._chain.own_guard.claim.hrs, ", ".join(self.members)

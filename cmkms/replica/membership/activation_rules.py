@@ -1,20 +1,19 @@
-"""How several guards are activated together: what one replica does next, given every claim that it can see. Pure.
+"""Decides a replica's next step in the activation of several guards, from the status (`claim`) of each guard. Pure.
 
-Theory of operation
--------------------
-An activation names one guard *file* of every member, by its nonce, and the point where all of them begin. Each replica
-works out the same one from the same claims, and announces its digest. A guard **binds**, durably and once in the life
-of its file, when every other member announces the very same digest; it **arms**, and answers from then on, when every
-other member is known to be bound to that activation, or when one is armed in it, which none is before all are bound.
+An activation names one guard *file* of every member, by its nonce, and the watermark at which all of them start. Each
+replica computes the same activation from the same statuses, and announces its digest.
 
-Claims may be old, and homes may be made again at any time. Safety rests on three things, and none of them is the age of
-a claim: a file binds once; it arms only when all files that the roster's hash names are bound; and its own nonce is
-among these. So two activations that share one file never both arm, and two that share none need every home to be made
-again.
+1. A guard **binds** when every other member announces the same digest. That is durable, and happens once for each file.
+2. A guard **arms**, and answers from then on, when every other member has reported that it is bound to that activation.
+   It also arms when another member is armed in it, because no member arms before all are bound.
 
-Where the key begins is the word of an operator, said at one replica. A state file begins nothing: whoever is not armed
-yet arms above what it says. A bound guard claims the watermark that it is bound to, and whoever is bound later is bound
-to that, too. So a proposal stands while some are bound and some are not, whatever the others receive by then.
+Statuses may be old, and homes may be made again at any time. Safety does not depend on the age of a status, but on
+three rules: a file binds once; it arms only when all files in the roster's hash are bound; and its own nonce is one of
+these. So two activations that share a file never both arm, and two that share none need a new home for every member.
+
+An operator sets the starting watermark, at one replica. A state file starts no activation, but a guard that is not
+armed yet arms above it. A bound guard reports the watermark that it is bound to, and the other guards bind to that
+watermark, too. So a proposal does not change while only some guards are bound, whatever the others receive meanwhile.
 """
 
 from __future__ import annotations
@@ -86,24 +85,24 @@ def next_step(
     `others`: the connected replicas. `known`: the members to which the own guard is bound, if they are known
     (`Guard.members`). `absent`: why other members are not connected, for people.
     """
-    claim, look = mine.claim, _Claims(chain_id, members, mine, others, absent or {})
+    claim, claims = mine.claim, _Claims(chain_id, members, mine, others, absent or {})
     match claim.phase:
         case GuardPhase.ARMED:
             return Activated()
         case GuardPhase.REFUSED | GuardPhase.FUSED:
-            return Blocked(look.trouble(claim))
-        case GuardPhase.BOUND if any(seen.roster_id == claim.roster_id for seen in look.at(GuardPhase.ARMED).values()):
-            return look.arm(known)
-    if why := look.copies() or look.outlived():
+            return Blocked(claims.explain_unusable(claim))
+        case GuardPhase.BOUND if claim.roster_id in {other.roster_id for other in claims.at(GuardPhase.ARMED).values()}:
+            return claims.arm(known)
+    if why := claims.why_incompatible() or claims.why_left_out():
         return Blocked(why)
-    if why := look.waits():
+    if why := claims.waits():
         # A missing member may be armed, and then a bound guard arms, too. A new activation would lose that.
         return Wait(why)
-    return look.bound(known) if claim.phase is GuardPhase.BOUND else look.unbound()
+    return claims.bound(known) if claim.phase is GuardPhase.BOUND else claims.unbound()
 
 
 class _Claims:
-    """The status of all guards at one moment. `here`: the connected members and this one, in order."""
+    """The status of all guards at one moment. `_present`: the connected members and this one, in order."""
 
     def __init__(
         self,
@@ -117,14 +116,14 @@ class _Claims:
         self._chain_id = chain_id
         self._mine = mine
         self._others = others
-        self._here = {member: everyone[member] for member in members if member in everyone}
+        self._present = {member: everyone[member] for member in members if member in everyone}
         self._missing = {member: absent.get(member, "not connected") for member in members if member not in everyone}
-        self._members = tuple(guard.member for _, guard in sorted(self._here.items()))
+        self._members = tuple(guard.member for _, guard in sorted(self._present.items()))
         self._roster_id = self._roster_of(self._members)
 
     def at(self, phase: GuardPhase) -> dict[str, GuardStatus]:
         """Return the members that reached this phase, even if their guards are disabled now."""
-        return {member: guard.claim for member, guard in self._here.items() if _came_to(guard.claim) is phase}
+        return {member: guard.claim for member, guard in self._present.items() if _phase_reached(guard.claim) is phase}
 
     def unbound(self) -> NextStep:
         """All members are connected and work, and the own guard is not bound."""
@@ -135,19 +134,20 @@ class _Claims:
         # above that signature.
         initial = joined(claim.initial for claim in (bound or self.at(GuardPhase.UNBOUND)).values())
         if initial == UNKNOWN:
-            return Wait(self._ask_for_word())
+            return Wait(self._ask_for_operator())
         digest = activation_digest(self._roster_id, initial.hrs, initial.sign_bytes, initial.accepted_at)
-        if why := self._bound_elsewhere(self._roster_id, digest):
+        if why := self._conflicting_binding(self._roster_id, digest):
             return Blocked(why)
-        others = {member: guard for member, guard in self._here.items() if guard is not self._mine}
+        others = {member: guard for member, guard in self._present.items() if guard is not self._mine}
         if late := [member for member, guard in others.items() if guard.claim.agrees != digest]:
             return Announce(digest, f"waiting for {_and(late)} to agree that this key begins {initial}")
-        return Bind(self._roster_id, self._members, initial, f"{_and(self._here)} agree that this key begins {initial}")
+        why = f"{_and(self._present)} agree that this key begins {initial}"
+        return Bind(self._roster_id, self._members, initial, why)
 
     def bound(self, known: tuple[Member, ...]) -> NextStep:
         """All members are connected and work, and the own guard is bound. It can only arm in this activation."""
         claim = self._mine.claim
-        if why := self._bound_elsewhere(claim.roster_id, claim.agrees):
+        if why := self._conflicting_binding(claim.roster_id, claim.agrees):
             return Blocked(why)
         if self._roster_id != claim.roster_id:
             return Blocked(self._unfinishable("a replica has a new guard file since"))
@@ -160,25 +160,26 @@ class _Claims:
         roster_id = self._mine.claim.roster_id
         for members in (known, self._members):
             if self._roster_of(members) == roster_id:
-                reported = (guard.claim.beyond for guard in self._here.values())
-                return Arm(roster_id, members, joined(mark for mark in reported if not unusable(mark, self._chain_id)))
+                reported = (guard.claim.beyond for guard in self._present.values())
+                above = joined(watermark for watermark in reported if not unusable(watermark, self._chain_id))
+                return Arm(roster_id, members, above)
         forgotten = f"member list {roster_id} is activated, but this replica lost it in a restart"
         if self._missing:
             return Wait(f"{forgotten}, and must see {self._absent()} once more")
         return Blocked(f"{forgotten}, and one of them has another guard file since. {_JOINS}")
 
-    # ----------------------------------------------------------------------------- what stands against an activation
+    # ------------------------------------------------------------------------------------------ obstacles to activation
 
-    def copies(self) -> str:
+    def why_incompatible(self) -> str:
         """Two replicas that cannot be members of one list."""
         mine = self._mine
-        for member, guard in self._here.items():
+        for member, guard in self._present.items():
             if guard.claim.key_hash != mine.claim.key_hash and guard.claim.phase is not GuardPhase.REFUSED:
                 return (
                     f"{member} has another consensus key for chain {self._chain_id} than {mine.member_id}, but every "
                     f"replica needs the same one. Copy the right key there, and restart that replica"
                 )
-        for (first, one), (second, other) in combinations(self._here.items(), 2):
+        for (first, one), (second, other) in combinations(self._present.items(), 2):
             if one.identity == other.identity or one.claim.nonce == other.claim.nonce != NO_NONCE:
                 what = "identity" if one.identity == other.identity else "guard file"
                 return (
@@ -187,10 +188,10 @@ class _Claims:
                 )
         return ""
 
-    def outlived(self) -> str:
+    def why_left_out(self) -> str:
         """Other guards are armed, or left, with a member list that does not contain the own guard file."""
         claims = {member: guard.claim for member, guard in self._others.items()}
-        armed = [member for member, claim in claims.items() if _came_to(claim) is GuardPhase.ARMED]
+        armed = [member for member, claim in claims.items() if _phase_reached(claim) is GuardPhase.ARMED]
         moved = [member for member, claim in claims.items() if claim.roster_id.number > FIRST_ROSTER]
         if not (active := armed or moved):
             return ""
@@ -200,7 +201,7 @@ class _Claims:
             f"{_JOINS}. If none of them signs any more, make a new cluster, and run `cmkms cluster begin --above now`"
         )
 
-    def _bound_elsewhere(self, roster_id: RosterId, digest: bytes) -> str:
+    def _conflicting_binding(self, roster_id: RosterId, digest: bytes) -> str:
         """Another guard is bound to another activation."""
         for member, claim in self.at(GuardPhase.BOUND).items():
             if claim.roster_id != roster_id:
@@ -211,18 +212,20 @@ class _Claims:
 
     def _contradiction(self) -> str:
         """A state that no guard can have, or the claim that a key never signed although there is a signature."""
-        claims = {member: guard.claim for member, guard in self._here.items()}
+        claims = {member: guard.claim for member, guard in self._present.items()}
         for member, claim in claims.items():
             if why := unusable(claim.initial, self._chain_id):
                 return f"the state that {member} gives for chain {self._chain_id} cannot be used: {why}"
         never = [member for member, claim in claims.items() if claim.initial.kind is WatermarkKind.NEVER_SIGNED]
         # A later signature raises the guard when it is armed.
-        known = {member: claim.beyond for member, claim in claims.items() if claim.phase is GuardPhase.UNBOUND}
-        known |= {member: claim.initial for member, claim in claims.items() if claim.initial.hrs.height}
-        state = next((member for member, watermark in known.items() if watermark.kind is WatermarkKind.STATE), None)
+        watermarks = {member: claim.beyond for member, claim in claims.items() if claim.phase is GuardPhase.UNBOUND}
+        watermarks |= {member: claim.initial for member, claim in claims.items() if claim.initial.hrs.height}
+        state = next(
+            (member for member, watermark in watermarks.items() if watermark.kind is WatermarkKind.STATE), None
+        )
         if state is None or not never:
             return ""
-        wrong = f"by {_and(never)}, this key has never signed, but {state} knows of {known[state].hrs}"
+        wrong = f"by {_and(never)}, this key has never signed, but {state} knows of {watermarks[state].hrs}"
         if self.at(GuardPhase.BOUND):
             return self._unfinishable(wrong)
         return f"{wrong}. Correct the replica that is wrong, and restart it; nothing was signed yet"
@@ -234,30 +237,33 @@ class _Claims:
             f", and start again"
         )
 
-    def trouble(self, claim: GuardStatus) -> str:
+    def explain_unusable(self, claim: GuardStatus) -> str:
         """Return what is wrong with a refused or disabled guard, and the remedy."""
         if claim.phase is not GuardPhase.FUSED:
             return claim.reason
-        joins = "" if _came_to(claim) is GuardPhase.FUSED else f". {_JOINS}"
+        joins = "" if _phase_reached(claim) is GuardPhase.FUSED else f". {_JOINS}"
         return (
             f"{claim.reason}. Repair its disk, stop the replica, run there: cmkms guard replace --home HOME "
             f"{self._chain_id}, and start it again{joins}"
         )
 
-    # ------------------------------------------------------------------------------------------------- who is there
+    # ----------------------------------------------------------------------------------------------------- availability
 
     def waits(self) -> str:
         """Return the members that this replica waits for, and their progress; empty if all are connected and work."""
-        unwell = {**self.at(GuardPhase.REFUSED), **self.at(GuardPhase.FUSED)}
+        unusable_guards = {**self.at(GuardPhase.REFUSED), **self.at(GuardPhase.FUSED)}
         parts = [f"waiting for {self._absent()}"] if self._missing else []
-        parts += [f"{member} cannot use its guard: {self.trouble(claim)}" for member, claim in unwell.items()]
+        parts += [
+            f"{member} cannot use its guard: {self.explain_unusable(claim)}"
+            for member, claim in unusable_guards.items()
+        ]
         if parts and (bound := self.at(GuardPhase.BOUND)):
             parts.append(f"{_are(bound)} ready to begin")
-        elif parts and joined(guard.claim.initial for guard in self._here.values()) == UNKNOWN:
-            parts.append(self._ask_for_word())
+        elif parts and joined(guard.claim.initial for guard in self._present.values()) == UNKNOWN:
+            parts.append(self._ask_for_operator())
         return "; ".join(parts)
 
-    def _ask_for_word(self) -> str:
+    def _ask_for_operator(self) -> str:
         return f"this cluster is not activated yet: run `cmkms cluster begin {self._chain_id}` on one replica"
 
     def _absent(self) -> str:
@@ -273,7 +279,7 @@ _JOINS = (
 )
 
 
-def _came_to(claim: GuardStatus) -> GuardPhase:
+def _phase_reached(claim: GuardStatus) -> GuardPhase:
     """Return the phase that a guard reached, even if it is disabled now. To be bound or armed is permanent.
 
     A disabled guard that was bound and not armed still announces its activation. One that was armed does not.

@@ -30,12 +30,12 @@ from cmkms.replica.chain_state import ChainState
 from cmkms.replica.membership.messages import AskToAgree, AskToClose, AskToVote, Message, Prepare, Ready, Rejected, Said
 from cmkms.replica.membership.operator_approvals import UNUSABLE, Approvals, readable
 
-_TURN: Final = 2.0
+_TURN_LEASES: Final = 2.0
 """How long a member leads, in leases. A ballot takes a few round trips and disk writes."""
-_LONGEST_ROUNDS: Final = 1 + 2 + 4 + 8
+_TURNS_PER_CYCLE: Final = 1 + 2 + 4 + 8
 """Turns of one member until the lengths of turns start again."""
-_LONGEST_WAIT: Final = 30.0
-_BALLOT: Final = 1.0
+_MAX_WAIT_SECONDS: Final = 30.0
+_BALLOT_LEASES: Final = 1.0
 """How long a leader waits for a ballot, in leases, before it starts another one. This time grows, because the disks
 or the network may be slow.
 """
@@ -86,7 +86,7 @@ class _Ballot:
 
     number: int
     approved: ApprovedPlan | None
-    begun_at: float
+    started_at: float
     step: _Preparing | _Closing | _Agreeing | _Voting = field(default_factory=_Preparing)
 
 
@@ -104,13 +104,13 @@ class Election:
     _send: Callable[[str, Message], None]
     _schedule_step: Callable[[], None]
     """Calls `step` if this election is still running."""
-    _begun_at: float
+    _started_at: float
     offered: ApprovedPlan | None = None
-    """The plan that a leader has shown last. This replica may not have made it."""
+    """The plan that a leader has sent last. This replica may not have made it."""
     why: str = ""
     """What the election waits for, for people; empty if only for the members."""
     _ballot: _Ballot | None = None
-    _last: int = OLD_BALLOT
+    _last_ballot: int = OLD_BALLOT
     """The number of the last ballot that this replica led."""
     _promised: dict[str, int] = field(default_factory=dict)
     """The ballot that each member reports to have promised."""
@@ -121,57 +121,57 @@ class Election:
         Turns are counted from the first approval on, so that all replicas count alike. Clocks may differ by seconds,
         because turns get longer. Without a recent approval each replica counts for itself.
         """
-        since = self._approvals.given_since(self._roster)
-        own = self._environment.clock() - self._begun_at
+        since = self._approvals.approved_at(self._roster)
+        own = self._environment.clock() - self._started_at
         waited = own if since is None else max(0.0, self._environment.wall() - since)
         ids = tuple(member.id for member in self._roster.members)
-        turn = int(waited / (_TURN * self._info.ttl_seconds))
-        return leader(ids, turn % (_LONGEST_ROUNDS * len(ids))) == member
+        turn = int(waited / (_TURN_LEASES * self._info.ttl_seconds))
+        return leader(ids, turn % (_TURNS_PER_CYCLE * len(ids))) == member
 
-    def step(self, approved: ApprovedPlan | None, there: Collection[str]) -> None:
-        """Continue the own ballot, or start one if it is the own turn. `there`: the replicas that take part in
+    def step(self, approved: ApprovedPlan | None, available: Collection[str]) -> None:
+        """Continue the own ballot, or start one if it is the own turn. `available`: the replicas that take part in
         elections.
 
-        `approved`: the current plan. Without one, the plan for which the own guard closed, or the last shown one.
+        `approved`: the current plan. Without one, the plan for which the own guard closed, or `offered`.
         """
         ballot, now, closed = self._ballot, self._environment.clock(), self._chain.guard.closed
         try:
-            if ballot is not None and self._goes_on(ballot, now):
+            if ballot is not None and self._may_succeed(ballot, now):
                 if isinstance(ballot.step, _Closing) and now >= ballot.step.until:
                     self._choose(ballot, ballot.step.closes)
                 return
             self._ballot = None
             if self.leads(self._info.me) and self._chain.claim.phase not in UNUSABLE:
-                self._begin(approved or (self.offered if closed is None else closed.approved), there, now)
+                self._start_ballot(approved or (self.offered if closed is None else closed.approved), available, now)
         except RosterError as error:
             self.why = str(error)
 
-    def _goes_on(self, ballot: _Ballot, now: float) -> bool:
-        members, waited = self._roster.members, min(now - self._begun_at, _LONGEST_WAIT)
+    def _may_succeed(self, ballot: _Ballot, now: float) -> bool:
+        members, waited = self._roster.members, min(now - self._started_at, _MAX_WAIT_SECONDS)
         # A turn lasts about as long as all earlier turns together, divided by the number of members.
-        patience = max(_BALLOT * self._info.ttl_seconds, waited / len(members) / 2)
+        timeout = max(_BALLOT_LEASES * self._info.ttl_seconds, waited / len(members) / 2)
         ahead = sum(self._promised.get(member.id, 0) > ballot.number for member in members)
-        return ahead <= len(members) - self._roster.needed and now < ballot.begun_at + patience
+        return ahead <= len(members) - self._roster.needed and now < ballot.started_at + timeout
 
-    def _begin(self, approved: ApprovedPlan | None, there: Collection[str], now: float) -> None:
+    def _start_ballot(self, approved: ApprovedPlan | None, available: Collection[str], now: float) -> None:
         """Ask which members can take part. Raises RosterError if too few can."""
-        roster, reached, closed = self._roster, self._reached, self._chain.guard.closed
-        asked = [member for member in reached if member in there]
+        roster, reachable, closed = self._roster, self._reachable, self._chain.guard.closed
+        asked = [member for member in reachable if member in available]
         if len(asked) < roster.needed:
-            silent = ", ".join(member for member in reached if member not in there)
+            silent = ", ".join(member for member in reachable if member not in available)
             old = f"; {silent} may be an older release: update it first" if silent else ""
             raise RosterError(f"{len(asked)} of the {roster.needed} members are there that choose who signs next{old}")
-        self._approvals.foresee(roster, roster.renewed if approved is None else approved.plan)
+        self._approvals.check_start_height(roster, roster.renewed if approved is None else approved.plan)
         self._promised[self._info.me] = OLD_BALLOT if closed is None else closed.promised
         # Use the ballot that enough members need. One member may lie, or may have received a lie, and be far above.
         promised = sorted(self._promised.get(member, OLD_BALLOT) for member in asked)
-        self._last = max(self._last, promised[roster.needed - 1]) + 1
-        self._ballot = _Ballot(self._last, approved, now)
+        self._last_ballot = max(self._last_ballot, promised[roster.needed - 1]) + 1
+        self._ballot = _Ballot(self._last_ballot, approved, now)
         for member in asked:
-            self._send(member, Prepare(roster.id.hash, self._last, approved))
+            self._send(member, Prepare(roster.id.hash, self._last_ballot, approved))
 
     @property
-    def _reached(self) -> list[str]:
+    def _reachable(self) -> list[str]:
         """The members that can be asked. They are found by identity, because another machine may have the same id."""
         others = {other.member: other.identity for other in self._chain.others} | {self._info.me: self._info.identity}
         return [member.id for member in self._roster.members if others.get(member.id) == member.identity]
@@ -182,7 +182,7 @@ class Election:
         match answer:
             case Rejected(ballot=promised, why=why):
                 # One member may lie, so its answer alone does not raise the ballot by much.
-                self._promised[member] = min(promised, self._last + MOST_BALLOTS_AT_ONCE)
+                self._promised[member] = min(promised, self._last_ballot + MOST_BALLOTS_AT_ONCE)
                 if why and ballot is not None:
                     self.why = f"{member} says: {quoted(why)}"
             case Ready(agrees=False) if not self._chain.is_closed:
@@ -199,7 +199,7 @@ class Election:
         match ballot.step:
             case _Preparing(ready):
                 ready.add(member)
-                if self._approvals.suffice(self._roster, ready, ballot.approved):
+                if self._approvals.are_enough_ready(self._roster, ready, ballot.approved):
                     question = AskToClose(self._roster.id.hash, ballot.number, ballot.approved)
                     ballot.step = _Closing(question, ready)
                     for other in sorted(ready):
@@ -215,17 +215,17 @@ class Election:
                 self._count_closed(ballot, closing, member, signed)
             case _Agreeing(choice, asked, agreements):
                 agreements[member] = signed
-                shown = tuple(agreements.values())
-                if are_enough(shown, Agreement, roster, choice):
+                evidence = tuple(agreements.values())
+                if are_enough(evidence, Agreement, roster, choice):
                     ballot.step = _Voting(choice)
                     for other in asked:
-                        self._send(other, AskToVote(choice, shown))
+                        self._send(other, AskToVote(choice, evidence))
             case _Voting(choice, votes):
                 votes[member] = signed
-                shown = tuple(votes.values())
-                if are_enough(shown, MembershipVote, roster, choice):
+                evidence = tuple(votes.values())
+                if are_enough(evidence, MembershipVote, roster, choice):
                     approvals = () if ballot.approved is None else ballot.approved.approvals
-                    return MembershipProof(roster, choice.roster, choice.ballot, shown, approvals)
+                    return MembershipProof(roster, choice.roster, choice.ballot, evidence, approvals)
         return None
 
     def _count_closed(self, ballot: _Ballot, closing: _Closing, member: str, signed: SignedStatement) -> None:
@@ -233,7 +233,7 @@ class Election:
         match readable(signed, Promise, self._roster):
             case Promise(ballot=ballot.number):
                 closing.closes[member], now = signed, self._environment.clock()
-                if {*self._reached} | closing.ready <= closing.closes.keys():
+                if {*self._reachable} | closing.ready <= closing.closes.keys():
                     closing.until = now
                 elif len(closing.closes) >= self._roster.needed and closing.until == inf:
                     closing.until = now + _STRAGGLE_SECONDS
@@ -251,13 +251,13 @@ class Election:
         reported = statements(closes.values(), roster, ballot.number)
         if sum(not statement.forgot for statement in reported) >= roster.needed:
             reported = [statement for statement in reported if not statement.forgot]
-        shown = tuple(closes[statement.member_id] for statement in reported)
+        evidence = tuple(closes[statement.member_id] for statement in reported)
         approved = ballot.approved
-        plan = approved.plan if approved is not None and self._approvals.is_due(approved, roster) else roster.renewed
+        plan = approved.plan if approved is not None and self._approvals.can_start(approved, roster) else roster.renewed
         choice = Choice(ballot.number, may_follow(roster, ballot.number, reported, plan, signed))
         ballot.step = _Agreeing(choice, closes.keys())
         for member in closes:
-            self._send(member, AskToAgree(choice, shown, approved, proof))
+            self._send(member, AskToAgree(choice, evidence, approved, proof))
 
 
 def leader(members: tuple[str, ...], turn: int) -> str:

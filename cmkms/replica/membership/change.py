@@ -75,8 +75,8 @@ class RosterChange:
         self.proofs = proofs
         """All member lists that were in force, oldest first, with their proofs."""
         self.approvals: Final = Approvals(chain, info, services, sign)
-        self._not_taken: Final = RepeatFilter()
-        self._heard: dict[str, Roster | None] = {}
+        self._rejected_rosters: Final = RepeatFilter()
+        self._peer_rosters: dict[str, Roster | None] = {}
         """The member list that each connected replica reports. An older release reports none."""
         self._state: Election | str = ""
         """The running election. Before it, what an approved change waits for; empty if there is none."""
@@ -112,15 +112,15 @@ class RosterChange:
     # ------------------------------------------------------------------------------------------------------ by the link
 
     def peer_up(self, member: str) -> None:
-        self._heard.pop(member, None)
+        self._peer_rosters.pop(member, None)
         self._send(member, self.approvals.news)
 
     def peer_down(self, member: str) -> None:
-        self._heard.pop(member, None)
+        self._peer_rosters.pop(member, None)
 
     def is_followed_by(self, member: str, roster: Roster) -> bool:
         """Whether a connected replica reports this member list as in force. Its guard may have another one."""
-        followed = self._heard.get(member)
+        followed = self._peer_rosters.get(member)
         return followed is not None and followed.id == roster.id
 
     def received(self, member: str, data: bytes) -> None:
@@ -129,21 +129,19 @@ class RosterChange:
             message = unpack(MESSAGE, data)
         except ValueError as error:
             raise PeerError(f"{member} sends what is no message of an election: {error}") from error
-        self._heard.setdefault(member, None)
-        self._take(member, message)
+        self._peer_rosters.setdefault(member, None)
+        self._handle_message(member, message)
 
-    def _take(self, member: str, message: Message) -> None:
+    def _handle_message(self, member: str, message: Message) -> None:
         match message:
             case News():
-                self._take_news(member, message)
+                self._handle_news(member, message)
             case Prepare() | AskToClose() | AskToAgree() | AskToVote():
                 self._send(member, self._answer(member, message))
             case Ready() | Said() | Rejected():
-                if (
-                    isinstance(self._state, Election)
-                    and (elected := self._state.handle_reply(member, message)) is not None
-                ):
-                    self._install((elected,))
+                proof = self._state.handle_reply(member, message) if isinstance(self._state, Election) else None
+                if proof is not None:
+                    self._install((proof,))
             case Install(rosters=rosters) if rosters:
                 self._install(rosters)
         self.step()
@@ -152,14 +150,14 @@ class RosterChange:
         roster, state = self._chain.roster, self._state
         if roster is None:
             return
-        if (wanted := self.approvals.wanted) is not None and self.approvals.say_ready(roster, wanted):
+        if (wanted := self.approvals.wanted) is not None and self.approvals.sign_join(roster, wanted):
             self._send_news()
         plan = self.approvals.plan(roster)
-        is_shown = isinstance(state, Election) and state.offered is not None
-        if isinstance(plan, str) and not is_shown and not self._chain.is_closed:
+        is_offered = isinstance(state, Election) and state.offered is not None
+        if isinstance(plan, str) and not is_offered and not self._chain.is_closed:
             self._state = plan
         else:
-            self._election(roster).step(None if isinstance(plan, str) else plan, {*self._heard, self._info.me})
+            self._election(roster).step(None if isinstance(plan, str) else plan, {*self._peer_rosters, self._info.me})
 
     def _election(self, roster: Roster) -> Election:
         if isinstance(self._state, str):
@@ -171,7 +169,7 @@ class RosterChange:
 
     def _send(self, member: str, message: Message) -> None:
         if member == self._info.me:
-            self._environment.call_soon(lambda: self._take(member, message))
+            self._environment.call_soon(lambda: self._handle_message(member, message))
         else:
             self._environment.send(member, RosterMessage(self._chain.chain_id, msgspec.msgpack.encode(message)))
 
@@ -180,11 +178,11 @@ class RosterChange:
         for member in self._chain.others.names:
             self._send(member, news)
 
-    # -------------------------------------------------------------------------------------------- who wants, who is new
+    # ------------------------------------------------------------------------------------------------------------- news
 
-    def _take_news(self, member: str, news: News) -> None:
+    def _handle_news(self, member: str, news: News) -> None:
         mine, theirs = self._chain.roster, news.roster
-        self._heard[member] = theirs
+        self._peer_rosters[member] = theirs
         if mine is not None and (theirs is None or theirs.number < mine.number):
             # A new machine gets the last list, which may name it.
             missed = tuple(proof for proof in self.proofs if theirs is not None and proof.roster.number > theirs.number)
@@ -196,13 +194,13 @@ class RosterChange:
         if mine is None:
             if not self._introduces(member, theirs):
                 return
-            if self._is_known_to_most(theirs):
+            if self._is_reported_by_most(theirs):
                 # This replica is new, and now knows the members.
                 self._chain.follow(theirs)
                 self.on_roster()
         other = self._chain.others.get(member)
-        wanted = None if other is None else self.approvals.take_news(other.identity, theirs, news)
-        if wanted is not None and self.approvals.say_ready(theirs, wanted):
+        wanted = None if other is None else self.approvals.store_news(other.identity, theirs, news)
+        if wanted is not None and self.approvals.sign_join(theirs, wanted):
             self._send_news()
 
     def _introduces(self, member: str, roster: Roster) -> bool:
@@ -217,17 +215,15 @@ class RosterChange:
         typed = {member.id: member.identity for member in self._info.members if member.id != self._info.me}
         return any(typed.get(member.id) in {b"", member.identity} for member in roster.members)
 
-    def _is_known_to_most(self, roster: Roster) -> bool:
-        """Return whether most replicas of the own peer list report this member list, and it will not name the own
-        guard.
-        """
+    def _is_reported_by_most(self, roster: Roster) -> bool:
+        """Return whether most replicas of the own peer list report this member list, and it lacks the own guard."""
         others = [member.id for member in self._info.members if member.id != self._info.me]
         same = sum(self.is_followed_by(other, roster) for other in others)
         return 2 * same > len(others) and not roster.has(self._chain.own_guard.member)
 
     def is_foreign(self, member: str) -> bool:
         """Return whether a connected replica has another member list that this one cannot verify."""
-        mine, theirs = self._chain.roster, self._heard.get(member)
+        mine, theirs = self._chain.roster, self._peer_rosters.get(member)
         return mine is not None and theirs is not None and theirs.id != mine.id
 
     # -------------------------------------------------------------------------------------------------------- answering
@@ -245,9 +241,9 @@ class RosterChange:
                     guard.check_room()
                     return Ready(ballot, self.approvals.is_recent(message.approved, roster))
                 case AskToClose(ballot=ballot):
-                    said = guard.promise(roster, ballot, self._may_close(member, message, roster), self._sign)
+                    promise = guard.promise(roster, ballot, self._may_close(member, message, roster), self._sign)
                     self._chain.signer.pause("who signs is being changed")
-                    return Said(said)
+                    return Said(promise)
                 case AskToAgree():
                     return Said(self._agree(message, roster))
                 case AskToVote(choice=choice, agreements=agreements):
@@ -256,15 +252,14 @@ class RosterChange:
             return Rejected(promised, str(error)[:LONGEST_REASON])
 
     def _may_close(self, member: str, message: Prepare | AskToClose, roster: Roster) -> ApprovedPlan | None:
-        """Return the plan for which the own guard may close, if a leader shows one. Raises RosterError."""
+        """Return the plan for which the own guard may close, if a leader sends one. Raises RosterError."""
         if message.roster != roster.id.hash:
             raise RosterError(f"this replica knows member list {roster.id}")
         if all(member.identity != self._info.identity for member in roster.members):
             raise RosterError("this replica is no member")
         approved = message.approved
         if approved is not None:
-            # An old approval is enough for that: a guard that closed long ago opens again by a vote for the same
-            # members.
+            # An old approval is enough: a guard that closed long ago opens again by a vote for the same members.
             self.approvals.check(approved, roster, None)
             approved = approved.counted(roster)
         election = self._election(roster)
@@ -283,7 +278,7 @@ class RosterChange:
         if (
             plan_of(choice.roster) == roster.renewed
             and before is not None
-            and self.approvals.is_due(before, roster)
+            and self.approvals.can_start(before, roster)
             and bound_to(statements(message.statements, roster, choice.ballot)) is None
         ):
             raise RosterError("the new members are there")
@@ -300,12 +295,12 @@ class RosterChange:
         except RosterError as error:
             own = self._chain.own_guard.member
             matters = any(it.roster.has(own) if known is None else it.roster.number > known.number for it in rosters)
-            if matters and self._not_taken.should_log(str(error), self._environment.clock()):
+            if matters and self._rejected_rosters.should_log(str(error), self._environment.clock()):
                 about = {"chain": self._chain.chain_id, "why": str(error)}
                 self._log.warning("a member list is not taken", formerly="a roster is not taken", **about)
             return
         guard = self._chain.guard
-        proofs = tuple(elected.counted() for elected in rosters if elected.roster.number <= newest.number)
+        proofs = tuple(proof.counted() for proof in rosters if proof.roster.number <= newest.number)
         self.proofs = tuple({proof.roster.number: proof for proof in (*self.proofs, *proofs)}.values())
         try:
             if not (guard.refused or guard.disabled) and newest.has(self._chain.own_guard.member):
@@ -331,7 +326,7 @@ class RosterChange:
             return follow(known, rosters)[-1].roster
         last = rosters[-1]
         ids = {last.before.id, last.roster.id}
-        named = (member for member, heard in self._heard.items() if heard is not None and heard.id in ids)
+        named = (member for member, roster in self._peer_rosters.items() if roster is not None and roster.id in ids)
         if not any(self._introduces(member, last.before) for member in named):
             raise RosterError("nobody whom its operator typed knows it")
         if not last.roster.has(self._chain.own_guard.member):

@@ -29,10 +29,10 @@ class KeptRoster(Struct, frozen=True):
             return {}
         plan = plan_of(self.roster)
         wanted = {Machine(member.id, member.identity) for member in plan.members}, plan.needed, plan.lowers_to
-        said = read_all(self.elected.approvals, Approval, self.elected.before)
+        approvals = read_all(self.elected.approvals, Approval, self.elected.before)
         return {
             replica: approval.at
-            for replica, approval in sorted(said.items())
+            for replica, approval in sorted(approvals.items())
             if ({*approval.machines}, approval.needed, approval.lowers_to) == wanted
         }
 
@@ -44,8 +44,8 @@ class KeptRoster(Struct, frozen=True):
     @property
     def origin(self) -> str:
         if self.elected is None:
-            known = {0: "in place of a guard that was lost", 1: "the first members"}
-            return known.get(self.roster.number, "this home does not keep who approved it")
+            origins = {0: "in place of a guard that was lost", 1: "the first members"}
+            return origins.get(self.roster.number, "this home does not keep who approved it")
         if self.approvals:
             return f"approved on {', '.join(self.approvals)}"
         before = self.elected.before.members
@@ -56,20 +56,20 @@ class KeptRoster(Struct, frozen=True):
         return "its approvals are not kept"
 
 
-def roster_history(proven: Iterable[MembershipProof], named: Roster | None) -> tuple[KeptRoster, ...]:
+def roster_history(proofs: Iterable[MembershipProof], named: Roster | None) -> tuple[KeptRoster, ...]:
     """Return all member lists of a home, oldest first. `named`: the one in its marker."""
-    proven = tuple(proven)
+    proofs = tuple(proofs)
     kept = {} if named is None else {named.id: KeptRoster(named)}
-    kept |= {elected.before.id: KeptRoster(elected.before) for elected in proven}
-    kept |= {elected.roster.id: KeptRoster(elected.roster, elected) for elected in proven}
-    return tuple(sorted(kept.values(), key=lambda elected: elected.roster.number))
+    kept |= {proof.before.id: KeptRoster(proof.before) for proof in proofs}
+    kept |= {proof.roster.id: KeptRoster(proof.roster, proof) for proof in proofs}
+    return tuple(sorted(kept.values(), key=lambda entry: entry.roster.number))
 
 
 @lru_cache(maxsize=16)
-def roster_status(roster: Roster, proven: tuple[MembershipProof, ...]) -> RosterStatus:
+def roster_status(roster: Roster, proofs: tuple[MembershipProof, ...]) -> RosterStatus:
     """Return the status of the member list in force. Cached, because verifying signatures takes a while."""
-    elected = next((elected for elected in proven if elected.roster.id == roster.id), None)
-    kept = KeptRoster(roster, elected)
+    proof = next((proof for proof in proofs if proof.roster.id == roster.id), None)
+    kept = KeptRoster(roster, proof)
     since = "" if kept.since is None else rfc3339(kept.since)
     members = tuple(member.id for member in roster.members)
     return RosterStatus(roster.number, members, roster.needed, since, tuple(kept.approvals))

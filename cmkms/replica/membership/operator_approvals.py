@@ -42,40 +42,36 @@ UNUSABLE: Final = {GuardPhase.REFUSED, GuardPhase.FUSED}
 class Approvals:
     """The approvals for one chain that one replica has received."""
 
-    def __init__(self, chain: ChainState, info: ReplicaInfo, services: Environment, sign: Sign) -> None:
+    def __init__(self, chain: ChainState, info: ReplicaInfo, environment: Environment, sign: Sign) -> None:
         self._chain = chain
         self._info = info
         self._others = chain.others
-        self._environment = services
+        self._environment = environment
         self._sign = sign
-        self._signed: dict[bytes, SignedStatement] = {}
+        self._approvals: dict[bytes, SignedStatement] = {}
         self._joins: dict[bytes, SignedStatement] = {}
-
-    def __bool__(self) -> bool:
-        """Whether there is any approval, of any age."""
-        return bool(self._signed)
 
     @property
     def news(self) -> News:
         """This replica's own statements, which it sends to the others. It forwards no others."""
         own = self._info.identity
-        approval, joins = self._signed.get(own), self._joins.get(own)
+        approval, joins = self._approvals.get(own), self._joins.get(own)
         return News(self._chain.roster, (approval,) if approval else (), (joins,) if joins else ())
 
     @property
     def wanted(self) -> Approval | None:
         """The change that most operators approved last; None if there is none."""
         roster = self._chain.roster
-        if roster is None or not self._signed:
+        if roster is None or not self._approvals:
             return None
-        said = list(self._said(roster).values())
-        by = Counter(approval.change for approval in said)
-        return max(said, key=lambda approval: (by[approval.change], approval.at, repr(approval)), default=None)
+        approvals = list(self._recent_approvals(roster).values())
+        counts = Counter(approval.change for approval in approvals)
+        return max(approvals, key=lambda approval: (counts[approval.change], approval.at, repr(approval)), default=None)
 
     def approved_by(self, wanted: Approval) -> list[str]:
         roster = self._chain.roster
-        said = {} if roster is None else self._said(roster)
-        return [member for member, approval in said.items() if approval.change == wanted.change]
+        approvals = {} if roster is None else self._recent_approvals(roster)
+        return [member for member, approval in approvals.items() if approval.change == wanted.change]
 
     def needed_for(self, machines: tuple[Machine, ...]) -> int:
         """Return how many of these machines must sign together: a majority, or the chosen threshold of key shares."""
@@ -97,78 +93,75 @@ class Approvals:
         stay = {Machine(member.id, member.identity) for member in roster.members} & {*machines}
         return approvals if approvals == 1 or self._chain.sharing is None else max(approvals, len(stay))
 
-    def given_since(self, roster: Roster) -> int | None:
+    def approved_at(self, roster: Roster) -> int | None:
         """Return when enough had approved the wanted change, in Unix seconds; None without a recent approval."""
         wanted = self.wanted
         if wanted is None:
             return None
-        at = sorted(approval.at for approval in self._said(roster).values() if approval.change == wanted.change)
+        approvals = self._recent_approvals(roster).values()
+        at = sorted(approval.at for approval in approvals if approval.change == wanted.change)
         needed = self.needed_approvals(roster, wanted.machines, wanted.needed, lowers=wanted.lowers_to is not None)
         return at[min(needed, len(at)) - 1]
 
-    def _said(self, roster: Roster) -> dict[str, Approval]:
-        said = read_all(self._signed.values(), Approval, roster)
-        return {member: approval for member, approval in said.items() if self._is_recent(approval)}
+    def _recent_approvals(self, roster: Roster) -> dict[str, Approval]:
+        approvals = read_all(self._approvals.values(), Approval, roster)
+        return {member: approval for member, approval in approvals.items() if self._is_recent(approval)}
 
-    # ---------------------------------------------------------------------------------------------------------- hearing
+    # ------------------------------------------------------------------------------------------------------- statements
 
     def approve(self, roster: Roster, machines: tuple[Machine, ...], needed: int, lowers_to: HRS | None) -> None:
         guard = self._chain.guard
-        stand = None if guard.record is None else guard.record.hrs
-        before = self._said(roster).get(self._info.me)
+        watermark = None if guard.record is None or lowers_to is None else guard.record.hrs
+        before = self._recent_approvals(roster).get(self._info.me)
         at = max(int(self._environment.wall()), 0 if before is None else before.at + 1)
-        approval = Approval(roster.id.hash, machines, needed, at, lowers_to, stand if lowers_to is not None else None)
-        self._signed[self._info.identity] = self._sign(approval)
+        approval = Approval(roster.id.hash, machines, needed, at, lowers_to, watermark)
+        self._approvals[self._info.identity] = self._sign(approval)
 
     def take_back(self) -> None:
-        self._signed.pop(self._info.identity, None)
+        self._approvals.pop(self._info.identity, None)
 
     def clear(self) -> None:
         """A new member list is in force, so all approvals are outdated."""
-        self._signed.clear()
+        self._approvals.clear()
         self._joins.clear()
 
-    def take_news(self, speaker: bytes, roster: Roster, news: News) -> Approval | None:
+    def store_news(self, sender: bytes, roster: Roster, news: News) -> Approval | None:
         """Store the statements of a replica about itself, instead of its earlier ones. Returns the change that it
         approves.
 
-        `speaker`: the identity that its connection has proven. Its statements about others are ignored.
+        `sender`: the identity that its connection has proven. Its statements about others are ignored.
         """
         wanted = None
-        self._signed.pop(speaker, None)
-        self._joins.pop(speaker, None)
-        for signed in [said for said in (*news.approvals, *news.joins) if said.identity == speaker]:
+        self._approvals.pop(sender, None)
+        self._joins.pop(sender, None)
+        for signed in [statement for statement in (*news.approvals, *news.joins) if statement.identity == sender]:
             if (approval := readable(signed, Approval, roster)) is not None and self._is_recent(approval):
                 if wanted is None or approval.at > wanted.at:
-                    self._signed[speaker], wanted = signed, approval
+                    self._approvals[sender], wanted = signed, approval
             elif readable(signed, JoinStatement, roster) is not None:
-                self._joins[speaker] = signed
+                self._joins[sender] = signed
         return wanted
 
     def _is_recent(self, approval: Approval) -> bool:
         return abs(self._environment.wall() - approval.at) <= APPROVED_SECONDS
 
-    def say_ready(self, roster: Roster, wanted: Approval) -> bool:
-        """State that the own guard is ready to join, with its key share, if one of them is new. Returns whether that
-        is news.
-        """
+    def sign_join(self, roster: Roster, wanted: Approval) -> bool:
+        """Sign that the own guard is ready to join, if it or its key share is new. Returns whether `news` changed."""
         own, guard = self._chain.own_guard, self._chain.guard
         if Machine(own.member_id, own.identity) not in wanted.machines or guard.refused or guard.disabled:
             return False
         if guard.record is None or (guard.phase is GuardPhase.BOUND and guard.closed is None):
             return False  # Its activation may still be finished by others.
         epoch, _ = self._epoch(roster, wanted)
-        joins, known = JoinStatement(roster.id.hash, own.member, epoch), self._joins.get(self._info.identity)
+        joins, last = JoinStatement(roster.id.hash, own.member, epoch), self._joins.get(self._info.identity)
         is_member = roster.has(own.member) and epoch == roster.epoch
-        if is_member or (roster.epoch and not epoch) or (known and readable(known, JoinStatement, roster) == joins):
+        if is_member or (roster.epoch and not epoch) or (last and readable(last, JoinStatement, roster) == joins):
             return False
         self._joins[self._info.identity] = self._sign(joins)
         return True
 
     def _epoch(self, roster: Roster, wanted: Approval) -> tuple[bytes, str]:
-        """Return the epoch of key shares that these machines hold, or what it waits for. The same machines keep
-        their epoch.
-        """
+        """Return the epoch of key shares of these machines, or what it waits for. The same machines keep theirs."""
         sharing = self._chain.sharing
         if sharing is None or (_are_members(wanted.machines, roster) and wanted.needed == roster.needed):
             return roster.epoch, ""
@@ -202,7 +195,7 @@ class Approvals:
             return ""
         if why := self._too_few(roster, plan):
             return why
-        return ApprovedPlan(plan, tuple(self._signed.values()), tuple(self._joins.values())).counted(roster)
+        return ApprovedPlan(plan, tuple(self._approvals.values()), tuple(self._joins.values())).counted(roster)
 
     def _member(self, roster: Roster, machine: Machine, epoch: bytes) -> Member | str:
         """Return the member that this machine will be, or what it waits for."""
@@ -211,26 +204,26 @@ class Approvals:
             former = None
         if epoch != roster.epoch:
             former = None  # Each machine has to state that it has its new share.
-        seen = self.seen(machine.id)
-        if seen is None or seen.identity != machine.identity:
+        guard = self.guard_of(machine.id)
+        if guard is None or guard.identity != machine.identity:
             return former or f"{machine.id} is not connected"
-        if seen.member == former or seen.claim.phase in UNUSABLE:
-            return former or f"the guard of {machine.id} cannot be used: {seen.claim.reason}"
+        if guard.member == former or guard.claim.phase in UNUSABLE:
+            return former or f"the guard of {machine.id} cannot be used: {guard.claim.reason}"
         signed = self._joins.get(machine.identity)
         joins = None if signed is None else readable(signed, JoinStatement, roster)
-        if joins is None or (joins.member, joins.epoch) != (seen.member, epoch):
+        if joins is None or (joins.member, joins.epoch) != (guard.member, epoch):
             return f"{machine.id} did not say yet that it is ready to join"
         return joins.member
 
-    def seen(self, member: str) -> ObservedGuard | None:
+    def guard_of(self, member: str) -> ObservedGuard | None:
         return self._chain.own_guard if member == self._info.me else self._chain.heard.get(member)
 
     def _too_few(self, roster: Roster, plan: Plan) -> str:
         """Return which members are missing to start; empty if enough are connected."""
-        there = sum(self.is_there(member) for member in plan.members)
-        if there < plan.needed:
-            return f"{there} of the {plan.needed} members are there that sign together then"
-        present = {member.id for member in roster.members if self.is_there(member)}
+        available = sum(self.is_available(member) for member in plan.members)
+        if available < plan.needed:
+            return f"{available} of the {plan.needed} members are there that sign together then"
+        present = {member.id for member in roster.members if self.is_available(member)}
         if len(present) < roster.needed:
             return f"{len(present)} of the {roster.needed} members are there that sign together now"
         if roster.chooses(plan, present):
@@ -238,29 +231,24 @@ class Approvals:
         absent = ", ".join(member.id for member in roster.members if member.id not in present)
         return f"{absent} is offline: start it again, or replace it first, in a change of its own"
 
-    def suffice(self, roster: Roster, ready: set[str], approved: ApprovedPlan | None) -> bool:
+    def are_enough_ready(self, roster: Roster, ready: set[str], approved: ApprovedPlan | None) -> bool:
         """Return whether these are enough to choose the approved plan. A new guard that replaces a lost one may lie."""
-        sure = sum((seen := self.seen(member)) is not None and roster.has(seen.member) for member in ready)
+        sure = sum((guard := self.guard_of(member)) is not None and roster.has(guard.member) for member in ready)
         unsure = min(len(ready) - sure, most_false(len(roster.members), roster.needed, len(ready)))
         # A closed guard signs nothing.
         chooses = self._chain.is_closed or approved is None or roster.chooses(approved.plan, ready)
         return chooses and sure + unsure >= roster.needed
 
-    def foresee(self, roster: Roster, plan: Plan) -> None:
-        """Raise RosterError if the heights of the members differ so much that the next starting height is not
-        certain.
-        """
+    def check_start_height(self, roster: Roster, plan: Plan) -> None:
+        """Raise RosterError if the members' heights differ so much that the next starting height is not certain."""
         if plan.lowers_to is None and not roster.keeps_watermarks(plan) and not self._chain.is_closed:
-            seen = [self.seen(member.id) for member in roster.members if self.is_there(member)]
-            stands = [Watermark(guard.claim.hrs) for guard in seen if guard is not None]
+            guards = [self.guard_of(member.id) for member in roster.members if self.is_available(member)]
+            watermarks = [Watermark(guard.claim.hrs) for guard in guards if guard is not None]
             released = self._chain.signatures.last
             signed = NEVER if released is None or released.roster_number < roster.number else released.hrs
-            where_it_begins(len(roster.members), roster.fewest, stands, signed)
+            where_it_begins(len(roster.members), roster.fewest, watermarks, signed)
 
-    def is_due(self, approved: ApprovedPlan, roster: Roster) -> bool:
-        """Return whether this plan can be carried out: it was approved recently, and enough of its members are
-        connected.
-        """
+    def can_start(self, approved: ApprovedPlan, roster: Roster) -> bool:
         return self.is_recent(approved, roster) and not self._too_few(roster, approved.plan)
 
     def is_recent(self, approved: ApprovedPlan | None, roster: Roster) -> bool:
@@ -272,16 +260,16 @@ class Approvals:
             return False
         return True
 
-    def is_there(self, member: Member) -> bool:
-        """Return whether this very guard is connected, and works."""
-        seen = self.seen(member.id)
-        return seen is not None and seen.member == member and seen.claim.phase not in UNUSABLE
+    def is_available(self, member: Member) -> bool:
+        """Return whether exactly this guard file is connected, and works."""
+        guard = self.guard_of(member.id)
+        return guard is not None and guard.member == member and guard.claim.phase not in UNUSABLE
 
     def check(self, approved: ApprovedPlan, roster: Roster, now: float | None) -> None:
         """See `check_approved`: no guard is lowered that has signed since its operator approved."""
         record = self._chain.guard.record
-        stands = {} if record is None else {self._info.me: record.hrs}
-        check_approved(approved, roster, now, stands, in_shares=self._chain.sharing is not None)
+        watermarks = {} if record is None else {self._info.me: record.hrs}
+        check_approved(approved, roster, now, watermarks, in_shares=self._chain.sharing is not None)
 
 
 def _are_members(machines: tuple[Machine, ...], roster: Roster) -> bool:

@@ -82,7 +82,7 @@ def files(tmp_path):
 
 class TestImport:
     def test_a_state_file_raises_the_guard(self, files):
-        done = import_state(files, DISK, state_at(files, signed(precommit(60))), clocks=CLOCKS)
+        done = import_state(files, DISK, state_at(files, signed(precommit(60))))
         assert (done.before, done.after, done.sealed, done.moved) == (hrs(50, 0, 3), hrs(60, 0, 3), False, True)
         assert accept(files, precommit(60), precommit(60, number=2)) == [
             Accepted(advances=False),
@@ -92,7 +92,7 @@ class TestImport:
     @pytest.mark.parametrize("lower", [precommit(49, 9), prevote(50), proposal(50)])
     def test_a_state_file_never_lowers_the_guard(self, files, lower):
         with pytest.raises(LowersWatermarkError, match="would lower it"):
-            import_state(files, DISK, state_at(files, signed(lower)), clocks=CLOCKS)
+            import_state(files, DISK, state_at(files, signed(lower)))
         assert accept(files, STORED) == [Accepted(advances=False)]
 
     @pytest.mark.parametrize(
@@ -101,7 +101,7 @@ class TestImport:
         ids=["another block", "another time", "no bytes"],
     )
     def test_other_bytes_at_the_same_height_block_it(self, files, given):
-        done = import_state(files, DISK, state_at(files, given), clocks=CLOCKS)
+        done = import_state(files, DISK, state_at(files, given))
         assert (done.sealed, done.moved) == (True, True)
         assert accept(files, STORED, OTHER) == [Sealed(hrs(50, 0, 3))] * 2
 
@@ -109,7 +109,7 @@ class TestImport:
         path = put_state(files, SignState(hrs(60, 0, 3)))
         with pytest.raises(GuardRefusedError, match="state import"):
             opened(files)
-        import_state(files, DISK, path, clocks=CLOCKS)
+        import_state(files, DISK, path)
         assert accept(files, precommit(60, number=2)) == [Sealed(hrs(60, 0, 3))]
 
 
@@ -147,7 +147,7 @@ class TestExport:
         assert export_state(files, KEY).hrs.height == 50
 
     def test_a_blocked_height_is_exported_without_bytes(self, files):
-        import_state(files, DISK, state_at(files, SignState(hrs(60, 0, 3))), clocks=CLOCKS)
+        import_state(files, DISK, state_at(files, SignState(hrs(60, 0, 3))))
         assert self.exported(files) == SignState(hrs(60, 0, 3))
 
     def test_a_lost_guard_exports_nothing(self, files):
@@ -178,7 +178,7 @@ class TestAllowHeight:
     def test_it_raises_the_ceiling_and_keeps_the_watermark(self, files):
         far = precommit(50_000_000)
         assert accept(files, far) == [Refused(RefusedBecause.CEILING, "height 50000000 is too far ahead of 50")]
-        assert allow_height(files, DISK, 50_000_000, clocks=CLOCKS) == 50_000_000
+        assert allow_height(files, DISK, 50_000_000) == 50_000_000
         assert accept(files, STORED, far) == [Accepted(advances=False), Accepted(advances=True)]
 
 

@@ -193,7 +193,7 @@ class TestLost:
 class TestRaisingOneGuardOfSeveral:
     def test_it_raises_the_guard_and_warns_that_others_decide_too(self, files):
         members = be_activated(files)
-        done = import_state(files, DISK, given(files, signed(STORED)), clocks=CLOCKS)
+        done = import_state(files, DISK, given(files, signed(STORED)))
         assert done.after == hrs(50, 0, 3)
         assert inspect_guard(files).members == tuple(member.id for member in members)
         said = explain_limits(files)
