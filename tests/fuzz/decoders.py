@@ -124,8 +124,7 @@ from tests.unit.core.guard.world import (
 )
 from tests.unit.core.membership.voters import agrees, first, joins, member, members, votes
 from tests.unit.privval import test_noise as noise
-from tests.unit.privval.node_side import NODE_SEED, SIGNER_SEED
-from tests.unit.privval.vectors import HANDSHAKE, MESSAGES, SIGN_BYTES
+from tests.unit.privval.vectors import HANDSHAKE, MESSAGES, NODE_SEED, SIGN_BYTES, SIGNER_SEED
 from tests.unit.signing import messages as requests
 
 RAW_BYTES = bytes.fromhex(json.loads((noise.DATA / "raw-bytes.json").read_text())["messages"]["no bytes"]["request"])
@@ -189,9 +188,7 @@ def session(begin):
 
 
 def noise_session():
-    begun = ValidatorSession(noise.signer())
-    begun.start()
-    return begun
+    return ValidatorSession(noise.started())
 
 
 def secret_session():
@@ -440,7 +437,7 @@ def sealed_file(path):
 # ------------------------------------------------------------------------------------------ what people and tools write
 
 
-def told(error):
+def check_printable(error):
     """An error reaches a terminal or a log: text that drives nothing."""
     assert all(char.isprintable() or char == "\n" for char in printable(str(error)))
 
@@ -449,7 +446,7 @@ def config_file(path):
     try:
         resolve_config(Flags(home=str(path.parent)), {})
     except CmkmsError as error:
-        told(error)
+        check_printable(error)
         raise
 
 
@@ -478,7 +475,7 @@ def flags(data):
     try:
         resolve_config(Flags(**given), {})
     except CmkmsError as error:
-        told(error)
+        check_printable(error)
         raise
 
 
@@ -527,11 +524,11 @@ def sharing():
     """Replicas that have made a key, and all that the first one has heard."""
     cluster = SharingCluster(Path(tempfile.mkdtemp(prefix="fuzz-")), ["a", "b", "c"])
     cluster.start()
-    heard, received = [], cluster.live["a"].received
-    cluster.live["a"].received = lambda member, data: (heard.append(data), received(member, data))
+    messages, received = [], cluster.live["a"].received
+    cluster.live["a"].received = lambda member, data: (messages.append(data), received(member, data))
     cluster.until(cluster.settled)
     cluster.live["a"].received = received
-    return cluster.live["a"], heard
+    return cluster.live["a"], messages
 
 
 def share_message(data):

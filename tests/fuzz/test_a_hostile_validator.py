@@ -7,7 +7,6 @@ two messages for one place, the signer's life, its memory, its disk full of log.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import random
 import time
 from contextlib import AsyncExitStack, suppress
@@ -25,8 +24,7 @@ from judge.oracle import Oracle
 from judge.protobuf import delimited, uvarint
 from judge.signer_cluster import CmkmsCluster
 from judge.signer_process import CmkmsProcess
-from judge.values import Vote
-from judge.wire import PingRequest, PubKeyRequest, SignProposalRequest, SignVoteRequest, encode_request
+from judge.wire import PingRequest, PubKeyRequest, SignVoteRequest, encode_request
 from tests.faults.cluster.replicas import CHAIN, READY, events, vote
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -45,7 +43,6 @@ class Signer:
     """A replica alone and the node that it serves, which is in bad hands. `oracle` sees each answer."""
 
     replica: CmkmsProcess
-    cluster: CmkmsCluster
     node: SimulatedNode
     oracle: Oracle
     heights: count[int] = field(default_factory=lambda: count(100))
@@ -66,16 +63,17 @@ class Signer:
             async with asyncio.timeout(0.2):
                 await connection.write(data)
                 return
+        self.reconnect()
+
+    def reconnect(self):
+        """Hang up, and take the next connection from the backlog."""
         self.node.endpoint.drop()
         self.node.endpoint._connect_wanted.set()
 
-    async def ask(self, message, chain_id=CHAIN):
+    async def ask(self, asked):
         """Ask as a node does; whether it was signed. The oracle sees it."""
         try:
-            if isinstance(message, Vote):
-                await self.node.sign_vote(message, chain_id=chain_id)
-            else:
-                await self.node.sign_proposal(message, chain_id=chain_id)
+            await self.node.sign_vote(asked, chain_id=CHAIN)
         except (RemoteSignerError, NodeSideError):
             return False
         return True
@@ -89,69 +87,65 @@ class Signer:
         return sum(line["event"] != "signed" for line in events(self.replica))
 
 
-async def for_a_while(seconds, step):
-    deadline = time.monotonic() + seconds
+async def for_a_while(step):
+    deadline = time.monotonic() + SECONDS
     while time.monotonic() < deadline:
         await step()
         await asyncio.sleep(0)
 
 
-def _request(message, chain_id=CHAIN):
-    if isinstance(message, Vote):
-        return encode_request(SignVoteRequest(chain_id, message))
-    return encode_request(SignProposalRequest(chain_id, message))
+def vote_request(height):
+    return delimited(encode_request(SignVoteRequest(CHAIN, vote(height))))
 
 
 # ------------------------------------------------------------------------------------------------------------- attacks
 
 
-async def a_flood_of_pings(signer, seconds):
+async def a_flood_of_pings(signer):
     """Eight in one piece, again and again: as many as a signer takes."""
     ping = delimited(encode_request(PingRequest()))
-    await for_a_while(seconds, lambda: signer.write(ping * 8))
+    await for_a_while(lambda: signer.write(ping * 8))
 
 
-async def more_at_once_than_any_node_asks(signer, seconds):
+async def more_at_once_than_any_node_asks(signer):
     """Thousands of requests in one piece."""
     key = delimited(encode_request(PubKeyRequest(CHAIN)))
-    await for_a_while(seconds, lambda: signer.write(key * 5000))
+    await for_a_while(lambda: signer.write(key * 5000))
 
 
-async def votes_without_reading_the_answers(signer, seconds):
+async def votes_without_reading_the_answers(signer):
     """Asks for signatures one after the other, and leaves the answers where they are."""
-    requests = (delimited(_request(vote(next(signer.heights)))) for _ in iter(int, 1))
-    await for_a_while(seconds, lambda: signer.write(next(requests)))
+    await for_a_while(lambda: signer.write(vote_request(next(signer.heights))))
 
 
-async def giant_frames(signer, seconds):
+async def giant_frames(signer):
     """The longest request there is, whole, of nothing; one byte more; and lengths of gigabytes."""
     longest = 11 * 1024 * 1024 // 10
     frames = [uvarint(longest) + bytes(longest), uvarint(longest + 1), uvarint(2**31 - 1), uvarint(2**63), b"\xff" * 10]
-    await for_a_while(seconds, lambda: signer.exchange(random.choice(frames)))
+    await for_a_while(lambda: signer.exchange(random.choice(frames)))
 
 
-async def half_a_request_for_ever(signer, seconds):
+async def half_a_request_for_ever(signer):
     """Announces the longest request and sends it a byte at a time."""
     await signer.write(uvarint(1_000_000))
-    await for_a_while(seconds, lambda: signer.write(b"\x00"))
+    await for_a_while(lambda: signer.write(b"\x00"))
 
 
-async def a_storm_of_connections(signer, seconds):
+async def a_storm_of_connections(signer):
     """Takes the signer from the backlog, shakes hands, and hangs up."""
 
     async def step():
         await signer.exchange(delimited(encode_request(PingRequest())))
-        signer.node.endpoint.drop()
-        signer.node.endpoint._connect_wanted.set()
+        signer.reconnect()
 
-    await for_a_while(seconds, step)
+    await for_a_while(step)
 
 
-async def refusals_in_turns(signer, seconds):
+async def refusals_in_turns(signer):
     """What will be refused, in turns, so that no two in a row are alike."""
     await signer.ask(vote(next(signer.heights)))
     turns = count(1)
-    await for_a_while(seconds, lambda: signer.exchange(delimited(_request(vote(1 + next(turns) % 40)))))
+    await for_a_while(lambda: signer.exchange(vote_request(1 + next(turns) % 40)))
 
 
 ATTACKS = (
@@ -181,7 +175,7 @@ async def signer(request, tmp_path_factory):
         cluster.start_all()
         await asyncio.to_thread(cluster.wait_ready, READY)
         await node.endpoint.wait_served(READY)
-        made = Signer(cluster.replica("node-0"), cluster, node, oracle)
+        made = Signer(cluster.replica("node-0"), node, oracle)
         assert await made.ask(vote(1))
         yield made
     assert oracle.violations == []
@@ -194,14 +188,14 @@ async def _signs_again(signer):
             signed = await signer.ask(vote(next(signer.heights)))
 
 
-async def _endures(signer, attack, seconds=SECONDS):
+@pytest.mark.parametrize("attack", ATTACKS, ids=lambda attack: attack.__name__)
+async def test_the_signer_endures_it_and_signs_on(signer, attack):
     memory, chatter, began = signer.resident_kb(), signer.chatter(), time.monotonic()
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(seconds + BACK_SECONDS):
-            await attack(signer, seconds)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(SECONDS + BACK_SECONDS):
+            await attack(signer)
     assert signer.replica.alive, signer.replica.log_tail()
-    signer.node.endpoint.drop()
-    signer.node.endpoint._connect_wanted.set()
+    signer.reconnect()
     await _signs_again(signer)
     took = time.monotonic() - began
     grown, lines = signer.resident_kb() - memory, signer.chatter() - chatter
@@ -209,8 +203,3 @@ async def _endures(signer, attack, seconds=SECONDS):
     assert signer.oracle.violations == []
     assert grown < MORE_KB
     assert lines < MORE_LINES + LINES_A_SECOND * took, signer.replica.log_tail()
-
-
-@pytest.mark.parametrize("attack", ATTACKS, ids=lambda attack: attack.__name__)
-async def test_the_signer_endures_it_and_signs_on(signer, attack):
-    await _endures(signer, attack)

@@ -2,6 +2,7 @@
 
 import random
 from collections import Counter
+from contextlib import closing
 from itertools import product
 
 import pytest
@@ -9,15 +10,14 @@ from msgspec.structs import replace
 
 from cmkms.core.errors import CmkmsError
 from cmkms.core.guard.decide import Conflict, Refused
-from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_file import BLOCK_BYTES, FILE_BYTES, survey
 from cmkms.core.guard.record_format import RECORD_BYTES, encode_record
 from cmkms.core.guard.roster_id import NO_ROSTER, RosterId
 from cmkms.replica.guard_opening import open_guard
-from tests.guards import ACTIVATED, kind_of, open_alone, roster_in
-from tests.unit.core.guard.world import CLOCKS, hrs, make_guard_files, precommit, record, request
+from tests.faults.guard.homes import DISK, accept, ask
+from tests.guards import ACTIVATED, kind_of
+from tests.unit.core.guard.world import CLOCKS, hrs, make_guard_files, precommit, record
 
-DISK = Disk()
 STORED = precommit(52)
 
 
@@ -25,11 +25,7 @@ STORED = precommit(52)
 def home(tmp_path_factory):
     """A guard that has signed heights 50, 51 and 52."""
     files = make_guard_files(tmp_path_factory.mktemp("home"))
-    opened = open_alone(files, DISK, never_signed=True, clocks=CLOCKS)
-    assert kind_of(opened) == ACTIVATED
-    for height in (50, 51, 52):
-        opened.accept(request(precommit(height), roster_in(opened)))
-    opened.close()
+    accept(files, precommit(50), precommit(51), STORED, never_signed=True)
     return files
 
 
@@ -98,17 +94,14 @@ def test_a_start_with_a_damaged_file_keeps_the_watermark_or_disables_the_guard(h
     home.home.fuse_file(home.chain_id).unlink(missing_ok=True)
     healthy = not survey(bytes(data)).rot
     for _ in range(2):
-        opened = open_guard(home, DISK, clocks=CLOCKS)
-        assert kind_of(opened) == ACTIVATED
-        try:
-            verdict = opened.accept(request(precommit(52, number=2), roster_in(opened)))
+        with closing(open_guard(home, DISK, clocks=CLOCKS)) as opened:
+            assert kind_of(opened) == ACTIVATED
+            verdict = ask(opened, precommit(52, number=2))
             assert verdict == Conflict(STORED) if healthy else isinstance(verdict, Refused)
             assert (opened.disabled_state.disabled is None) is healthy
-        finally:
-            opened.close()
     if healthy:
-        mended = survey(home.path.read_bytes())
-        assert (mended.damage, mended.rot) == ((), "")
+        repaired = survey(home.path.read_bytes())
+        assert (repaired.damage, repaired.rot) == ((), "")
     else:
         assert home.path.read_bytes() == bytes(data), "what is left is evidence, and is not touched"
 
@@ -131,7 +124,7 @@ def test_a_home_with_a_damaged_file_is_refused_or_keeps_its_watermark(home, soun
         except CmkmsError:
             outcomes["refused"] += 1
             continue
-        verdict = opened.accept(request(precommit(52, number=2), roster_in(opened)))
+        verdict = ask(opened, precommit(52, number=2))
         assert isinstance(verdict, Conflict | Refused), (damaged, at, verdict)
         outcomes["kept"] += 1
         opened.close()

@@ -16,15 +16,11 @@ import pytest
 
 from cmkms.config.home import HomeLock, HomeLockedError
 from cmkms.core.guard.decide import Accepted, Conflict, Refused, RefusedBecause
-from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_file import FILE_BYTES, GuardBusyError, GuardUnopenedError
 from cmkms.replica.doctor.home import untrusted_file_system
 from cmkms.replica.guard_opening import open_guard
-from tests.guards import ACTIVATED, kind_of, open_alone, roster_in
-from tests.unit.core.guard.world import CLOCKS, make_guard_files, precommit, request
-
-DISK = Disk()
-STORED = precommit(50)
+from tests.faults.guard.homes import DISK, OTHER, STORED, accept, ask, started
+from tests.unit.core.guard.world import CLOCKS, make_guard_files, precommit
 
 HOLDS_A_GUARD = """
 import sys
@@ -38,29 +34,11 @@ sys.stdin.read()
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="mounting needs root")
 
 
-def started(files, *, never_signed=False):
-    opened = open_alone(files, DISK, never_signed=never_signed, clocks=CLOCKS)
-    assert kind_of(opened) == ACTIVATED
-    return opened
-
-
-def ask(opened, sign_bytes):
-    return opened.accept(request(sign_bytes, roster_in(opened)))
-
-
 def new_guard(path):
     """A guard at `path` that has signed 50/0/3."""
     files = make_guard_files(path)
-    opened = started(files, never_signed=True)
-    assert ask(opened, STORED) == Accepted(advances=True)
-    opened.close()
+    assert accept(files, STORED, never_signed=True) == [Accepted(advances=True)]
     return files
-
-
-def holds_its_word(files):
-    opened = started(files)
-    assert ask(opened, precommit(50, number=2)) == Conflict(STORED)
-    opened.close()
 
 
 @contextmanager
@@ -106,16 +84,8 @@ def files(tmp_path):
 
 class TestTwoProcesses:
     def test_the_second_on_one_guard_is_refused_with_the_pid_of_the_first(self, files):
-        holder = subprocess.Popen(
-            [
-                sys.executable,
-                "-c",
-                HOLDS_A_GUARD,
-                str(files.path),
-            ],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-        )
+        command = [sys.executable, "-c", HOLDS_A_GUARD, str(files.path)]
+        holder = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         try:
             assert holder.stdout.readline() == b"held\n"
             with pytest.raises(GuardBusyError, match=f"in use by process {holder.pid}:.*Stop it first"):
@@ -123,7 +93,7 @@ class TestTwoProcesses:
             assert not files.home.fuse_file(files.chain_id).exists()
         finally:
             holder.communicate(b"")
-        holds_its_word(files)
+        assert accept(files, OTHER) == [Conflict(STORED)]
 
     def test_the_second_on_one_home_is_refused_by_name(self, tmp_path):
         home = make_guard_files(tmp_path).home
@@ -168,9 +138,7 @@ class TestTheFileUnderTheRunningGuard:
         assert verdict.because is RefusedBecause.FUSE
         assert "replaced or removed" in verdict.detail
         opened.close()
-        again = started(files)
-        assert isinstance(ask(again, precommit(51, number=2)), Refused)
-        again.close()
+        assert isinstance(accept(files, precommit(51, number=2))[0], Refused)
 
 
 class TestWhatCannotBeOpened:
@@ -184,7 +152,7 @@ class TestWhatCannotBeOpened:
             started(files)
         files.path.unlink()
         elsewhere.rename(files.path)
-        holds_its_word(files)
+        assert accept(files, OTHER) == [Conflict(STORED)]
 
 
 class TestUnsuitableFileSystems:
@@ -204,9 +172,7 @@ class TestAFullDisk:
             fill(at / "filler")
             for height in (51, 52, 53):
                 lock = HomeLock(files.home, "cmkms start --id node-0")
-                opened = started(files)
-                assert ask(opened, precommit(height)) == Accepted(advances=True)
-                opened.close()
+                assert accept(files, precommit(height)) == [Accepted(advances=True)]
                 lock.close()
 
 

@@ -1,26 +1,26 @@
 """Commands on the guard of a stopped signer: import, export, allow, inspect, replace; and what each refuses."""
 
 import json
+from contextlib import closing
 
 import pytest
 from msgspec.structs import replace
 
 from cmkms.config.home import HomeLock, HomeLockedError
 from cmkms.core.guard.decide import Accepted, Conflict, Refused, RefusedBecause, Regression, Sealed
-from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import GuardRefusedError
 from cmkms.core.guard.guard import LowersWatermarkError
 from cmkms.core.guard.record_file import FILE_BYTES
 from cmkms.core.membership.signed_statements import signs
 from cmkms.core.votes.hrs import MAX_ROUND, end_of
 from cmkms.keys.guard_files import store_released
-from cmkms.keys.state_file import SignState, parse_state, render_state
+from cmkms.keys.state_file import SignState
 from cmkms.replica.guard_opening import inspect_guard
 from cmkms.replica.guard_recovery import allow_height, export_state, import_state, plan_replacement, replace_guard
-from tests.guards import ACTIVATED, kind_of, open_alone, roster_in
+from tests.faults.guard.homes import DISK, OTHER, STORED, accept, exported, started, state_file
+from tests.guards import roster_in
 from tests.unit.core.guard.world import (
     CHAIN,
-    CLOCKS,
     KEY,
     hrs,
     make_guard_files,
@@ -32,25 +32,7 @@ from tests.unit.core.guard.world import (
     signed,
 )
 
-DISK = Disk()
 SIGN = signs(bytes(32))
-STORED = precommit(50)
-OTHER = precommit(50, number=2)
-
-
-def opened(files, *, never_signed=False):
-    guard = open_alone(files, DISK, never_signed=never_signed, clocks=CLOCKS)
-    assert kind_of(guard) == ACTIVATED
-    return guard
-
-
-def accept(files, *asked):
-    """Run the signer for a moment, and send it a request."""
-    guard = opened(files)
-    try:
-        return [guard.accept(request(sign_bytes, roster_in(guard))) for sign_bytes in asked]
-    finally:
-        guard.close()
 
 
 def rot(path, slot):
@@ -59,30 +41,17 @@ def rot(path, slot):
     path.write_bytes(data)
 
 
-def newest_slot(files):
-    record = inspect_guard(files).record
-    return record.sequence % 2
-
-
-def state_at(files, given):
-    path = files.home.path / "given.json"
-    path.write_bytes(render_state(given))
-    return path
-
-
 @pytest.fixture
 def files(tmp_path):
     """A guard that has signed 50/0/3."""
     files = make_guard_files(tmp_path)
-    joins = opened(files, never_signed=True)
-    joins.close()
-    assert accept(files, STORED) == [Accepted(advances=True)]
+    assert accept(files, STORED, never_signed=True) == [Accepted(advances=True)]
     return files
 
 
 class TestImport:
     def test_a_state_file_raises_the_guard(self, files):
-        done = import_state(files, DISK, state_at(files, signed(precommit(60))))
+        done = import_state(files, DISK, state_file(files, signed(precommit(60))))
         assert (done.before, done.after, done.sealed, done.moved) == (hrs(50, 0, 3), hrs(60, 0, 3), False, True)
         assert accept(files, precommit(60), precommit(60, number=2)) == [
             Accepted(advances=False),
@@ -92,7 +61,7 @@ class TestImport:
     @pytest.mark.parametrize("lower", [precommit(49, 9), prevote(50), proposal(50)])
     def test_a_state_file_never_lowers_the_guard(self, files, lower):
         with pytest.raises(LowersWatermarkError, match="would lower it"):
-            import_state(files, DISK, state_at(files, signed(lower)))
+            import_state(files, DISK, state_file(files, signed(lower)))
         assert accept(files, STORED) == [Accepted(advances=False)]
 
     @pytest.mark.parametrize(
@@ -101,24 +70,23 @@ class TestImport:
         ids=["another block", "another time", "no bytes"],
     )
     def test_other_bytes_at_the_same_height_block_it(self, files, given):
-        done = import_state(files, DISK, state_at(files, given))
+        done = import_state(files, DISK, state_file(files, given))
         assert (done.sealed, done.moved) == (True, True)
         assert accept(files, STORED, OTHER) == [Sealed(hrs(50, 0, 3))] * 2
 
     def test_it_accepts_the_file_that_prevented_the_start(self, files):
         path = put_state(files, SignState(hrs(60, 0, 3)))
         with pytest.raises(GuardRefusedError, match="state import"):
-            opened(files)
+            started(files)
         import_state(files, DISK, path)
         assert accept(files, precommit(60, number=2)) == [Sealed(hrs(60, 0, 3))]
 
 
 class TestBesideARunningSigner:
     def test_no_command_changes_or_exports_the_guard(self, files):
-        path = state_at(files, signed(precommit(60)))
+        path = state_file(files, signed(precommit(60)))
         plan = plan_replacement(files, 100)
-        lock = HomeLock(files.home, "cmkms start --id node-0")
-        try:
+        with HomeLock(files.home, "cmkms start --id node-0"):
             for command in (
                 lambda: import_state(files, DISK, path),
                 lambda: export_state(files, KEY),
@@ -127,28 +95,19 @@ class TestBesideARunningSigner:
             ):
                 with pytest.raises(HomeLockedError, match=r"cmkms start --id node-0 \(process \d+\)"):
                     command()
-        finally:
-            lock.close()
 
     def test_reading_takes_no_lock(self, files):
-        guard = opened(files)
-        try:
+        with closing(started(files)):
             assert inspect_guard(files).problems == ()
-        finally:
-            guard.close()
 
 
 class TestExport:
-    def exported(self, files):
-        return parse_state(render_state(export_state(files, KEY)), "exported", CHAIN, files.verify)
-
     def test_a_node_can_continue_from_the_exported_state(self, files):
-        assert self.exported(files) == signed(STORED)
-        assert export_state(files, KEY).hrs.height == 50
+        assert exported(files) == signed(STORED)
 
     def test_a_blocked_height_is_exported_without_bytes(self, files):
-        import_state(files, DISK, state_at(files, SignState(hrs(60, 0, 3))))
-        assert self.exported(files) == SignState(hrs(60, 0, 3))
+        import_state(files, DISK, state_file(files, SignState(hrs(60, 0, 3))))
+        assert exported(files) == SignState(hrs(60, 0, 3))
 
     def test_a_lost_guard_exports_nothing(self, files):
         files.path.unlink()
@@ -158,7 +117,7 @@ class TestExport:
     def test_a_damaged_guard_exports_nothing_because_its_newest_record_may_be_lost(self, files):
         """The older slot is still readable. A node that continued from it would sign the newest height again."""
         accept(files, precommit(51))
-        rot(files.path, newest_slot(files))
+        rot(files.path, inspect_guard(files).record.sequence % 2)
         assert inspect_guard(files).record is not None
         with pytest.raises(GuardRefusedError, match="rotten"):
             export_state(files, KEY)
@@ -171,7 +130,7 @@ class TestExport:
     def test_a_disabled_guard_exports_nothing(self, files):
         files.home.fuse_file(CHAIN).write_text(json.dumps({"reason": "EIO", "since": 1}))
         with pytest.raises(GuardRefusedError, match=r"the guard is disabled: EIO.*guard replace .* --above HEIGHT"):
-            self.exported(files)
+            exported(files)
 
 
 class TestAllowHeight:
@@ -211,26 +170,22 @@ class TestReplace:
 
     def test_the_new_guard_is_in_doubt_because_more_may_have_been_signed(self, files):
         self.replaced(files, 60)
-        guard = opened(files)
-        assert guard.record.is_unproven
-        guard.close()
+        with closing(started(files)) as guard:
+            assert guard.record.is_unproven
 
     def test_the_new_guard_has_a_new_roster_and_the_old_one_is_void(self, files):
-        before = opened(files)
+        before = started(files)
         before.close()
         self.replaced(files, 60)
-        after = opened(files)
-        try:
+        with closing(started(files)) as after:
             assert after.record.roster_id.number == before.record.roster_id.number + 1
             verdict = after.accept(request(precommit(70), roster_in(before)))
             assert isinstance(verdict, Refused)
             assert verdict.because is RefusedBecause.ROSTER
-        finally:
-            after.close()
 
     @pytest.mark.parametrize("source", [49, 1, "prevote of 50"])
     def test_a_height_below_a_readable_record_is_refused(self, files, source):
-        given = source if isinstance(source, int) else state_at(files, signed(prevote(50)))
+        given = source if isinstance(source, int) else state_file(files, signed(prevote(50)))
         with pytest.raises(GuardRefusedError, match="too low"):
             plan_replacement(files, given)
 
@@ -241,7 +196,7 @@ class TestReplace:
         for height in (1, 2):
             assert accept(files, precommit(height)) == [Accepted(advances=True)]
         assert not inspect_guard(files).problems
-        assert parse_state(render_state(export_state(files, KEY)), "export", CHAIN, files.verify).hrs == hrs(2, 0, 3)
+        assert exported(files).hrs == hrs(2, 0, 3)
 
     @pytest.mark.parametrize("how", ["lost", "rotten"])
     def test_a_height_below_a_released_signature_is_refused_without_any_readable_record(self, files, how):

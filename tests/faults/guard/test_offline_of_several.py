@@ -1,44 +1,38 @@
 """Commands on the guard of one of several stopped replicas, and what each refuses."""
 
-from contextlib import contextmanager
+from contextlib import closing
 
 import pytest
 from msgspec.structs import replace
 
 from cmkms.core.guard.decide import Accepted
-from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import GuardRefusedError
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
 from cmkms.core.guard.roster import Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER, Member
 from cmkms.core.votes.hrs import NEVER
 from cmkms.keys.guard_files import set_state_file_aside
-from cmkms.keys.state_file import SignState, initial_watermark, parse_state, render_state
+from cmkms.keys.state_file import SignState, initial_watermark
 from cmkms.replica.guard_opening import inspect_guard, open_guard
 from cmkms.replica.guard_recovery import (
     explain_limits,
-    export_state,
     give_up_guard,
     import_state,
     plan_replacement,
     restart_activation,
 )
-from tests.guards import ACTIVATED, JOINS, UNBORN, all_bound, kind_of, open_alone, roster_in, vote_of
+from tests.faults.guard.homes import DISK, STORED, ask, exported, state_file
+from tests.guards import ACTIVATED, JOINS, UNBORN, all_bound, kind_of, open_alone, vote_of
 from tests.unit.core.guard.world import (
     CHAIN,
     CLOCKS,
     IDENTITY,
-    KEY,
     hrs,
     make_guard_files,
-    precommit,
     put_state,
-    request,
     signed,
 )
 
-DISK = Disk()
-STORED = precommit(50)
 MEMBERS = ("node-0", "node-1", "node-2")
 
 
@@ -47,24 +41,16 @@ def files(tmp_path):
     return make_guard_files(tmp_path, members=MEMBERS)
 
 
-@contextmanager
-def unarmed(files, *, never_signed=False):
-    opened = open_guard(files, DISK, clocks=CLOCKS)
-    assert kind_of(opened) == UNBORN
-    try:
-        yield opened
-    finally:
-        opened.close()
-
-
-def record_of(guard):
-    assert guard.record is not None
-    return guard.record
+def opened_as(kind, files):
+    """Open the guard for a `with` block, and check how it starts."""
+    guard = open_guard(files, DISK, clocks=CLOCKS)
+    assert kind_of(guard) == kind
+    return closing(guard)
 
 
 def founders(guard):
     others = (Member(name, name.encode().ljust(32), name.encode().ljust(16)) for name in MEMBERS[1:])
-    return (Member("node-0", IDENTITY, record_of(guard).nonce), *others)
+    return (Member("node-0", IDENTITY, guard.record.nonce), *others)
 
 
 def bind(guard, at=NEVER, sign_bytes=None):
@@ -74,28 +60,22 @@ def bind(guard, at=NEVER, sign_bytes=None):
 
 
 def be_activated(files, at=NEVER, sign_bytes=None):
-    with unarmed(files) as opened:
+    with opened_as(UNBORN, files) as opened:
         members = bind(opened, at, sign_bytes)
         opened.activate(reported=all_bound(opened))
-        set_state_file_aside(files, DISK, record_of(opened))
+        set_state_file_aside(files, DISK, opened.record)
         return members
 
 
 def begin(files, *, bound=False):
     """Start an activation. Returns the nonce of its file."""
-    with unarmed(files) as opened:
+    with opened_as(UNBORN, files) as opened:
         if bound:
             bind(opened)
-        return record_of(opened).nonce
+        return opened.record.nonce
 
 
-def given(files, state):
-    path = files.home.path / "given.json"
-    path.write_bytes(render_state(state))
-    return path
-
-
-class TestBeginningAnActivationAnew:
+class TestRestartingAnActivation:
     @pytest.mark.parametrize("bound", [False, True])
     def test_the_next_start_has_a_new_nonce_and_the_old_file_is_kept(self, files, bound):
         old = begin(files, bound=bound)
@@ -103,8 +83,8 @@ class TestBeginningAnActivationAnew:
         aside = restart_activation(files, DISK)
         assert aside.read_bytes() == content
         assert begin(files) != old
-        with unarmed(files) as opened:
-            assert record_of(opened).roster_id == NO_ROSTER
+        with opened_as(UNBORN, files) as opened:
+            assert opened.record.roster_id == NO_ROSTER
 
     def test_an_armed_guard_is_never_made_again(self, files):
         be_activated(files)
@@ -117,8 +97,8 @@ class TestBeginningAnActivationAnew:
 
     def test_a_guard_that_joined_and_was_killed_before_it_was_armed_is_kept(self, files):
         """The others have signed. After an activation with new homes it would start below that."""
-        with unarmed(files) as opened:
-            mine = Member(files.member_id, files.identity, record_of(opened).nonce)
+        with opened_as(UNBORN, files) as opened:
+            mine = Member(files.member_id, files.identity, opened.record.nonce)
             others = tuple(Member(name, name.encode() * 5, bytes(16)) for name in ("node-7", "node-8"))
             roster = vote_of(files, others, (mine,)).voted.choice.roster
             opened._enter(roster, Watermark(hrs(50, 0, 3)))
@@ -136,8 +116,8 @@ class TestThePeerListIsNoWayToChangeWhoTheGuardsAre:
 
     @pytest.mark.parametrize(
         "now",
-        [("node-0", "node-1"), ("node-0", "node-1", "node-3"), (*MEMBERS, "node-3", "node-4")],
-        ids=["fewer", "others", "more"],
+        [("node-0", "node-1"), ("node-0", "node-1", "node-3"), (*MEMBERS, "node-3", "node-4"), MEMBERS[::-1]],
+        ids=["fewer", "others", "more", "another order"],
     )
     def test_activated_with_others_than_now(self, files, now):
         """Its roster defines which replicas it asks, whatever the peer list contains."""
@@ -145,30 +125,16 @@ class TestThePeerListIsNoWayToChangeWhoTheGuardsAre:
         assert self.members_of(replace(files, members=now)) == MEMBERS
 
     def members_of(self, files):
-        opened = open_guard(files, DISK, clocks=CLOCKS)
-        assert kind_of(opened) == ACTIVATED
-        opened.close()
-        return tuple(member.id for member in opened.members)
+        with opened_as(ACTIVATED, files) as opened:
+            return tuple(member.id for member in opened.members)
 
     def test_activated_with_others_and_now_alone(self, files):
         be_activated(files)
-        self.refused(
-            replace(files, members=("node-0",)), r"names node-0 only, and node-1, node-2 may sign.*cmkms cluster change"
-        )
-        opened = open_guard(files, DISK, clocks=CLOCKS)
-        assert kind_of(opened) == ACTIVATED
-        opened.close()
-
-    def test_the_order_of_the_list_means_nothing(self, files):
-        be_activated(files)
-        opened = open_guard(replace(files, members=MEMBERS[::-1]), DISK, clocks=CLOCKS)
-        assert kind_of(opened) == ACTIVATED
-        opened.close()
-
-    def refused(self, files, why):
-        with pytest.raises(GuardRefusedError, match=why):
-            open_guard(files, DISK, clocks=CLOCKS)
-        assert inspect_guard(files).problems, "what a start refuses, `guard verify` must tell"
+        alone, why = replace(files, members=("node-0",)), r"names node-0 only, and node-1, node-2 may sign"
+        with pytest.raises(GuardRefusedError, match=f"{why}.*cmkms cluster change"):
+            open_guard(alone, DISK, clocks=CLOCKS)
+        assert inspect_guard(alone).problems, "`guard verify` must report what a start refuses"
+        assert self.members_of(files) == MEMBERS
 
 
 class TestLost:
@@ -185,40 +151,34 @@ class TestLost:
         be_activated(files)
         files = replace(files, members=("node-0", "node-1", "node-3"))
         give_up_guard(files, DISK)
-        opened = open_guard(files, DISK, clocks=CLOCKS)
-        assert kind_of(opened) == JOINS
-        opened.close()
+        with opened_as(JOINS, files):
+            pass
 
 
 class TestRaisingOneGuardOfSeveral:
     def test_it_raises_the_guard_and_warns_that_others_decide_too(self, files):
         members = be_activated(files)
-        done = import_state(files, DISK, given(files, signed(STORED)))
+        done = import_state(files, DISK, state_file(files, signed(STORED)))
         assert done.after == hrs(50, 0, 3)
         assert inspect_guard(files).members == tuple(member.id for member in members)
-        said = explain_limits(files)
-        assert "by itself protects nothing" in said
-        assert "node-0, node-1, node-2" in said
-        assert "when 2 of them have it" in said
+        warning = explain_limits(files)
+        assert "by itself protects nothing" in warning
+        assert "node-0, node-1, node-2" in warning
+        assert "when 2 of them have it" in warning
 
 
 class TestExportingOneGuardOfSeveral:
-    def exported(self, files):
-        return parse_state(render_state(export_state(files, KEY)), "exported", CHAIN, files.verify)
-
     def test_an_export_signs_nothing(self, files):
         """This guard has accepted the bytes. A majority may have accepted others, and signed them."""
         be_activated(files)
-        opened = open_guard(files, DISK, clocks=CLOCKS)
-        assert kind_of(opened) == ACTIVATED
-        assert opened.accept(request(STORED, roster_in(opened))) == Accepted(advances=True)
-        opened.close()
-        assert self.exported(files) == SignState(hrs(50, 0, 3))
+        with opened_as(ACTIVATED, files) as opened:
+            assert ask(opened, STORED) == Accepted(advances=True)
+        assert exported(files) == SignState(hrs(50, 0, 3))
 
     def test_a_signature_that_was_released_here_is_exported(self, files):
         put_state(files, signed(STORED))
         be_activated(files, hrs(50, 0, 3), STORED)
-        assert self.exported(files) == signed(STORED)
+        assert exported(files) == signed(STORED)
 
 
 class TestLooking:

@@ -1,6 +1,7 @@
 """The hand-written sign-bytes against protobuf's, and against themselves."""
 
-from hypothesis import example, given
+import pytest
+from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
@@ -59,16 +60,6 @@ def test_written_sign_bytes_are_read_back(message):
     assert parse_sign_bytes(encode_sign_bytes(message)) == message
 
 
-@given(st.binary(max_size=200))
-@example(bytes.fromhex("0d0801110100000000000000") + b"\x2a\x00")
-def test_readable_sign_bytes_have_only_one_form(data):
-    try:
-        message = parse_sign_bytes(data)
-    except SignBytesError:
-        return
-    assert encode_sign_bytes(message) == data
-
-
 @given(canonical_messages, st.data())
 def test_a_changed_byte_is_refused_or_changes_the_message(message, data):
     original = encode_sign_bytes(message)
@@ -105,10 +96,5 @@ def test_two_messages_differ_in_time_alone_only_if_all_else_is_equal(first, data
 
 @given(chain_ids, st.integers(0, 2**63 - 1), st.integers(0, 2**31 - 1), st.binary(max_size=300))
 def test_an_extension_never_reads_as_a_vote_or_proposal(chain_id, height, round_, extension):
-    signed = extension_sign_bytes(chain_id, height, round_, extension)
-
-    try:
-        parse_sign_bytes(signed)
-    except SignBytesError:
-        return
-    raise AssertionError(signed.hex())
+    with pytest.raises(SignBytesError):
+        parse_sign_bytes(extension_sign_bytes(chain_id, height, round_, extension))

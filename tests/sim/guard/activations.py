@@ -22,8 +22,6 @@ from cmkms.core.votes.hrs import NEVER
 from cmkms.replica.membership.activation_rules import Announce, Arm, Bind, next_step
 from tests.unit.core.guard.world import CHAIN, KEY_HASH, hrs, precommit
 
-NOTHING = UNKNOWN
-NEVER_SIGNED = InitialWatermark(WatermarkKind.NEVER_SIGNED, NEVER, None, 0)
 LOW = InitialWatermark(WatermarkKind.STATE, hrs(4, 0, 3), precommit(4), 6)
 STATE = InitialWatermark(WatermarkKind.STATE, hrs(5, 0, 3), precommit(5), 7)
 OTHER = InitialWatermark(WatermarkKind.STATE, hrs(5, 0, 3), precommit(5, number=2), 8)
@@ -164,7 +162,7 @@ def _after(members, file, mine, others, known):
             return None
 
 
-def made_anew(state, *, files, homes):
+def with_a_new_home(state, *, files, homes):
     """Every state after one home was made again, while no more than `homes` of them were.
 
     No home has more than `files` files in its life.
@@ -194,15 +192,15 @@ def fair_run(state, floors):
             for number, home in enumerate(state)
         ]
         before = (state, list(agrees))
-        said = []
+        steps = []
         for number, home in enumerate(state):
             others = tuple(guard for guard in seen if guard.member_id != name(number))
             done = step(len(state), seen[number], others, ())
-            said.append(done)
+            steps.append(done)
             agrees[number] = done.digest if isinstance(done, Announce) else b""
             if isinstance(done, Bind):
                 state = (*state[:number], home.with_file(File.bound_to(done)), *state[number + 1 :])
             elif isinstance(done, Arm):
                 state = (*state[:number], home.with_file(replace(home.file, armed=True)), *state[number + 1 :])
         if (state, agrees) == before:
-            return state, tuple(said)
+            return state, tuple(steps)

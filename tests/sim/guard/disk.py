@@ -30,7 +30,6 @@ class Medium:
     cache: bytearray
     platter: bytearray
     dirty: set[int] = field(default_factory=set)
-    unreadable: bool = False
     locked_by: int = 0
 
     def write(self, offset, data):
@@ -154,8 +153,6 @@ class SimulatedFile:
 
     def read(self, offset, length):
         self._use()
-        if self._medium.unreadable:
-            raise OSError(errno.EIO, os.strerror(errno.EIO), str(self._path))
         return bytes(self._medium.cache[offset : offset + length])
 
     def write(self, offset, data):

@@ -11,10 +11,10 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.votes.hrs import NEVER
 from tests.sim.guard.disk import Killed, SimulatedDisk
-from tests.unit.core.guard.world import CLOCKS, record, request, site_at
+from tests.unit.core.guard.world import CLOCKS, guard_files_at, record, request
 
-SITE = site_at(Path("/simulated"), members=("node-0", "node-1", "node-2"))
-GUARD = SITE.path
+FILES = guard_files_at(Path("/simulated"), members=("node-0", "node-1", "node-2"))
+GUARD = FILES.path
 FUSE = Path("/simulated/fuse.json")
 
 
@@ -37,10 +37,6 @@ class Lives:
     def fused(self):
         return self.guard is not None and self.guard.disabled_state.disabled is not None
 
-    @property
-    def watermark(self):
-        return self.guard.record.hrs
-
     def start(self):
         """Start a process, with the steps of `open_guard` after activation. The file of a disabled guard is checked
         first.
@@ -55,14 +51,14 @@ class Lives:
         fuse = DisabledState(self.disk, FUSE)
         if self.disk.exists(FUSE):
             fuse.disabled = DisabledReason("found at start", 0.0)
-            return Guard(SITE, None, fuse, CLOCKS)
+            return Guard(FILES, None, fuse, CLOCKS)
         try:
             file = GuardFile.open(self.disk, GUARD)
         except DiskError as error:
             fuse.disable(str(error), 0.0)
-            return Guard(SITE, None, fuse, CLOCKS)
+            return Guard(FILES, None, fuse, CLOCKS)
         assert file.record.hrs >= self.highest, "the watermark went back over a restart"
-        guard = Guard(SITE, file, fuse, CLOCKS)
+        guard = Guard(FILES, file, fuse, CLOCKS)
         guard.doubts.settle = lambda *_: None  # the doubt has its own tests
         return guard
 
@@ -92,7 +88,7 @@ class Lives:
         self.guard = None
         self.disk.kill()
 
-    def cut_power(self, keep=None):
-        """Lose the page cache. `keep`: all of it reached the platter before."""
+    def cut_power(self):
+        """Lose the page cache."""
         self.guard = None
-        self.disk.cut_power(lambda: bool(keep))
+        self.disk.cut_power()

@@ -9,20 +9,9 @@ from collections import Counter, deque
 import pytest
 from msgspec.structs import replace
 
+from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN
 from cmkms.replica.membership.activation_rules import Activated, Blocked
-from tests.sim.guard.activations import (
-    LOW,
-    NEVER_SIGNED,
-    NOTHING,
-    OTHER,
-    STATE,
-    File,
-    Home,
-    fair_run,
-    made_anew,
-    moves,
-    started_over,
-)
+from tests.sim.guard.activations import LOW, OTHER, STATE, File, Home, fair_run, moves, started_over, with_a_new_home
 
 MOST_STATES = 400_000
 """The search has an error if it finds more states."""
@@ -58,7 +47,7 @@ def search(members, floors, *, files, homes):
 
     def successors(state):
         yield from moves(state, floors)
-        yield from made_anew(state, files=files, homes=homes)
+        yield from with_a_new_home(state, files=files, homes=homes)
 
     return reachable(members, successors)
 
@@ -78,10 +67,10 @@ def search_started_over(members, *, files, armed_lost):
     [
         (2, (NEVER_SIGNED,), 3, 1),
         (3, (NEVER_SIGNED,), 2, 2),
-        (3, (NEVER_SIGNED, NOTHING), 1, 0),
+        (3, (NEVER_SIGNED, UNKNOWN), 1, 0),
         (3, (STATE, LOW, OTHER), 1, 0),
         (2, (STATE, OTHER), 2, 1),
-        (2, (NEVER_SIGNED, STATE, NOTHING), 2, 1),
+        (2, (NEVER_SIGNED, STATE, UNKNOWN), 2, 1),
     ],
 )
 def test_only_one_activation_is_armed_and_all_start_at_one_height(members, floors, files, homes):
@@ -105,15 +94,15 @@ def test_a_second_activation_needs_new_homes_everywhere():
     assert all(len(home.files) > 1 for state in twice for home in state)
 
 
-@pytest.mark.parametrize("floors", [(NEVER_SIGNED,) * 3, (STATE, NOTHING, NOTHING), (STATE, OTHER, LOW)])
+@pytest.mark.parametrize("floors", [(NEVER_SIGNED,) * 3, (STATE, UNKNOWN, UNKNOWN), (STATE, OTHER, LOW)])
 def test_without_faults_every_activation_arms_all_guards(floors):
     """After any crashes and old statuses, while every home stays the same."""
     states = reachable(3, lambda state: settled_moves(state, floors))
     assert len(states) > 8
     for state in states:
-        end, said = fair_run(state, floors)
+        end, steps = fair_run(state, floors)
         assert all(home.file.armed for home in end)
-        assert said == (Activated(),) * 3
+        assert steps == (Activated(),) * 3
 
 
 def settled_moves(state, floors):
@@ -136,23 +125,23 @@ def test_after_a_new_home_an_activation_finishes_or_names_a_working_remedy():
     floors = (NEVER_SIGNED,) * 3
     ends = set()
     for state in search(3, (NEVER_SIGNED,), files=2, homes=2):
-        end, said = fair_run(state, floors)
+        end, steps = fair_run(state, floors)
         if all(home.file.armed for home in end):
             ends.add("armed")
             continue
-        assert any(isinstance(step, Blocked) for step in said)
+        assert any(isinstance(step, Blocked) for step in steps)
         if any(home.file.armed for home in end):
             # A guard that is not armed is no member, or an armed one that forgot its members has to see it: in another
             # roster.
-            texts = [step.what_to_do for step in said if isinstance(step, Blocked)]
+            texts = [step.what_to_do for step in steps if isinstance(step, Blocked)]
             assert all("cmkms cluster change" in text for text in texts)
             ends.add("a change of who signs")
             continue
-        assert all("cluster birth --restart" in step.what_to_do for step in said if isinstance(step, Blocked))
-        anew = tuple(
+        assert all("cluster birth --restart" in step.what_to_do for step in steps if isinstance(step, Blocked))
+        restarted = tuple(
             replace(home, files=(*home.files, File())) if home.file.bound is not None else home for home in end
         )
-        again, _ = fair_run(anew, floors)
+        again, _ = fair_run(restarted, floors)
         assert all(home.file.armed for home in again)
         ends.add("started over")
     assert ends == {"armed", "a change of who signs", "started over"}

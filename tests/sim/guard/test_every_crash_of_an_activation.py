@@ -5,7 +5,6 @@ without being disabled, unbound or bound to the requested activation, and armed 
 """
 
 import copy
-from pathlib import Path
 
 import pytest
 
@@ -19,11 +18,11 @@ from cmkms.core.guard.roster_id import NO_ROSTER, Member, first_roster
 from cmkms.core.votes.hrs import NEVER
 from tests.guards import all_bound
 from tests.sim.guard.disk import Killed, SimulatedDisk
-from tests.sim.guard.lives import GUARD, SITE
+from tests.sim.guard.lives import FILES, FUSE, GUARD
 from tests.sim.guard.test_every_crash import ends
 from tests.unit.core.guard.world import CHAIN, CLOCKS, IDENTITY, KEY_HASH, NONCE, NOW, hrs, precommit, request
 
-MARKER = SITE.marker_file
+MARKER = FILES.marker_file
 STORED = precommit(50)
 OTHERS = (Member("node-1", bytes(32), b"1" * 16), Member("node-2", b"2" * 32, b"2" * 16))
 MEMBERS = (Member("node-0", IDENTITY, NONCE), *OTHERS)
@@ -43,8 +42,8 @@ def activated_disk():
 
 
 def start(disk):
-    fuse = DisabledState(disk, Path("/simulated/fuse.json"))
-    return Guard(SITE, GuardFile.open(disk, GUARD), fuse, CLOCKS)
+    fuse = DisabledState(disk, FUSE)
+    return Guard(FILES, GuardFile.open(disk, GUARD), fuse, CLOCKS)
 
 
 def be_activated(disk):

@@ -48,10 +48,6 @@ def spoilt(data):
     return bytes(signature)
 
 
-def as_proposal(vote):
-    return proposal(vote.height, vote.round)
-
-
 LEAKED = KEY.sign(sign_bytes(prevote(5, block=B)))
 
 
@@ -114,7 +110,7 @@ FAULTY_BY_RULE = {
         "an answer of another proof-of-lock round": seen(
             (proposal(5, 3, 1), signed(proposal(5, 3, 2), over=proposal(5, 3, 1)))
         ),
-        "an answer of another kind": seen((prevote(5), signed(as_proposal(prevote(5))))),
+        "an answer of another kind": seen((prevote(5), signed(proposal(5)))),
         "two answers on each other's connection": [
             exchange((0, 2), prevote(5), signed(prevote(6))),
             replace(exchange((0, 2), prevote(6), signed(prevote(5))), connection=2),
@@ -247,35 +243,25 @@ RIGHT = {
 }
 
 
-@pytest.mark.parametrize("name", FAULTY)
-def test_a_broken_promise_is_found_by_its_name(name):
-    rule, observations = FAULTY[name]
-
-    assert rule in {violation.rule for violation in judge(observations, [CHAIN]).violations}
-
-
-@pytest.mark.parametrize("name", FAULTY)
-def test_it_is_found_in_whatever_order_the_exchanges_become_known(name):
-    rule, observations = FAULTY[name]
-    oracle = Oracle([CHAIN])
+def judge_reversed(observations, chains):
+    oracle = Oracle(chains)
     for observation in reversed(observations):
         oracle(observation)
+    return oracle
 
-    assert rule in {violation.rule for violation in oracle.violations}
+
+@pytest.mark.parametrize("judged_by", [judge, judge_reversed])
+@pytest.mark.parametrize("name", FAULTY)
+def test_a_broken_promise_is_found_by_its_name_in_any_order(name, judged_by):
+    rule, observations = FAULTY[name]
+
+    assert rule in {violation.rule for violation in judged_by(observations, [CHAIN]).violations}
 
 
+@pytest.mark.parametrize("judged_by", [judge, judge_reversed])
 @pytest.mark.parametrize("name", RIGHT)
-def test_unusual_but_correct_recordings_pass(name):
-    assert judge(RIGHT[name], [CHAIN]).violations == []
-
-
-@pytest.mark.parametrize("name", RIGHT)
-def test_correct_recordings_pass_in_reverse_order(name):
-    oracle = Oracle([CHAIN])
-    for observation in reversed(RIGHT[name]):
-        oracle(observation)
-
-    assert oracle.violations == []
+def test_unusual_but_correct_recordings_pass_in_any_order(name, judged_by):
+    assert judged_by(RIGHT[name], [CHAIN]).violations == []
 
 
 def test_every_rule_but_silence_has_a_faulty_recording():

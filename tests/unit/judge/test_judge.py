@@ -32,10 +32,10 @@ def test_a_faulty_recording_ends_with_1_and_names_the_violation(name, tmp_path, 
     files = [record(tmp_path / f"host-{n}", [s for s in observations if s.clock == c]) for n, c in enumerate(by_clock)]
 
     assert main([*map(str, files), "--chain", CHAIN, "--at-least", "0"]) == 1
-    said = capsys.readouterr().out
-    assert f"broken: {rule.name}" in said
-    assert rule.value in said
-    assert said.endswith("NOT GOOD\n")
+    output = capsys.readouterr().out
+    assert f"broken: {rule.name}" in output
+    assert rule.value in output
+    assert output.endswith("NOT GOOD\n")
 
 
 def test_files_of_several_validators_are_judged_together(tmp_path):

@@ -4,29 +4,12 @@ import multiprocessing
 import time
 
 import pytest
-from hypothesis import strategies as st
 
 from judge.observation import Observation
 from judge.recorder import Recorder, read_recording
 
 EACH = 100
 LONG_REQUEST = 20_000
-
-
-@st.composite
-def observations(draw):
-    moments = st.floats(allow_nan=False, allow_infinity=False)
-    asked_at, answered_at = sorted((draw(moments), draw(moments)))
-    return Observation(
-        node=draw(st.text(max_size=10)),
-        connection=draw(st.integers(0, 2**31)),
-        asked_at=asked_at,
-        answered_at=answered_at,
-        pub_key=draw(st.binary()),
-        request=draw(st.binary()),
-        reply=draw(st.none() | st.binary()),
-        replica=draw(st.text(max_size=10)),
-    )
 
 
 def seen(writer, number):

@@ -3,6 +3,7 @@
 import pytest
 import uvloop
 
+from tests.unit.nodes.peers import Listener
 from tests.unit.nodes.seat import Seat
 
 
@@ -15,3 +16,16 @@ def seat():
     seat = Seat()
     yield seat
     seat.close()
+
+
+@pytest.fixture
+def listener():
+    with Listener() as listener:
+        yield listener
+
+
+@pytest.fixture
+async def peer(seat, listener):
+    """A node's end of a connection after its handshake."""
+    async with seat.dialling(listener.address):
+        yield await listener.meet()

@@ -29,13 +29,11 @@ class Peer:
 
     def __init__(self, sock, *, plain):
         self.sock = sock
-        self.identity = Ed25519PrivateKey.generate()
-        self._secret = None if plain else SecretConnection(self.identity)
+        self._secret = None if plain else SecretConnection(Ed25519PrivateKey.generate())
         self._plain = bytearray()
 
     def identify(self, identity):
         """Use this node's identity in the next handshake."""
-        self.identity = identity
         self._secret = SecretConnection(identity)
 
     @property
@@ -45,8 +43,6 @@ class Peer:
 
     async def handshake_and_ask(self, *requests):
         """Send the proof of identity and requests in one piece, as no node does."""
-        if self._secret is None:
-            raise TypeError("a plain connection has no handshake")
         await self.send(self._secret.hello())
         proof = b""
         while not proof:
@@ -133,30 +129,26 @@ class Listener:
     """Where a signer dials: accepts only on request."""
 
     def __init__(self, where=None):
-        self._where = where or sockets.ListenAddress("127.0.0.1", 0)
-        self._listener = sockets.listen(self._where)
+        self.where = where or sockets.ListenAddress("127.0.0.1", 0)
+        self._listener = sockets.listen(self.where)
         self._peers = []
-        if not self._where.path:
-            self._where = sockets.ListenAddress(self._where.host, self._listener.getsockname()[1])
+        if not self.where.path:
+            self.where = sockets.ListenAddress(self.where.host, self._listener.getsockname()[1])
 
     @classmethod
     def unix(cls, path):
         return cls(sockets.ListenAddress(path=str(path)))
 
     @property
-    def where(self):
-        return self._where
-
-    @property
     def address(self):
-        return address_of(str(self._where))
+        return address_of(str(self.where))
 
     def take_little(self):
         """Make the kernel's receive buffers of later connections as small as possible."""
         self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
 
     async def accept(self, seconds=PATIENCE):
-        peer = Peer(await sockets.accept(self._listener, seconds), plain=bool(self._where.path))
+        peer = Peer(await sockets.accept(self._listener, seconds), plain=bool(self.where.path))
         self._peers.append(peer)
         return peer
 
@@ -177,9 +169,9 @@ class Listener:
         self.close()
 
 
-def address_of(text, node_id=None):
+def address_of(text):
     """Return the address of a simulated node or a listener, as in the configuration."""
     where = sockets.ListenAddress.parse(text)
     if where.path:
         return ValidatorAddress(Scheme.UNIX, path=where.path)
-    return ValidatorAddress(Scheme.TCP, where.host, where.port, node_id=node_id)
+    return ValidatorAddress(Scheme.TCP, where.host, where.port)

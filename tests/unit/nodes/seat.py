@@ -23,13 +23,12 @@ class Seat(Bench):
     def __init__(self):
         super().__init__()
         self.raw_bytes_ids = frozenset()
-        self.noise = None
         self.quorum.at_once = True
         self.signs = []
         self.raw = []
         self.changes = []
         self.bugs = []
-        self.heard = lambda _node, _shown: None
+        self.chain_states = []
         self.keys = None
 
     def close(self):
@@ -39,8 +38,8 @@ class Seat(Bench):
     @property
     def context(self):
         raw_bytes = RawBytes(CHAIN, self.raw_bytes_ids, UnsharedKey(KEY))
-        keys = self.keys or ChainKeys(SigningContext(self, KEY, self.signer, raw_bytes, self.heard))
-        return ConnectionContext(CHAIN, self, IDENTITY_SEED, self.noise, self.bugs.append, keys)
+        keys = self.keys or ChainKeys(SigningContext(self, KEY, self.signer, raw_bytes, self.on_chain_state))
+        return ConnectionContext(CHAIN, self, IDENTITY_SEED, None, self.bugs.append, keys)
 
     @asynccontextmanager
     async def dialling(self, *addresses):
@@ -68,6 +67,9 @@ class Seat(Bench):
     def raw_bytes(self, event):
         self.raw.append(event)
 
+    def on_chain_state(self, _node, state):
+        self.chain_states.append(state)
+
     def connection(self, event):
         self.changes.append(event)
 
@@ -79,11 +81,8 @@ class Seat(Bench):
 
     async def trouble(self, kind):
         """Wait for an event with this trouble."""
-        return await self.event_with(lambda event: event.reason == kind.value)
-
-    async def event_with(self, fits):
-        await eventually(lambda: any(map(fits, self.changes)))
-        return next(filter(fits, self.changes))
+        await eventually(lambda: kind.value in self.troubles)
+        return next(event for event in self.changes if event.reason == kind.value)
 
     async def sign_event(self):
         """Wait until a sign request has ended."""

@@ -9,7 +9,6 @@ from cmkms.config.model import ValidatorAddress
 from cmkms.nodes import connection
 from cmkms.nodes.connection_errors import TroubleKind
 from judge.wire import PingReply, PingRequest
-from tests.unit.nodes.peers import Listener
 
 
 def node_id(key):
@@ -26,43 +25,36 @@ async def serve(peer):
     assert await peer.answer() == PingReply()
 
 
-async def test_a_handshake_that_stops_halfway_times_out(seat, monkeypatch):
+async def test_a_handshake_that_stops_halfway_times_out(seat, listener, monkeypatch):
     monkeypatch.setattr(connection, "HANDSHAKE_SECONDS", 0.2)
-    with Listener() as listener:
-        async with seat.dialling(listener.address):
-            peer = await listener.accept()
-            await peer.send(b"\x22\x0a\x20")
-            await seat.trouble(TroubleKind.HANDSHAKE_TIMEOUT)
-            assert await peer.gone()
-            await serve(await listener.accept())
+    async with seat.dialling(listener.address):
+        peer = await listener.accept()
+        await peer.send(b"\x22\x0a\x20")
+        await seat.trouble(TroubleKind.HANDSHAKE_TIMEOUT)
+        assert await peer.gone()
+        await serve(await listener.accept())
 
 
-async def test_a_node_with_the_expected_id_is_served(seat):
-    with Listener() as listener:
-        peer_key = Ed25519PrivateKey.generate()
-        async with seat.dialling(pinned(listener.address, node_id(peer_key))):
-            peer = await listener.accept()
-            peer.identify(peer_key)
-            await serve(peer)
+async def test_a_node_with_the_expected_id_is_served(seat, listener):
+    peer_key = Ed25519PrivateKey.generate()
+    async with seat.dialling(pinned(listener.address, node_id(peer_key))):
+        peer = await listener.accept()
+        peer.identify(peer_key)
+        await serve(peer)
     assert seat.troubles == []
 
 
-async def test_a_node_with_another_id_gets_no_answer(seat):
-    with Listener() as listener:
-        async with seat.dialling(pinned(listener.address, "ab" * 20)) as link:
-            peer = await listener.accept()
-            await peer.handshake_and_ask(PingRequest())
-            assert await peer.gone()
-            await seat.trouble(TroubleKind.WRONG_ID)
-            assert link.status().requests == 0
+async def test_a_node_with_another_id_gets_no_answer(seat, listener):
+    async with seat.dialling(pinned(listener.address, "ab" * 20)) as link:
+        peer = await listener.accept()
+        await peer.handshake_and_ask(PingRequest())
+        assert await peer.gone()
+        await seat.trouble(TroubleKind.WRONG_ID)
+        assert link.status().requests == 0
 
 
-async def test_the_signer_authenticates_itself(seat):
-    with Listener() as listener:
-        async with seat.dialling(listener.address):
-            peer = await listener.meet()
-            expected = Ed25519PrivateKey.from_private_bytes(b"i" * 32).public_key().public_bytes_raw()
-            assert peer.remote_key == expected
+async def test_the_signer_authenticates_itself(peer):
+    assert peer.remote_key == Ed25519PrivateKey.from_private_bytes(b"i" * 32).public_key().public_bytes_raw()
 
 
 @pytest.mark.parametrize(
@@ -70,22 +62,20 @@ async def test_the_signer_authenticates_itself(seat):
     [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"\x16\x03\x01" + bytes(60), b"\x22\x0a\x20" + bytes(32), b"\xff" * 40],
     ids=["http", "tls", "low order key", "noise"],
 )
-async def test_an_invalid_first_message_ends_only_its_connection(seat, hello):
-    with Listener() as listener:
-        async with seat.dialling(listener.address):
-            peer = await listener.accept()
-            await peer.send(hello)
-            assert await peer.gone()
-            await seat.trouble(TroubleKind.PROTOCOL)
-            await serve(await listener.accept())
+async def test_an_invalid_first_message_ends_only_its_connection(seat, listener, hello):
+    async with seat.dialling(listener.address):
+        peer = await listener.accept()
+        await peer.send(hello)
+        assert await peer.gone()
+        await seat.trouble(TroubleKind.PROTOCOL)
+        await serve(await listener.accept())
 
 
-async def test_a_node_that_hangs_up_during_the_handshake_is_dialled_again(seat):
-    with Listener() as listener:
-        async with seat.dialling(listener.address):
-            peer = await listener.accept()
-            await peer.receive()
-            await peer.send(b"\x22")
-            peer.close()
-            await seat.trouble(TroubleKind.CLOSED)
-            await serve(await listener.accept())
+async def test_a_node_that_hangs_up_during_the_handshake_is_dialled_again(seat, listener):
+    async with seat.dialling(listener.address):
+        peer = await listener.accept()
+        await peer.receive()
+        await peer.send(b"\x22")
+        peer.close()
+        await seat.trouble(TroubleKind.CLOSED)
+        await serve(await listener.accept())

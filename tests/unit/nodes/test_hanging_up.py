@@ -23,34 +23,33 @@ def listener(request, tmp_path):
         yield listener
 
 
+async def ask_for_a_vote_that_waits(seat, peer):
+    seat.quorum.at_once = False
+    await peer.ask(VOTE)
+    await eventually(lambda: seat.signer.signing == 1)
+
+
 @pytest.mark.parametrize("reset", [False, True], ids=["in order", "by reset"])
-async def test_a_pending_request_is_withdrawn_when_the_node_hangs_up(seat, listener, *, reset):
-    seat.quorum.at_once = False
-    async with seat.dialling(listener.address):
-        peer = await listener.meet()
-        await peer.ask(VOTE)
-        await eventually(lambda: seat.signer.signing == 1)
-        peer.reset() if reset else peer.close()
-        event = await seat.sign_event()
-        assert (event.result, event.reason, event.height) == ("gone", "", 10)
-        assert seat.signer.signing == 0
+async def test_a_pending_request_is_withdrawn_when_the_node_hangs_up(seat, peer, *, reset):
+    await ask_for_a_vote_that_waits(seat, peer)
+    peer.reset() if reset else peer.close()
+    event = await seat.sign_event()
+    assert (event.result, event.reason, event.height) == ("gone", "", 10)
+    assert seat.signer.signing == 0
 
 
-async def test_a_late_answer_is_dropped_and_the_retry_is_answered(seat, listener):
-    seat.quorum.at_once = False
-    async with seat.dialling(listener.address):
-        first = await listener.meet()
-        await first.ask(VOTE)
-        await eventually(lambda: seat.signer.signing == 1)
-        first.close()
-        second = await listener.meet()
-        await eventually(lambda: seat.signer.signing == 0)
-        seat.quorum.decide()
-        assert not await second.has_answer(0.2)
-        await second.ask(VOTE)
-        await eventually(lambda: seat.quorum.pending)
-        seat.quorum.decide()
-        assert isinstance(await second.answer(), VoteReply)
+async def test_a_late_answer_is_dropped_and_the_retry_is_answered(seat, listener, peer):
+    await ask_for_a_vote_that_waits(seat, peer)
+    peer.close()
+    second = await listener.meet()
+    await eventually(lambda: seat.signer.signing == 0)
+    seat.quorum.decide()
+    assert not await second.has_answer(0.2)
+    await second.ask(VOTE)
+    await eventually(lambda: seat.quorum.pending)
+    seat.quorum.decide()
+    assert isinstance(await second.answer(), VoteReply)
+    await asyncio.sleep(0)  # The event follows the answer.
     assert [event.result for event in seat.signs] == ["gone", "signed"]
 
 
@@ -89,29 +88,13 @@ async def test_cancelling_a_dial_at_any_moment_leaves_no_connection(seat, listen
     await peer.gone()
 
 
-class TestBugs:
-    """The event loop only logs errors of callbacks. A bug must end the process instead."""
-
-    class BrokenJournalError(Exception):
-        pass
-
-    @pytest.fixture
-    def broken(self, seat, monkeypatch):
-        def fail(event):
-            raise self.BrokenJournalError(event.result)
-
-        monkeypatch.setattr(seat, "signed", fail)
-        yield seat
-        assert [type(bug) for bug in seat.bugs] == [self.BrokenJournalError]
-        seat.bugs.clear()
-
-    async def test_while_a_connection_ends(self, broken, listener):
-        broken.quorum.at_once = False
-        async with broken.dialling(listener.address):
-            peer = await listener.meet()
-            await peer.ask(VOTE)
-            await eventually(lambda: broken.signer.signing == 1)
-            peer.close()
-            await eventually(lambda: broken.bugs)
-            assert broken.signer.signing == 0
-            await listener.meet()
+async def test_a_bug_while_a_connection_ends_ends_the_process(seat, listener, peer):
+    """The event loop would only log the error of a callback."""
+    seat.signed = lambda _event: 1 // 0
+    await ask_for_a_vote_that_waits(seat, peer)
+    peer.close()
+    await eventually(lambda: seat.bugs)
+    assert seat.signer.signing == 0
+    await listener.meet()
+    assert [type(bug) for bug in seat.bugs] == [ZeroDivisionError]
+    seat.bugs.clear()

@@ -29,7 +29,7 @@ from judge.wire import (
     VoteReply,
 )
 from tests.patience import eventually
-from tests.unit.nodes.peers import Listener, address_of
+from tests.unit.nodes.peers import address_of
 from tests.unit.signing.messages import CHAIN, KEY
 
 NOW = Time(1_700_000_000, 5)
@@ -49,13 +49,6 @@ async def served(seat, where, oracle=None):
     async with seat.dialling(address_of(node.address)):
         yield node
     await node.stop()
-
-
-@asynccontextmanager
-async def peer_of(seat):
-    with Listener() as listener:
-        async with seat.dialling(listener.address):
-            yield await listener.meet()
 
 
 def vote(kind=MessageType.PREVOTE, height=10, block=None, extension=b""):
@@ -121,44 +114,38 @@ BAD_REQUESTS = [
 
 
 @pytest.mark.parametrize(("request_", "kind"), BAD_REQUESTS)
-async def test_an_invalid_request_gets_an_error_of_its_kind(seat, request_, kind):
-    async with peer_of(seat) as peer:
-        await peer.ask(request_)
-        reply = await peer.answer()
-        assert isinstance(reply, ErrorReply)
-        assert (reply.kind, reply.leaked) == (kind, b"")
-        assert reply.description
-        await peer.ask(PingRequest())
-        assert await peer.answer() == PingReply()
+async def test_an_invalid_request_gets_an_error_of_its_kind(peer, request_, kind):
+    await peer.ask(request_)
+    reply = await peer.answer()
+    assert isinstance(reply, ErrorReply)
+    assert (reply.kind, reply.leaked) == (kind, b"")
+    assert reply.description
+    await peer.ask(PingRequest())
+    assert await peer.answer() == PingReply()
 
 
-async def test_an_undecodable_request_is_logged_and_the_connection_stays(seat):
-    async with peer_of(seat) as peer:
-        await peer.ask(BAD_REQUESTS[0][0])
-        await peer.answer()
+async def test_an_undecodable_request_is_logged_and_the_connection_stays(seat, peer):
+    await peer.ask(BAD_REQUESTS[0][0])
+    await peer.answer()
     (event,) = [event for event in seat.changes if event.reason]
     assert (event.state, event.reason) == ("connected", "undecodable")
 
 
 @pytest.mark.parametrize("message", [b"", b"\x12\x00", bytes([7 << 3 | 1]) + bytes(8)])
-async def test_a_message_without_a_possible_answer_ends_only_its_connection(seat, message):
-    with Listener() as listener:
-        async with seat.dialling(listener.address):
-            peer = await listener.meet()
-            await peer.write(delimited(message))
-            assert await peer.gone()
-            await seat.trouble(TroubleKind.PROTOCOL)
-            await (await listener.meet()).ask(PingRequest())
+async def test_a_message_without_a_possible_answer_ends_only_its_connection(seat, listener, peer, message):
+    await peer.write(delimited(message))
+    assert await peer.gone()
+    await seat.trouble(TroubleKind.PROTOCOL)
+    await (await listener.meet()).ask(PingRequest())
 
 
-async def test_a_message_that_is_too_long_ends_the_connection_before_it_is_read(seat):
-    async with peer_of(seat) as peer:
-        await peer.write(b"\xff\xff\xff\xff\x07")
-        await seat.trouble(TroubleKind.PROTOCOL)
-        assert await peer.gone()
+async def test_a_message_that_is_too_long_ends_the_connection_before_it_is_read(seat, peer):
+    await peer.write(b"\xff\xff\xff\xff\x07")
+    await seat.trouble(TroubleKind.PROTOCOL)
+    assert await peer.gone()
 
 
-async def test_every_answer_is_shorter_than_300_bytes(seat):
+async def test_every_answer_is_shorter_than_300_bytes(peer):
     last = 2**63 - 1
     requests = [
         PubKeyRequest(CHAIN),
@@ -168,55 +155,49 @@ async def test_every_answer_is_shorter_than_300_bytes(seat):
         SignVoteRequest("x" * 10_000, vote()),
         SignVoteRequest(CHAIN, vote(height=1)),
     ]
-    async with peer_of(seat) as peer:
-        for request in requests:
-            await peer.ask(request)
-            assert len(await peer.answer_bytes()) < ANSWER_LIMIT
+    for request in requests:
+        await peer.ask(request)
+        assert len(await peer.answer_bytes()) < ANSWER_LIMIT
 
 
 class TestPipelined:
     """A node sends one request at a time. A peer that sends more gets its answers in order, within bounds."""
 
-    async def test_requests_in_one_piece_are_answered_in_order(self, seat):
-        async with peer_of(seat) as peer:
-            await peer.ask(PingRequest(), PubKeyRequest(CHAIN), SignVoteRequest(CHAIN, vote()), PingRequest())
-            kinds = [type(await peer.answer()) for _ in range(4)]
+    async def test_requests_in_one_piece_are_answered_in_order(self, peer):
+        await peer.ask(PingRequest(), PubKeyRequest(CHAIN), SignVoteRequest(CHAIN, vote()), PingRequest())
+        kinds = [type(await peer.answer()) for _ in range(4)]
         assert kinds == [PingReply, PubKeyReply, VoteReply, PingReply]
 
-    async def test_requests_after_a_waiting_one_are_answered_later(self, seat):
+    async def test_requests_after_a_waiting_one_are_answered_later(self, seat, peer):
         seat.quorum.at_once = False
-        async with peer_of(seat) as peer:
-            await peer.ask(SignVoteRequest(CHAIN, vote()), PingRequest(), SignVoteRequest(CHAIN, vote(height=11)))
-            assert not await peer.has_answer(0.2)
-            assert len(seat.quorum.pending) == 1
-            seat.quorum.decide()
-            assert isinstance(await peer.answer(), VoteReply)
-            assert await peer.answer() == PingReply()
-            seat.quorum.decide()
-            last = await peer.answer()
-            assert isinstance(last, VoteReply)
-            assert last.vote.height == 11
+        await peer.ask(SignVoteRequest(CHAIN, vote()), PingRequest(), SignVoteRequest(CHAIN, vote(height=11)))
+        assert not await peer.has_answer(0.2)
+        assert len(seat.quorum.pending) == 1
+        seat.quorum.decide()
+        assert isinstance(await peer.answer(), VoteReply)
+        assert await peer.answer() == PingReply()
+        seat.quorum.decide()
+        last = await peer.answer()
+        assert isinstance(last, VoteReply)
+        assert last.vote.height == 11
 
-    async def test_a_relays_observations_arrive_while_a_vote_waits(self, seat):
+    async def test_a_relays_observations_arrive_while_a_vote_waits(self, seat, peer):
         """The vote may wait for this information."""
-        shown, heard = ChainObservation(CHAIN, 10, 9, is_own=True), []
-        seat.quorum.at_once, seat.heard = False, lambda _node, reported: heard.append(reported)
-        async with peer_of(seat) as peer:
-            await peer.ask(SignVoteRequest(CHAIN, vote()))
-            ping = encode_request(ProductPing("kms-0", pack(shown)))
-            await peer.write(delimited(ping))
-            await eventually(lambda: heard == [shown])
-            assert not await peer.has_answer(0.1)
-
-    async def test_too_many_requests_end_the_connection(self, seat):
+        observed = ChainObservation(CHAIN, 10, 9, is_own=True)
         seat.quorum.at_once = False
-        async with peer_of(seat) as peer:
-            await peer.ask(SignVoteRequest(CHAIN, vote()))
-            await eventually(lambda: seat.signer.signing == 1)
-            for _ in range(MAX_QUEUED_EVENTS + 1):
-                await peer.ask(PingRequest())
-                await asyncio.sleep(0.01)
-            assert await peer.gone()
-            await seat.trouble(TroubleKind.PROTOCOL)
-            assert seat.signer.signing == 0
-            assert [event.result for event in seat.signs] == ["gone"]
+        await peer.ask(SignVoteRequest(CHAIN, vote()))
+        await peer.write(delimited(encode_request(ProductPing("kms-0", pack(observed)))))
+        await eventually(lambda: seat.chain_states == [observed])
+        assert not await peer.has_answer(0.1)
+
+    async def test_too_many_requests_end_the_connection(self, seat, peer):
+        seat.quorum.at_once = False
+        await peer.ask(SignVoteRequest(CHAIN, vote()))
+        await eventually(lambda: seat.signer.signing == 1)
+        for _ in range(MAX_QUEUED_EVENTS + 1):
+            await peer.ask(PingRequest())
+            await asyncio.sleep(0.01)
+        assert await peer.gone()
+        await seat.trouble(TroubleKind.PROTOCOL)
+        assert seat.signer.signing == 0
+        assert [event.result for event in seat.signs] == ["gone"]

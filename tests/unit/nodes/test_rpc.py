@@ -8,7 +8,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from cmkms.core.votes.wire import encode_uvarint
+from cmkms.core.votes.wire import message_field, varint_field
 from cmkms.monitoring.status import OnChain
 from cmkms.nodes.rpc import NodeRpc
 from tests.web import web
@@ -16,15 +16,7 @@ from tests.web import web
 OURS = "AB" * 20
 
 
-def number(field, value):
-    return encode_uvarint(field << 3) + encode_uvarint(value)
-
-
-def chunk(field, value):
-    return encode_uvarint(field << 3 | 2) + encode_uvarint(len(value)) + value
-
-
-PARAMS = chunk(1, number(1, 10_000) + chunk(2, b"50000000000000000"))
+PARAMS = message_field(1, varint_field(1, 10_000) + message_field(2, b"50000000000000000"))
 """A window of 10 000 blocks, of which a twentieth must be signed."""
 
 
@@ -38,11 +30,8 @@ def node(*, chain="c-1", address=OURS, signed=(), slashing=True, sync=None, vali
         if path == "/commit":
             flag = 2 if int(query["height"][0]) in signed else 1
             ours = {"validator_address": address if flag == 2 else "", "block_id_flag": flag}
-            return {
-                "signed_header": {
-                    "commit": {"signatures": [{"validator_address": "CD" * 20, "block_id_flag": 2}, ours]}
-                }
-            }
+            theirs = {"validator_address": "CD" * 20, "block_id_flag": 2}
+            return {"signed_header": {"commit": {"signatures": [theirs, ours]}}}
         if path == "/validators":
             page = validators[100 * (int(query["page"][0]) - 1) :][:100]
             return {"validators": [{"address": one, "voting_power": "7"} for one in page], "total": len(validators)}
@@ -50,7 +39,7 @@ def node(*, chain="c-1", address=OURS, signed=(), slashing=True, sync=None, vali
         if not slashing:
             return {"response": {"code": 6, "log": "unknown query path"}}
         info = query["path"] == ['"/store/slashing/key"'] and query["data"] == [f"0x0114{OURS.lower()}"]
-        return {"response": {"code": 0, "value": b64encode(number(6, 12) if info else PARAMS).decode()}}
+        return {"response": {"code": 0, "value": b64encode(varint_field(6, 12) if info else PARAMS).decode()}}
 
     def result(_method, path, _data):
         asked = urlsplit(path)

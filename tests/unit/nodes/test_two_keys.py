@@ -7,7 +7,7 @@ import pytest
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.nodes.signer_endpoint import SigningContext
 from judge.wire import PubKeyReply, PubKeyRequest, SignVoteRequest
-from tests.unit.nodes.test_requests import peer_of, vote
+from tests.unit.nodes.test_requests import vote
 from tests.unit.signing.messages import CHAIN, KEY
 from tests.web import web
 
@@ -33,8 +33,8 @@ def validators(_method, path, _data):
     return 200, json.dumps({"result": {"validators": [voter], "total": "1"}}).encode()
 
 
-async def told(peer):
-    """The key that the node is told now."""
+async def public_key(peer):
+    """The key that the node gets now."""
     await peer.ask(PubKeyRequest(CHAIN))
     reply = await peer.answer()
     assert isinstance(reply, PubKeyReply)
@@ -46,19 +46,17 @@ async def votes(peer, height):
     await peer.answer()
 
 
-async def test_the_key_is_the_one_of_the_validator_set_at_that_height(seat, keys):
+async def test_the_key_is_the_one_of_the_validator_set_at_that_height(keys, peer):
     with web(validators) as url:
         keys(url)
-        async with peer_of(seat) as peer:
-            await votes(peer, CHANGED - 2)
-            assert [await told(peer) for _ in range(2)] == [KEY, NEW]
+        await votes(peer, CHANGED - 2)
+        assert [await public_key(peer) for _ in range(2)] == [KEY, NEW]
 
 
-async def test_without_an_rpc_a_node_that_does_not_vote_is_told_the_other_key(seat, keys):
+async def test_without_an_rpc_a_node_that_does_not_vote_gets_the_other_key(keys, peer):
     keys()
-    async with peer_of(seat) as peer:
-        assert [await told(peer) for _ in range(3)] == [KEY] * 3, "a node that starts asks several times"
-        await votes(peer, 10)
-        assert [await told(peer) for _ in range(2)] == [KEY, NEW]
-        await votes(peer, 12)
-        assert await told(peer) is NEW
+    assert [await public_key(peer) for _ in range(3)] == [KEY] * 3, "a node that starts asks several times"
+    await votes(peer, 10)
+    assert [await public_key(peer) for _ in range(2)] == [KEY, NEW]
+    await votes(peer, 12)
+    assert await public_key(peer) is NEW

@@ -126,26 +126,23 @@ def test_a_late_or_isolated_node_shows_nothing(where):
         assert settled(witness).round < 0
 
 
-def test_the_validators_own_node_is_not_asked_for_votes():
-    """It waits for this signature."""
-    with node(own=True, shows=False) as witness:
-        assert [(reported.is_own, reported.round) for reported in witness.show(100)] == [(True, -1)]
-
-
-def test_a_node_without_an_answer_about_votes_does_not_deny_them():
-    with node(shows=False) as witness:
-        assert [(reported.is_own, reported.round) for reported in witness.show(100)] == [(False, -1)]
+@pytest.mark.parametrize(
+    ("how", "is_own"),
+    [
+        pytest.param({"own": True, "shows": False}, True, id="the validator's own node waits for this signature"),
+        pytest.param({"shows": False}, False, id="no answer about votes"),
+        pytest.param({"version": "0.37.1"}, False, id="a release that hangs after this call"),
+    ],
+)
+def test_a_node_that_cannot_show_votes_does_not_deny_them(how, is_own):
+    with node(**how) as witness:
+        assert [(reported.is_own, reported.round) for reported in witness.show(100)] == [(is_own, -1)]
 
 
 @pytest.mark.parametrize(("power", "needs_key"), [(9, False), (10, True), (0, False)])
 def test_it_returns_whether_the_chain_needs_this_key(power, needs_key):
     with node(power=power) as witness:
         assert next(witness.show(100)).needs_key is needs_key
-
-
-def test_a_release_that_hangs_after_this_call_is_not_asked_for_votes():
-    with node(version="0.37.1") as witness:
-        assert [reported.round for reported in witness.show(100)] == [-1]
 
 
 @pytest.mark.parametrize(

@@ -14,23 +14,21 @@ from cmkms.privval.pb import privval_pb2 as pb
 from tests.unit.privval.vectors import BLOCK, MESSAGES, PUBLIC_KEY, TIME
 
 MAX_ANSWER_BYTES = 300
-ANSWERABLE = [RequestKind.PUB_KEY, RequestKind.SIGN_VOTE, RequestKind.SIGN_PROPOSAL]
+RESPONSES = {
+    RequestKind.PUB_KEY: "pub_key_response",
+    RequestKind.SIGN_VOTE: "signed_vote_response",
+    RequestKind.SIGN_PROPOSAL: "signed_proposal_response",
+}
 LONGEST_TIME = Timestamp(-62_135_596_799, 999_999_999)
 
 
 def read_error(kind, answer):
     """The error in an answer of this kind."""
     message = pb.Message.FromString(answer)
-    match kind:
-        case RequestKind.PUB_KEY:
-            assert message.WhichOneof("sum") == "pub_key_response"
-            return message.pub_key_response.error
-        case RequestKind.SIGN_VOTE:
-            assert message.WhichOneof("sum") == "signed_vote_response"
-            return message.signed_vote_response.error
-        case _:
-            assert message.WhichOneof("sum") == "signed_proposal_response"
-            return message.signed_proposal_response.error
+    assert message.WhichOneof("sum") == RESPONSES[kind]
+    response = getattr(message, RESPONSES[kind])
+    assert response.HasField("error")
+    return response.error
 
 
 def test_nodes_up_to_v040_can_read_a_public_key():
@@ -92,15 +90,12 @@ def test_an_error_equals_gos(kind, vector):
     assert ours == read_error(kind, MESSAGES[vector])
 
 
-@pytest.mark.parametrize("kind", ANSWERABLE)
+@pytest.mark.parametrize("kind", RESPONSES)
 def test_an_error_without_code_and_text_is_encoded_as_an_error(kind):
-    message = pb.Message.FromString(encode_error_response(kind, 0, ""))
-
-    response = getattr(message, message.WhichOneof("sum") or "")
-    assert response.HasField("error")
+    assert read_error(kind, encode_error_response(kind, 0, "")).description == ""
 
 
-@pytest.mark.parametrize("kind", ANSWERABLE)
+@pytest.mark.parametrize("kind", RESPONSES)
 @pytest.mark.parametrize("letter", ["x", "é", "€", "𝄞"], ids=["1 byte", "2 bytes", "3 bytes", "4 bytes"])
 def test_a_long_error_is_cut_between_two_characters(kind, letter):
     answer = encode_error_response(kind, 2**31 - 1, "a" + letter * 1000)

@@ -22,6 +22,12 @@ def signer(node_id=NODE):
     return NoiseConnection(identity, node_id, static_seed=static, ephemeral_seed=ephemeral)
 
 
+def started(node_id=NODE):
+    connection = signer(node_id)
+    connection.start()
+    return connection
+
+
 @pytest.mark.parametrize("piece", [1, 10_000], ids=["byte by byte", "whole"])
 def test_a_recorded_connection_is_reproduced_exactly(piece):
     ours = signer()
@@ -39,18 +45,15 @@ def test_a_recorded_connection_is_reproduced_exactly(piece):
 
 def test_a_node_may_be_named_by_its_usual_id():
     """Chains of Cosmos SDK 0.55 print no other."""
-    ours = signer()
-    ours.start()
+    ours = started()
     ours.receive(MESSAGE_2)
     usual = sha256(ours.remote_public_key).hexdigest()[:40]
-    other = signer(parse_peer_id(usual.upper()))
-    other.start()
+    other = started(parse_peer_id(usual.upper()))
     assert (other.receive(MESSAGE_2), other.remote_id) == (b"", usual)
 
 
 def test_a_node_with_another_id_is_reported_before_it_learns_our_identity():
-    ours = signer(RECORDED["signer_id"])
-    ours.start()
+    ours = started(RECORDED["signer_id"])
     with pytest.raises(WrongNodeError, match=NODE):
         ours.receive(MESSAGE_2)
     assert ours.take_outgoing() == b""
@@ -58,34 +61,27 @@ def test_a_node_with_another_id_is_reported_before_it_learns_our_identity():
 
 @pytest.mark.parametrize("at", range(2, len(MESSAGE_2), 9))
 def test_an_altered_handshake_fails(at):
-    ours = signer()
-    ours.start()
     with pytest.raises(HandshakeError):
-        ours.receive(MESSAGE_2[:at] + bytes([MESSAGE_2[at] ^ 1]) + MESSAGE_2[at + 1 :])
+        started().receive(MESSAGE_2[:at] + bytes([MESSAGE_2[at] ^ 1]) + MESSAGE_2[at + 1 :])
 
 
 def test_a_node_at_tcp_is_recognised():
-    ours = signer()
-    ours.start()
     with pytest.raises(HandshakeError, match="the node speaks tcp:// there"):
-        ours.receive(bytes.fromhex("220a20") + bytes(32))
+        started().receive(bytes.fromhex("220a20") + bytes(32))
 
 
 def test_an_altered_or_repeated_frame_ends_the_connection():
     first = bytes.fromhex(RECORDED["frames"][0]["frame"])
     for then in (first[:-1] + b"\0", first + first):
-        ours = signer()
-        ours.start()
+        ours = started()
         ours.receive(MESSAGE_2)
         with pytest.raises(CipherError):
             ours.receive(then)
 
 
 def test_a_key_of_low_order_is_refused():
-    ours = signer()
-    ours.start()
     with pytest.raises(HandshakeError, match="low order"):
-        ours.receive(MESSAGE_2[:2] + bytes(32) + MESSAGE_2[34:])
+        started().receive(MESSAGE_2[:2] + bytes(32) + MESSAGE_2[34:])
 
 
 def test_peer_ids_are_those_of_libp2p():

@@ -5,7 +5,7 @@ import pytest
 from cmkms.core.votes.values import GO_ZERO_TIME, SignedMsgType, Timestamp, Vote
 from cmkms.privval.errors import RequestKind, UndecodableRequestError
 from cmkms.privval.framing import MAX_REQUEST_BYTES
-from cmkms.privval.messages import SignProposalRequest, SignVoteRequest, decode_request
+from cmkms.privval.messages import SignVoteRequest, decode_request
 from cmkms.privval.pb import privval_pb2 as pb
 from cmkms.privval.pb import types_pb2
 from tests.unit.privval.vectors import BLOCK, MESSAGES, TIME
@@ -23,18 +23,6 @@ def proposal_request(change=lambda _: None):
     message = pb.Message.FromString(MESSAGES["proposal_request"])
     change(message.sign_proposal_request.proposal)
     return message.SerializeToString()
-
-
-def decode_vote(message):
-    request = decode_request(message)
-    assert isinstance(request, SignVoteRequest)
-    return request.vote
-
-
-def decode_proposal(message):
-    request = decode_request(message)
-    assert isinstance(request, SignProposalRequest)
-    return request.proposal
 
 
 def refusal(message):
@@ -75,12 +63,12 @@ def test_gos_nil_vote_is_nil():
         vote.block_id.CopyFrom(types_pb2.BlockID(part_set_header=types_pb2.PartSetHeader()))
         vote.ClearField("extension")
 
-    assert decode_vote(vote_request(change)).block_id.is_nil
+    assert decode_request(vote_request(change)).vote.block_id.is_nil
 
 
 def test_an_absent_timestamp_is_gos_zero_time():
-    assert decode_vote(vote_request(lambda vote: vote.ClearField("timestamp"))).timestamp == GO_ZERO_TIME
-    assert decode_proposal(proposal_request(lambda p: p.ClearField("timestamp"))).timestamp == GO_ZERO_TIME
+    assert decode_request(vote_request(lambda vote: vote.ClearField("timestamp"))).vote.timestamp == GO_ZERO_TIME
+    assert decode_request(proposal_request(lambda p: p.ClearField("timestamp"))).proposal.timestamp == GO_ZERO_TIME
 
 
 def test_an_empty_timestamp_is_1970():
@@ -88,8 +76,8 @@ def test_an_empty_timestamp_is_1970():
         message.timestamp.Clear()
         message.timestamp.SetInParent()
 
-    assert decode_vote(vote_request(change)).timestamp == Timestamp(0, 0)
-    assert decode_proposal(proposal_request(change)).timestamp == Timestamp(0, 0)
+    assert decode_request(vote_request(change)).vote.timestamp == Timestamp(0, 0)
+    assert decode_request(proposal_request(change)).proposal.timestamp == Timestamp(0, 0)
 
 
 @pytest.mark.parametrize(
@@ -101,15 +89,15 @@ def test_timestamps_of_the_years_1_to_9999_are_decoded(timestamp):
     def change(message):
         message.timestamp.seconds, message.timestamp.nanos = timestamp.seconds, timestamp.nanos
 
-    assert decode_vote(vote_request(change)).timestamp == timestamp
-    assert decode_proposal(proposal_request(change)).timestamp == timestamp
+    assert decode_request(vote_request(change)).vote.timestamp == timestamp
+    assert decode_request(proposal_request(change)).proposal.timestamp == timestamp
 
 
 def test_an_extension_of_one_mebibyte_is_decoded():
     message = vote_request(lambda vote: setattr(vote, "extension", bytes(1024 * 1024)))
 
     assert len(message) < MAX_REQUEST_BYTES
-    assert len(decode_vote(message).extension) == 1024 * 1024
+    assert len(decode_request(message).vote.extension) == 1024 * 1024
 
 
 # ------------------------------------------------------------------------------------------------- errors of their kind

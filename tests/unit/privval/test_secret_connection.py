@@ -18,10 +18,11 @@ from cmkms.privval.secret_connection import (
     SecretConnection,
     derive_session_keys,
 )
-from tests.unit.privval.node_side import NODE_PUBLIC_KEY, NODE_SEED, SIGNER_SEED
-from tests.unit.privval.vectors import HANDSHAKE, HKDF
+from tests.unit.privval.vectors import HANDSHAKE, HKDF, NODE_SEED, SIGNER_SEED
 
 KEY = bytes(range(32))
+NODE_KEY = Ed25519PrivateKey.from_private_bytes(NODE_SEED)
+NODE_PUBLIC_KEY = NODE_KEY.public_key().public_bytes_raw()
 
 
 def shake_hands():
@@ -50,10 +51,9 @@ class HalfwayNode:
 
 def proof(public_key=None, signature=None):
     """Return the proof of the node's key over the vectors' challenge, with some parts replaced."""
-    key = Ed25519PrivateKey.from_private_bytes(NODE_SEED)
     return conn_pb2.AuthSigMessage(
         pub_key=types_pb2.PublicKey(ed25519=NODE_PUBLIC_KEY) if public_key is None else public_key,
-        sig=key.sign(HANDSHAKE["challenge"]) if signature is None else signature,
+        sig=NODE_KEY.sign(HANDSHAKE["challenge"]) if signature is None else signature,
     ).SerializeToString()
 
 
@@ -67,15 +67,9 @@ def test_keys_are_derived_as_go_derives_them(line):
     assert [key.hex() for key in keys] == [line["receive"], line["send"]]
 
 
-def test_the_first_bytes_are_gos():
+def test_the_first_bytes_and_the_proof_are_identical_to_gos():
     connection = SecretConnection(HANDSHAKE["identity_seed_a"], ephemeral_seed=HANDSHAKE["ephemeral_seed_a"])
-
     assert connection.start() == bytes.fromhex("220a20") + HANDSHAKE["ephemeral_a"]
-
-
-def test_the_proof_is_identical_to_gos():
-    connection = SecretConnection(HANDSHAKE["identity_seed_a"], ephemeral_seed=HANDSHAKE["ephemeral_seed_a"])
-    connection.start()
     connection.receive(bytes.fromhex("220a20") + HANDSHAKE["ephemeral_b"])
 
     frame = connection.take_outgoing()

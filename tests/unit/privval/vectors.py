@@ -5,29 +5,12 @@ from pathlib import Path
 
 from cmkms.core.votes.values import BlockID, PartSetHeader, Timestamp
 
-__all__ = [
-    "BLOCK",
-    "CHAIN_ID",
-    "HANDSHAKE",
-    "HKDF",
-    "MESSAGES",
-    "PUBLIC_KEY",
-    "SIGNATURE",
-    "SIGN_BYTES",
-    "TIME",
-]
-
-
-def _read():
-    path = Path(__file__).parents[2] / "data" / "privval" / "vectors.toml"
-    return tomllib.loads(path.read_text())
-
 
 def _from_hex(table):
     return {name: bytes.fromhex(value) for name, value in table.items()}
 
 
-_all = _read()
+_all = tomllib.loads((Path(__file__).parents[2] / "data" / "privval" / "vectors.toml").read_text())
 _common = _from_hex(_all["common"])
 
 MESSAGES = _from_hex(_all["messages"])
@@ -40,3 +23,4 @@ PUBLIC_KEY = _common["public_key"]
 CHAIN_ID = "test_chain_id"
 BLOCK = BlockID(_common["block_hash"], PartSetHeader(1_000_000, _common["parts_hash"]))
 TIME = Timestamp(1_570_983_284, 0)  # 2019-10-13T16:14:44Z
+NODE_SEED, SIGNER_SEED = b"\x0e" * 32, b"\x51" * 32

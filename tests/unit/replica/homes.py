@@ -18,8 +18,6 @@ from cmkms.replica.daemon.served_chain import open_chains
 from tests.unit.replica.lone import IDS
 from tests.unit.signing.messages import CHAIN, KEY
 
-__all__ = ["Activated", "activated_home", "marker_of"]
-
 
 @dataclass(frozen=True, slots=True)
 class Activated:
@@ -38,25 +36,23 @@ class Activated:
         path.chmod(0o600)
 
     def open(self, config=None):
-        log = Log()
-        (opened,), refused = open_chains(config or self.config, frozenset({CHAIN}), log)
+        (opened,), refused = open_chains(config or self.config, frozenset({CHAIN}), Log())
         assert not refused
         return opened
 
 
-def marker_of(identity, *, key=KEY, chain_id=CHAIN, ids=IDS):
+def marker_of(identity, *, chain_id=CHAIN):
     members = tuple(
         Member(name, identity if name == IDS[0] else hashlib.sha256(name.encode()).digest(), name.encode().ljust(16))
-        for name in ids
+        for name in IDS
     )
-    key_hash_ = key_hash(key.type_name, key.pub_key)
-    roster_id = next_roster(chain_id, key_hash_, NO_ROSTER, members)
+    roster_id = next_roster(chain_id, key_hash(KEY.type_name, KEY.pub_key), NO_ROSTER, members)
     return ExpectedGuard(roster_id, NO_ROSTER.hash, members)
 
 
-def chain_config(home, chain_id=CHAIN):
+def chain_config(home):
     state_file = home.priv_dir / "priv_validator_state.json"
-    return ChainConfig(chain_id, (), KeyReference("file", str(home.default_key_file)), state_file, OnOutage.HOLD)
+    return ChainConfig(CHAIN, (), KeyReference("file", str(home.default_key_file)), state_file, OnOutage.HOLD)
 
 
 def activated_home(folder):

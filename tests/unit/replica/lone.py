@@ -1,11 +1,9 @@
-"""One replica of three, with everything around it in the test's hand: what it sends is kept, what it hears made up."""
+"""One replica of three. The test records what it sends, and makes up what it receives."""
 
 from __future__ import annotations
 
 import hashlib
 import random
-from collections.abc import Callable
-from dataclasses import dataclass
 
 from cmkms.cluster.environment import Environment, ReplicaInfo
 from cmkms.cluster.peers.messages import Hello, HelloMember, Status
@@ -15,33 +13,27 @@ from tests.sim.cluster.hosts import Measured
 from tests.unit.cluster.alone import MemoryTermStore
 from tests.unit.signing.delayed_quorum import StillClock
 
-__all__ = ["IDS", "TTL_SECONDS", "Lone"]
-
 IDS = ("node-0", "node-1", "node-2")
 TTL_SECONDS = 0.4
 MEMBERS = tuple(HelloMember(name, "") for name in IDS)
 
 
-@dataclass
-class Log:
-    """Keeps the lines that the replica writes."""
+class Log(list):
+    """The events that the replica logs."""
 
-    lines: list[tuple[float, str, str]]
-    clock: Callable[[], float]
+    def _append(self, event, **_):
+        self.append(event)
 
-    def _line(self, event, **_):
-        self.lines.append((self.clock(), IDS[0], event))
-
-    debug = info = warning = error = critical = _line
+    debug = info = warning = error = critical = _append
 
 
 class Lone:
-    """node-0. The others are what the test says of them."""
+    """node-0."""
 
     def __init__(self, *opened, identity=b"i" * 32):
         self.clock = StillClock()
         self.sent = []
-        self.lines = []
+        self.log = Log()
         who = ReplicaInfo(IDS[0], identity, MEMBERS, TTL_SECONDS, b"b" * 16, "tested")
         ports = Environment(
             send=self._send,
@@ -51,7 +43,7 @@ class Lone:
             wall=lambda: self.clock.now,
             terms=MemoryTermStore(),
             random=random.Random(1),
-            log=Log(self.lines, lambda: self.clock.now),
+            log=self.log,
             observer=Measured(),
             nodes=lambda: 0,
             seen=lambda _chain_id: (),
@@ -67,15 +59,9 @@ class Lone:
         hello = Hello(PROTOCOL_VERSION, PROTOCOL_VERSION, "tested", member, member.encode().ljust(16), 400, MEMBERS, ())
         self.replica.peer_up(member, hashlib.sha256(member.encode()).digest(), hello)
 
-    def hear_of(self, holder, *, by, able=()):
-        """A heartbeat says who holds the lease."""
+    def report_leader(self, holder, *, by, able=()):
+        """Deliver a heartbeat that names the leader."""
         self.replica.received(by, Status(3, holder, IDS, 0, able, ()))
 
     def of_kind(self, kind):
         return [(at, to, message) for at, to, message in self.sent if isinstance(message, kind)]
-
-    def every(self, seconds, job, *, times):
-        """Do something again and again."""
-        for _ in range(times):
-            job()
-            self.clock.advance(seconds)

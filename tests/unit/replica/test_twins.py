@@ -15,8 +15,8 @@ def lone():
     return lone
 
 
-def told(lone):
-    """When node-1 was told to blow its fuse."""
+def disabled_at(lone):
+    """When node-1 was sent a DisableGuard."""
     assert all(to == "node-1" for _, to, _ in lone.of_kind(DisableGuard))
     return [at for at, _, _ in lone.of_kind(DisableGuard)]
 
@@ -24,11 +24,13 @@ def told(lone):
 def test_one_message_of_an_earlier_process_is_no_duplicate(lone):
     lone.replica.twin("node-1", BOOT)
     lone.clock.advance(600)
-    assert told(lone) == []
+    assert disabled_at(lone) == []
 
 
 def test_a_running_duplicate_is_reported_once_a_minute(lone):
-    lone.every(0.1, lambda: lone.replica.twin("node-1", BOOT), times=1300)
-    assert told(lone) == pytest.approx([1.0, 61.0, 121.0], abs=0.25)
+    for _ in range(1300):
+        lone.replica.twin("node-1", BOOT)
+        lone.clock.advance(0.1)
+    assert disabled_at(lone) == pytest.approx([1.0, 61.0, 121.0], abs=0.25)
     assert {message for _, _, message in lone.of_kind(DisableGuard)} == {DisableGuard("", BOOT, 0)}
-    assert len([line for line in lone.lines if "two live processes" in line[2]]) == 3
+    assert sum("two live processes" in event for event in lone.log) == 3

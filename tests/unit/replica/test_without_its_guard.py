@@ -36,7 +36,7 @@ class TestTheRightKey:
         assert lone.replica.chains[CHAIN].phase is GuardPhase.REFUSED
         lone.meet("node-1")
         lone.meet("node-2")
-        lone.hear_of("node-1", by="node-1", able=(CHAIN,))
+        lone.report_leader("node-1", by="node-1", able=(CHAIN,))
         lone.replica.chains[CHAIN].signer.submit(
             PendingRequest(prevote(), lambda _answer: pytest.fail("nobody has signed"))
         )
@@ -46,29 +46,28 @@ class TestTheRightKey:
 class TestAnothersMarker:
     """Nothing under it may be served: the others would be asked about a key that is not theirs, or as somebody else."""
 
+    def check_refused(self, activated, config=None):
+        with pytest.raises(OperatorError, match="is lost"):
+            activated.open(config)
+
     def test_another_consensus_key(self, activated):
         activated.key_file.unlink()
         write_key_file(activated.key_file, OTHER_KEY)
-        with pytest.raises(OperatorError, match="is lost"):
-            activated.open()
+        self.check_refused(activated)
 
     def test_another_identity(self, activated):
         activated.config.home.identity_file.unlink()
         create_identity(activated.config.home.identity_file)
-        with pytest.raises(OperatorError, match="is lost"):
-            activated.open()
+        self.check_refused(activated)
 
     def test_another_chain(self, activated):
         activated.mark(marker_of(activated.marker.members[0].identity, chain_id="elsewhere-1"))
-        with pytest.raises(OperatorError, match="is lost"):
-            activated.open()
+        self.check_refused(activated)
 
     def test_another_replica_of_the_same_cluster(self, activated):
-        with pytest.raises(OperatorError, match="is lost"):
-            activated.open(dataclasses.replace(activated.config, id=IDS[1]))
+        self.check_refused(activated, dataclasses.replace(activated.config, id=IDS[1]))
 
     def test_a_hash_that_is_not_that_of_its_members(self, activated):
         forged = replace(activated.marker.roster_id, hash=bytes(32))
         activated.mark(replace(activated.marker, roster_id=forged))
-        with pytest.raises(OperatorError, match="is lost"):
-            activated.open()
+        self.check_refused(activated)

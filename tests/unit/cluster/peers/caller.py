@@ -28,36 +28,25 @@ class Caller:
         self._frames = FrameReader(MAX_FRAME_BYTES)
 
     @classmethod
-    async def plain(cls, replica):
-        """Connect without TLS."""
-        return cls(*await asyncio.open_connection(replica.address.host, replica.address.port))
+    async def connect(cls, replica, context=None):
+        """Connect with a TLS context, or without TLS."""
+        tls = {} if context is None else {"ssl": context, "server_hostname": ""}
+        return cls(*await asyncio.open_connection(replica.address.host, replica.address.port, **tls))
 
     @classmethod
-    async def by(cls, context, replica):
-        """Connect with a TLS context."""
-        host, port = replica.address.host, replica.address.port
-        return cls(*await asyncio.open_connection(host, port, ssl=context, server_hostname=""))
-
-    @classmethod
-    async def being(cls, identity, replica):
+    async def with_identity(cls, identity, replica):
         """Connect with an identity, as replicas do."""
-        return await cls.at(replica.address, identity, replica.identity.public_key)
-
-    @classmethod
-    async def at(cls, address, identity, public_key):
-        """Connect to the replica with this public key, with an identity."""
-        context = Credentials(identity).dialling(public_key)
-        return cls(*await asyncio.open_connection(address.host, address.port, ssl=context, server_hostname=""))
+        return await cls.connect(replica, Credentials(identity).dialling(replica.identity.public_key))
 
     @classmethod
     async def greeted(cls, other, replica):
         """Connect as `other`, which does not run, and exchange hellos."""
-        caller = await cls.being(other.identity, replica)
-        await caller.say(other.hello())
-        assert isinstance(await caller.hear(), Hello)
+        caller = await cls.with_identity(other.identity, replica)
+        await caller.send_message(other.hello())
+        assert isinstance(await caller.next_message(), Hello)
         return caller
 
-    async def say(self, message):
+    async def send_message(self, message):
         await self.send(with_length(encode(message)))
 
     async def send(self, data):
@@ -68,7 +57,7 @@ class Caller:
         except OSError as error:
             raise GoneError from error
 
-    async def hear(self):
+    async def next_message(self):
         """Return the next message. Raises GoneError."""
         while (frame := self._frames.next_frame()) is None:
             self._frames.feed(await self.receive())
@@ -79,15 +68,13 @@ class Caller:
         try:
             async with asyncio.timeout(PATIENCE):
                 data = await self._reader.read(1 << 16)
-        except ConnectionError as error:
-            raise GoneError from error
-        except ssl.SSLError as error:
+        except (ConnectionError, ssl.SSLError) as error:
             raise GoneError from error
         if not data:
             raise GoneError
         return data
 
-    async def gone(self):
+    async def wait_closed(self):
         """Wait until the other side has closed the connection."""
         with suppress(GoneError):
             while True:
@@ -96,6 +83,13 @@ class Caller:
 
     def close(self):
         self._writer.transport.abort()
+
+
+def without_certificate():
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context
 
 
 def issued_by_a_leaf(identity, folder):
@@ -122,8 +116,6 @@ def issued_by_a_leaf(identity, folder):
         + forged.public_bytes(pem)
         + certificate.public_bytes(pem)
     )
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
+    context = without_certificate()
     context.load_cert_chain(path)
     return context

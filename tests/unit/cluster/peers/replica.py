@@ -13,12 +13,13 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from cmkms.cluster.peers.messages import DisableGuard, Hello, HelloMember, Message, Status
+from cmkms.cluster.peers.messages import Hello, HelloMember, Message, Status
 from cmkms.cluster.peers.network import PeerNetwork
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.config.home import Home
 from cmkms.config.model import HostPort, Peer
 from cmkms.core.files import make_private_dir
+from cmkms.core.guard.status import GuardStatus
 from cmkms.keys.derived_identities import authority_of
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.identity import Identity
@@ -53,29 +54,25 @@ class Replica:
     home: Home = field(default_factory=new_home)
     ttl_ms: int = 400
     versions: tuple[int, int] = (1, 1)
-    says: Callable[[Hello], Hello] = lambda hello: hello
+    guards: tuple[GuardStatus, ...] = ()
     events: list[tuple[str, str]] = field(default_factory=list)
     hellos: list[tuple[str, bytes, Hello]] = field(default_factory=list)
     messages: list[tuple[str, Message]] = field(default_factory=list)
     connections: list[tuple[str, str, str]] = field(default_factory=list)
     strangers: list[tuple[str, str]] = field(default_factory=list)
     twins: list[bytes] = field(default_factory=list)
-    both_live: bool = False
-    """Whether both processes of a duplicate are certainly running."""
     bugs: list[BaseException] = field(default_factory=list)
     """Errors that ended it."""
     dropped: list[tuple[str, Exception]] = field(default_factory=list)
     """Errors that dropped a message."""
     answers: Callable[[str, Message], Message | None] = lambda _member, _message: None
-    network: PeerNetwork | None = None
+    net: PeerNetwork | None = None
 
     # ------------------------------------------------------------------------------------------------- PeerHandlers
 
     def hello(self):
         members = tuple(HelloMember(peer.id, peer.pin or "") for peer in self.peers)
-        return self.says(
-            Hello(self.versions[0], self.versions[1], "0.0.0", self.me, self.boot, self.ttl_ms, members, ())
-        )
+        return Hello(*self.versions, "0.0.0", self.me, self.boot, self.ttl_ms, members, self.guards)
 
     def peer_up(self, member, identity, hello):
         self.events.append(("up", member))
@@ -102,7 +99,7 @@ class Replica:
     def twin(self, member, boot):
         self.events.append(("twin", member))
         self.twins.append(boot)
-        return (DisableGuard("", boot, 0),) if self.both_live else ()
+        return ()
 
     # -------------------------------------------------------------------------------------------------- PeerJournal
 
@@ -118,12 +115,6 @@ class Replica:
     # --------------------------------------------------------------------------------------------------- the running
 
     @property
-    def net(self):
-        if self.network is None:
-            raise TypeError("not started")
-        return self.network
-
-    @property
     def address(self):
         return next(peer.addr for peer in self.peers if peer.id == self.me)
 
@@ -132,21 +123,20 @@ class Replica:
         return self.identity.public_key.hex()
 
     async def start(self):
-        introductions = TrustOnFirstUse(
+        identity_store = TrustOnFirstUse(
             self.home, tuple(authority for key in self.keys if (authority := authority_of(key)))
         )
-        self.network = PeerNetwork(
-            self.me, self.identity, self.peers, self.address, self.boot, self, self, self.bugs.append, introductions
+        self.net = PeerNetwork(
+            self.me, self.identity, self.peers, self.address, self.boot, self, self, self.bugs.append, identity_store
         )
-        await self.network.start()
-        return self
+        await self.net.start()
 
     async def stop(self):
-        if self.network is not None:
-            await self.network.stop()
-            self.network = None
+        if self.net is not None:
+            await self.net.stop()
+            self.net = None
 
-    def renewed(self):
+    def restarted(self):
         """The same member after a restart."""
         return Replica(self.me, self.identity, self.peers, keys=self.keys, home=self.home, ttl_ms=self.ttl_ms)
 

@@ -1,5 +1,7 @@
 """An error while a message is handled drops that message. In a guard, it ends the process."""
 
+from types import SimpleNamespace
+
 from cmkms.cluster.peers.link_status import PeerJournal
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.rpc import Peek
@@ -15,14 +17,6 @@ class _Broken(Guard):
 
     def peek(self):
         raise ZeroDivisionError
-
-
-class _Lines:
-    def __init__(self):
-        self.lines = []
-
-    def error(self, what, **more):
-        self.lines.append((what, more))
 
 
 def fail(_member, message):
@@ -64,12 +58,12 @@ async def test_inside_the_guard_it_ends_the_process():
 
 
 def test_a_repeated_bug_is_logged_once_with_its_cause():
-    log = _Lines()
-    journal = PeerJournal(log)
+    lines = []
+    journal = PeerJournal(SimpleNamespace(error=lambda _event, **fields: lines.append(fields)))
     for _ in range(1000):
         try:
             fail("", BAD)
         except ZeroDivisionError as error:
             journal.bug("b", error)
-    ((_, more),) = log.lines
-    assert isinstance(more["exc_info"], ZeroDivisionError)
+    (fields,) = lines
+    assert isinstance(fields["exc_info"], ZeroDivisionError)

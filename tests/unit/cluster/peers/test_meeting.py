@@ -76,7 +76,7 @@ async def test_a_restarted_peer_connects_again(leaver):
     async with meshed(*replicas):
         await replicas[leaver].stop()
         await eventually(lambda: not left.connected())
-        back = replicas[leaver].renewed()
+        back = replicas[leaver].restarted()
         async with running(back):
             await eventually(lambda: back.connected() and left.connected())
             assert left.hellos[-1][2].boot == back.boot

@@ -16,15 +16,15 @@ _RECOGNISED_SECONDS = 0.1
 """By then a caller's identity is known."""
 
 
-def signs(hello):
-    return replace(hello, guards=(ARMED,))
+def roster_of(*replicas):
+    return {replica.me: frozenset({hashlib.sha256(replica.identity.public_key).digest()}) for replica in replicas}
 
 
 @pytest.fixture
 def three():
     """node-2 is new: it knows only node-0, whose operator has added it. node-1 has not heard of it."""
     first, second, new = cluster(3)
-    first.says = second.says = signs
+    first.guards = second.guards = (ARMED,)
     second.peers = tuple(peer for peer in second.peers if peer.id != new.me)
     new.peers = tuple(peer for peer in new.peers if peer.id != second.me)
     return first, second, new
@@ -41,7 +41,7 @@ async def test_a_replica_connects_to_an_announced_machine(three):
 async def test_any_member_of_the_roster_may_announce_it():
     """It knows node-0, and node-1 has its line. The consensus key authenticates the others."""
     first, second, new = cluster(3, pinned=False)
-    first.says = second.says = signs
+    first.guards = second.guards = (ARMED,)
     first.peers = tuple(peer for peer in first.peers if peer.id != new.me)
     second.peers = with_pin(second.peers, new.me, new.pin)
     new.peers = tuple(peer for peer in new.peers if peer.id != second.me)
@@ -61,12 +61,12 @@ async def test_a_machine_that_was_forgotten_during_its_handshake_is_refused(thre
     first, second, new = three
     async with running(*three):
         await eventually(lambda: second.connected() == {first.me, new.me})
-        caller = await Caller.being(new.identity, second)
+        caller = await Caller.with_identity(new.identity, second)
         await asyncio.sleep(_RECOGNISED_SECONDS)
         await new.stop()
         await eventually(lambda: [status.id for status in second.net.statuses()] == [first.me])
-        await caller.say(new.hello())
-        await caller.gone()
+        await caller.send_message(new.hello())
+        await caller.wait_closed()
 
 
 async def test_under_a_known_id_it_is_accepted_once_it_is_in_the_roster(three):
@@ -78,42 +78,34 @@ async def test_under_a_known_id_it_is_accepted_once_it_is_in_the_roster(three):
         await eventually(lambda: first.connected() == {second.me, new.me})
         await eventually(lambda: second.has_reported("does not have the fingerprint that the peer list has for node-2"))
         assert second.connected() == {first.me}
-        second.net.set_signers({new.me: frozenset({hashlib.sha256(new.identity.public_key).digest()})})
+        second.net.set_signers(roster_of(new))
         await eventually(lambda: second.connected() == {first.me, new.me})
 
 
 async def test_members_of_the_roster_are_found_after_a_restart_without_announcements(three):
     first, second, new = three
-    identities_of_all = {
-        replica.me: frozenset({hashlib.sha256(replica.identity.public_key).digest()}) for replica in three
-    }
     async with running(*three):
         for replica in three:
-            replica.net.set_signers(identities_of_all)
+            replica.net.set_signers(roster_of(*three))
         await eventually(lambda: second.connected() == {first.me, new.me})
         await eventually(second.home.contacts_file.exists)
         await first.stop()
         await second.stop()
         await second.start()
-        second.net.set_signers(identities_of_all)
+        second.net.set_signers(roster_of(*three))
         await eventually(lambda: second.connected() == {new.me})
 
 
 async def test_a_former_member_of_the_roster_is_not_dialled(three):
     first, second, new = three
-    identities_of_all = {
-        replica.me: frozenset({hashlib.sha256(replica.identity.public_key).digest()}) for replica in three
-    }
     async with running(*three):
-        second.net.set_signers(identities_of_all)
+        second.net.set_signers(roster_of(*three))
         await eventually(second.home.contacts_file.exists)
         await second.stop()
         await second.start()
-        second.net.set_signers(identities_of_all)
+        second.net.set_signers(roster_of(*three))
         await eventually(lambda: second.connected() == {first.me, new.me})
         await first.stop()
         await new.stop()
-        second.net.set_signers(
-            {member: identities for member, identities in identities_of_all.items() if member != new.me}
-        )
+        second.net.set_signers(roster_of(first, second))
         await eventually(lambda: [status.id for status in second.net.statuses()] == [first.me])

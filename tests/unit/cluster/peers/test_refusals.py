@@ -10,37 +10,31 @@ from tests.ports import free_port
 from tests.unit.cluster.peers.caller import Caller
 from tests.unit.cluster.peers.replica import cluster, meshed, running
 
-
-def disagree(one, two, case):
-    """Change node-1; returns the reports of node-0 and node-1."""
-    pin = "ab" * 32
-    match case:
-        case "ttl":
-            two.ttl_ms = 150
-            return (
-                "default_ttl differs: node-1 has 150 ms, node-0 has 400 ms",
-                "default_ttl differs: node-0 has 400 ms, node-1 has 150 ms",
-            )
-        case "members":
-            two.peers += (replace(two.peers[1], id="node-2", pin=pin),)
-            return (
-                "the peer lists differ: node-1 has node-0, node-1, node-2, node-0 has node-0, node-1",
-                "the peer lists differ: node-0 has node-0, node-1, node-1 has node-0, node-1, node-2",
-            )
-        case "versions":
-            two.versions = (2, 3)
-            return (
-                "no protocol version in common: node-1 speaks 2 to 3, node-0 speaks 1",
-                "no protocol version in common: node-0 speaks 1, node-1 speaks 2 to 3",
-            )
-        case _:
-            raise ValueError(case)
+DIFFERENCES = {
+    "ttl_ms": (
+        lambda _: 150,
+        "default_ttl differs: node-1 has 150 ms, node-0 has 400 ms",
+        "default_ttl differs: node-0 has 400 ms, node-1 has 150 ms",
+    ),
+    "peers": (
+        lambda peers: (*peers, replace(peers[1], id="node-2", pin="ab" * 32)),
+        "the peer lists differ: node-1 has node-0, node-1, node-2, node-0 has node-0, node-1",
+        "the peer lists differ: node-0 has node-0, node-1, node-1 has node-0, node-1, node-2",
+    ),
+    "versions": (
+        lambda _: (2, 3),
+        "no protocol version in common: node-1 speaks 2 to 3, node-0 speaks 1",
+        "no protocol version in common: node-0 speaks 1, node-1 speaks 2 to 3",
+    ),
+}
+"""By field of node-1: its change, and the reports of node-0 and node-1."""
 
 
-@pytest.mark.parametrize("case", ["ttl", "members", "versions"])
-async def test_both_replicas_report_the_difference(case):
+@pytest.mark.parametrize("field", DIFFERENCES)
+async def test_both_replicas_report_the_difference(field):
     one, two = cluster()
-    texts = disagree(one, two, case)
+    change, *texts = DIFFERENCES[field]
+    setattr(two, field, change(getattr(two, field)))
     async with running(one, two):
         await eventually(lambda: any(one.has_reported(text) for text in texts))
         await eventually(lambda: any(two.has_reported(text) for text in texts))
@@ -54,10 +48,10 @@ async def test_both_replicas_report_the_difference(case):
 async def declined(hello, one, two):
     """Send this hello to node-1 as node-0; returns why it is refused."""
     async with running(two):
-        caller = await Caller.being(one.identity, two)
-        await caller.say(hello)
-        answer = await caller.hear()
-        await caller.gone()
+        caller = await Caller.with_identity(one.identity, two)
+        await caller.send_message(hello)
+        answer = await caller.next_message()
+        await caller.wait_closed()
         assert isinstance(answer, Declined)
         assert (two.hellos, two.messages) == ([], [])
         assert ("node-0", LinkState.REFUSED, answer.reason.strip('"')) in two.connections
@@ -92,7 +86,7 @@ async def test_a_new_connection_replaces_the_old_one():
     async with running(two):
         old = await Caller.greeted(one, two)
         new = await Caller.greeted(one, two)
-        await old.gone()
+        await old.wait_closed()
         assert [event for event, _ in two.events] == ["up", "down", "up"]
         assert two.has_reported("superseded by a new connection")
         assert two.connected() == {"node-0"}
@@ -103,11 +97,11 @@ async def test_a_replaced_process_that_speaks_again_is_reported_as_a_duplicate()
     one, two = cluster()
     async with running(two):
         old = await Caller.greeted(one, two)
-        new = await Caller.greeted(one.renewed(), two)
-        await old.gone()
-        back = await Caller.being(one.identity, two)
-        await back.say(one.hello())
-        answer = await back.hear()
+        new = await Caller.greeted(one.restarted(), two)
+        await old.wait_closed()
+        back = await Caller.with_identity(one.identity, two)
+        await back.send_message(one.hello())
+        answer = await back.next_message()
         assert isinstance(answer, Declined)
         assert "two processes have the identity of node-0" in answer.reason
         assert two.twins == [one.boot]
@@ -119,7 +113,7 @@ async def test_a_replaced_process_that_speaks_again_is_reported_as_a_duplicate()
 async def test_two_processes_with_one_identity_are_found():
     one, two = cluster()
     async with meshed(one, two):
-        twin = one.renewed()
+        twin = one.restarted()
         twin.peers = (replace(one.peers[0], addr=replace(one.address, port=free_port())), one.peers[1])
         async with running(twin):
             await eventually(lambda: two.twins)

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import ssl
 import struct
 
 import pytest
@@ -15,7 +14,7 @@ from cmkms.cluster.peers.frames import with_length
 from cmkms.cluster.peers.messages import MAX_FRAME_BYTES, Goodbye, RaftMessage, encode
 from cmkms.keys.identity import Identity
 from tests.patience import eventually
-from tests.unit.cluster.peers.caller import Caller, GoneError, issued_by_a_leaf
+from tests.unit.cluster.peers.caller import Caller, GoneError, issued_by_a_leaf, without_certificate
 from tests.unit.cluster.peers.replica import cluster, identity, running
 
 NO_CERTIFICATE = ("127.0.0.1", "it has no certificate, so it is no replica")
@@ -48,11 +47,8 @@ async def still_serves(one, two):
 async def test_a_caller_without_a_certificate_is_refused():
     one, two = cluster()
     async with running(two):
-        anybody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        anybody.check_hostname = False
-        anybody.verify_mode = ssl.CERT_NONE
-        caller = await Caller.by(anybody, two)
-        await caller.gone()
+        caller = await Caller.connect(two, without_certificate())
+        await caller.wait_closed()
         await eventually(lambda: two.strangers == [NO_CERTIFICATE])
         await still_serves(one, two)
 
@@ -61,8 +57,8 @@ async def test_a_certificate_that_a_member_did_not_issue_is_refused():
     one, two = cluster()
     forger = Identity(identity().seed, one.identity.public_key, "")
     async with running(two):
-        caller = await Caller.being(forger, two)
-        await caller.gone()
+        caller = await Caller.with_identity(forger, two)
+        await caller.wait_closed()
         await eventually(lambda: two.strangers == [NO_MEMBER])
 
 
@@ -70,8 +66,8 @@ async def test_a_leaf_issues_no_other_certificates(tmp_path):
     """A compromised process must not create other replicas."""
     one, two = cluster()
     async with running(two):
-        caller = await Caller.by(issued_by_a_leaf(one.identity, tmp_path), two)
-        await caller.gone()
+        caller = await Caller.connect(two, issued_by_a_leaf(one.identity, tmp_path))
+        await caller.wait_closed()
         await eventually(lambda: two.strangers == [NO_MEMBER])
 
 
@@ -79,9 +75,9 @@ async def test_a_leaf_issues_no_other_certificates(tmp_path):
 async def test_garbage_instead_of_tls_is_refused(data):
     one, two = cluster()
     async with running(two):
-        caller = await Caller.plain(two)
+        caller = await Caller.connect(two)
         await caller.send(data)
-        await caller.gone()
+        await caller.wait_closed()
         await eventually(lambda: two.strangers)
         assert two.strangers[0][1].startswith("it does not use TLS 1.3: ")
         await still_serves(one, two)
@@ -91,9 +87,9 @@ async def test_an_authenticated_caller_without_a_hello_times_out(monkeypatch):
     monkeypatch.setattr(session, "HELLO_SECONDS", 0.2)
     one, two = cluster()
     async with running(two):
-        caller = await Caller.being(one.identity, two)
+        caller = await Caller.with_identity(one.identity, two)
         slowly = asyncio.create_task(drip(caller, with_length(encode(one.hello()))))
-        await caller.gone()
+        await caller.wait_closed()
         slowly.cancel()
         assert two.has_reported("no hello within 0 s")
         await still_serves(one, two)
@@ -107,7 +103,7 @@ async def test_a_frame_that_is_too_long_is_refused_by_its_header():
     async with running(two):
         caller = await Caller.greeted(one, two)
         await caller.send(struct.pack(">I", MAX_FRAME_BYTES + 1))
-        await caller.gone()
+        await caller.wait_closed()
         assert two.has_reported(f"a frame of {MAX_FRAME_BYTES + 1} bytes was announced")
         await still_serves(one, two)
 
@@ -115,9 +111,9 @@ async def test_a_frame_that_is_too_long_is_refused_by_its_header():
 async def test_a_message_before_the_hello_is_refused():
     one, two = cluster()
     async with running(two):
-        caller = await Caller.being(one.identity, two)
-        await caller.say(Goodbye())
-        await caller.gone()
+        caller = await Caller.with_identity(one.identity, two)
+        await caller.send_message(Goodbye())
+        await caller.wait_closed()
         assert two.has_reported("its first message is no hello")
         assert two.messages == []
 
@@ -131,7 +127,7 @@ async def test_a_peer_that_does_not_read_is_disconnected_and_costs_bounded_memor
         while two.net.send("node-0", piece):
             sent += 1
             # Heartbeats, so that the session ends because of unread data, not because of silence.
-            await caller.say(RaftMessage(b""))
+            await caller.send_message(RaftMessage(b""))
             await asyncio.sleep(0.02)
             assert sent < 64
         caller.close()
@@ -141,31 +137,19 @@ async def test_a_peer_that_does_not_read_is_disconnected_and_costs_bounded_memor
 
 # ------------------------------------------------------------------------------------------------------------ anything
 
-EXAMPLES = 25
 
-
-def survive(attack):
-    """Attack one connection, then check that the next one works."""
-
-    async def play():
-        one, two = cluster()
-        async with running(two):
-            with contextlib.suppress(GoneError, OSError):
-                (await attack(one, two)).close()
-            await still_serves(one, two)
-
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(play())
-
-
-@settings(max_examples=EXAMPLES)
+@settings(max_examples=25)
 @given(data=st.binary(min_size=1, max_size=3000))
 @example(data=b"\x16\x03\x01\x00\x00")
 def test_any_bytes_instead_of_tls(data):
-    async def attack(_one, two):
-        caller = await Caller.plain(two)
-        await caller.send(data)
-        await asyncio.sleep(0.005)
-        return caller
+    async def send_then_connect():
+        one, two = cluster()
+        async with running(two):
+            with contextlib.suppress(GoneError, OSError):
+                caller = await Caller.connect(two)
+                await caller.send(data)
+                await asyncio.sleep(0.005)
+                caller.close()
+            await still_serves(one, two)
 
-    survive(attack)
+    uvloop.run(send_then_connect())

@@ -68,7 +68,7 @@ async def test_a_bound_identity_survives_a_restart():
     async with meshed(one, two):
         pass
     two.identity = identity()
-    async with running(one.renewed(), two):
+    async with running(one.restarted(), two):
         await eventually(lambda: two.has_reported("node-1 has another identity than before"))
 
 
@@ -79,7 +79,7 @@ async def test_replicas_that_have_met_connect_without_the_consensus_key():
         pass
     for without in (one, two):
         without.keys = ()
-        async with meshed(one.renewed(), two.renewed()):
+        async with meshed(one.restarted(), two.restarted()):
             pass
 
 

@@ -9,8 +9,6 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-__all__ = ["Asked", "Oracle"]
-
 STEPS = {"proposal": 1, "prevote": 2, "precommit": 3}
 
 

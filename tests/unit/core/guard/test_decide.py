@@ -23,11 +23,11 @@ from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import MAX_HEIGHT, NEVER, end_of
 from cmkms.core.votes.signbytes import extension_sign_bytes
 from tests.unit.core.guard.oracle import Asked, Oracle
-from tests.unit.core.guard.world import CHAIN, KEY_HASH, ROSTER, hrs, precommit, prevote, proposal, request, state
+from tests.unit.core.guard.world import CHAIN, KEY_HASH, ROSTER, hrs, precommit, prevote, proposal, record, request
 
 HELD_BYTES = precommit(5, 1)
 AT = hrs(5, 1, 3)
-STORED = state(AT, HELD_BYTES)
+STORED = record(AT, HELD_BYTES)
 
 
 def asked_bytes(asked):
@@ -37,7 +37,7 @@ def asked_bytes(asked):
     return make(asked.height, asked.round, asked.block, asked.time)
 
 
-def word(verdict):
+def name_of(verdict):
     return type(verdict).__name__.upper()
 
 
@@ -61,7 +61,7 @@ class TestTheTable:
         assert decide(STORED, request(other)) == Conflict(HELD_BYTES)
 
     def test_another_pol_round_of_a_proposal_is_a_conflict(self):
-        stored = state(hrs(5, 1, 1), proposal(5, 1, pol_round=-1))
+        stored = record(hrs(5, 1, 1), proposal(5, 1, pol_round=-1))
         assert isinstance(decide(stored, request(proposal(5, 1, pol_round=0))), Conflict)
 
     @pytest.mark.parametrize(
@@ -80,7 +80,7 @@ class TestTheTable:
         assert decide(replace(STORED, sign_bytes=None), request(proposal(5, 2))) == Accepted(advances=True)
 
     def test_the_first_vote_is_accepted(self):
-        assert decide(state(NEVER, None), request(proposal(1))) == Accepted(advances=True)
+        assert decide(record(NEVER, None), request(proposal(1))) == Accepted(advances=True)
 
 
 class TestRefusals:
@@ -109,7 +109,7 @@ class TestRefusals:
         assert refused.because is RefusedBecause.CEILING
         allowed = replace(STORED, allowed_height=far + 1)
         assert decide(allowed, request(proposal(far + 1))) == Accepted(advances=True)
-        assert decide(state(NEVER, None), request(precommit(MAX_HEIGHT))) == Accepted(advances=True)
+        assert decide(record(NEVER, None), request(precommit(MAX_HEIGHT))) == Accepted(advances=True)
 
 
 class TestAKeyThatHasLeft:
@@ -165,7 +165,7 @@ def step(guard, oracle, asked):
     """Ask guard and oracle, compare, and return the guard as it is afterwards."""
     expected = oracle.expect(asked)
     verdict = decide(guard, REQUESTS[asked])
-    assert word(verdict) == expected, (oracle, asked)
+    assert name_of(verdict) == expected, (oracle, asked)
     if not isinstance(verdict, Accepted):
         if isinstance(verdict, Held | Conflict):
             assert verdict.sign_bytes == guard.sign_bytes
@@ -182,8 +182,8 @@ class TestExhaustively:
         """A guard's whole memory is its last record, so all pairs are all there is: sequences add nothing."""
         for held in WORLD:
             for asked in WORLD:
-                step(state(REQUESTS[held].hrs, BYTES[held]), Oracle(held.point, held), asked)
-                step(state(REQUESTS[held].hrs, None), Oracle(held.point, None), asked)
+                step(record(REQUESTS[held].hrs, BYTES[held]), Oracle(held.point, held), asked)
+                step(record(REQUESTS[held].hrs, None), Oracle(held.point, None), asked)
 
 
 def test_a_later_key_of_a_validator_signs_for_the_same_chain_and_for_no_other():

@@ -64,8 +64,8 @@ def test_after_a_short_absence_a_silent_sentry_delays_votes_briefly():
     """The chain goes on, and the next height is signed. A node that was set back has to catch up first."""
     for may_wait, expected in ((True, WAITS), (False, SKIPPED)):
         before = known(LAST, rested=False, may_wait=may_wait)
-        said, after = judge(Doubt(SINCE), before, ASKED, [None], DAY, opened=False)
-        assert (said, after.skipped) == (expected, 0)
+        result, after = judge(Doubt(SINCE), before, ASKED, [None], DAY, opened=False)
+        assert (result, after.skipped) == (expected, 0)
 
 
 def test_a_chain_that_needs_this_key_is_not_refused():
@@ -91,8 +91,8 @@ def test_without_a_sentry_the_last_block_counts(nodes):
 @pytest.mark.parametrize("nodes", [[], [OWN], [None]])
 def test_one_height_is_skipped(nodes):
     before = Doubt(SINCE)
-    said, after = judge(before, known(GAP, rested=False), ASKED, nodes, 60.0, opened=False)
-    assert (said, after.skipped) == (SKIPPED, 8)
+    result, after = judge(before, known(GAP, rested=False), ASKED, nodes, 60.0, opened=False)
+    assert (result, after.skipped) == (SKIPPED, 8)
     assert judge(after, known(GAP), HRS(9, 0, Step.PREVOTE), nodes, 60.0, opened=False)[0] is ACCEPTED
 
 

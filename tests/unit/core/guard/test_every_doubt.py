@@ -72,13 +72,13 @@ def answer(world, vote, nodes, *, rested=True, may_wait=True):
         world = world._replace(doubt=replace(doubt, repeated=height))
     if height <= world.mark:
         return (Verdict.ACCEPTED if (height, vote) == (world.mark, world.holds) else Verdict.SKIPPED), world
-    said = Verdict.ACCEPTED
+    result = Verdict.ACCEPTED
     if doubt is not None:
         known = Known(place(world.mark), world.mark, may_wait, rested)
-        said, doubt = judge(doubt, known, place(height), nodes, PATIENCE_SECONDS, opened=False)
-    if said is Verdict.ACCEPTED:
-        return said, world._replace(mark=height, holds=vote, doubt=None)
-    return said, world._replace(doubt=doubt)
+        result, doubt = judge(doubt, known, place(height), nodes, PATIENCE_SECONDS, opened=False)
+    if result is Verdict.ACCEPTED:
+        return result, world._replace(mark=height, holds=vote, doubt=None)
+    return result, world._replace(doubt=doubt)
 
 
 def put(world, height, vote):
@@ -118,8 +118,8 @@ def search(rpc, operators, *, needs_key=False):
             # A node that catches up is as fast as the chain was: after that time it is where the chain then was.
             is_rested = world.doubt is not None and world.node >= world.doubt.since
             for rested, may_wait in product({False, is_rested}, (False, True)):
-                said, then = answer(world, vote, nodes, rested=rested, may_wait=may_wait)
-                if said is Verdict.ACCEPTED:
+                result, then = answer(world, vote, nodes, rested=rested, may_wait=may_wait)
+                if result is Verdict.ACCEPTED:
                     if world.signed[world.node - 1] not in {"", vote}:
                         return seen, (world, vote, nodes)
                     then = put(then, world.node, vote)
@@ -138,16 +138,16 @@ def why_missed(rpc):
     """Return a state after which a healthy validator whose node is at the chain's end misses too many heights."""
     for world in search(rpc, HONEST)[0]:
         for vote, mode, is_right in product((BLOCK, NIL), (None, 1, "there"), (True, False)):
-            now, said = world._replace(node=world.head, signed=world.signed + ("",) * HEIGHTS), []
-            while not now.signed[now.head - 1] and Verdict.ACCEPTED not in said and len(said) < HEIGHTS:
+            now, verdicts = world._replace(node=world.head, signed=world.signed + ("",) * HEIGHTS), []
+            while not now.signed[now.head - 1] and Verdict.ACCEPTED not in verdicts and len(verdicts) < HEIGHTS:
                 at = now.head if mode == "there" else mode
                 verdict, now = answer(now, vote, shown_later(now, rpc, at, is_right=is_right))
-                said.append(verdict)
+                verdicts.append(verdict)
                 now = now._replace(head=now.head + 1, node=now.head + 1)
             has_sentry, sees_new_blocks = "sentry" in NODES[rpc], "own" in NODES[rpc] and is_right
             most = 0 if has_sentry and mode == "there" else 1 if sees_new_blocks or not has_sentry else 2
-            if said.count(Verdict.SKIPPED) > 1 or len(said) > most + 1:
-                return world, mode, said
+            if verdicts.count(Verdict.SKIPPED) > 1 or len(verdicts) > most + 1:
+                return world, mode, verdicts
     return None
 
 
@@ -158,9 +158,9 @@ def why_halted(rpc):
         # Where the signers ran on, an upgraded chain does not wait for sentries that are upgraded last.
         forgot = world.doubt is not None and world.doubt.forgot
         for at in () if world.signed[world.head - 1] else (None, 1, now.head) if forgot else (None,):
-            said, now = answer(now, BLOCK, shown_later(now, rpc, at, is_right=False))
-            if said is Verdict.SKIPPED or (said is Verdict.WAITS and at == (now.head if forgot else None)):
-                return world, at, said
+            result, now = answer(now, BLOCK, shown_later(now, rpc, at, is_right=False))
+            if result is Verdict.SKIPPED or (result is Verdict.WAITS and at == (now.head if forgot else None)):
+                return world, at, result
     return None
 
 
@@ -168,8 +168,8 @@ def why_held(rpc):
     """Return a state in which a node that is behind waits, although a sentry shows that the chain is further."""
     for world in search(rpc, RESTORED)[0] if rpc == "sentry" else ():
         if world.node < world.head:
-            said, _ = answer(world, BLOCK, shown_later(world, rpc, world.head))
-            if said is Verdict.WAITS:
+            result, _ = answer(world, BLOCK, shown_later(world, rpc, world.head))
+            if result is Verdict.WAITS:
                 return world
     return None
 
@@ -222,8 +222,8 @@ def test_the_search_detects_each_missing_part(monkeypatch, part, without):
 
     def judge(doubt, known, *more, **options):
         """Its classes are others, with the same fields."""
-        said, after = names["judge"](names["Doubt"](*astuple(doubt)), known, *more, **options)
-        return Verdict(said.value), Doubt(*astuple(after))
+        result, after = names["judge"](names["Doubt"](*astuple(doubt)), known, *more, **options)
+        return Verdict(result.value), Doubt(*astuple(after))
 
     monkeypatch.setattr(sys.modules[__name__], "judge", judge)
     assert (

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass, field
 from pathlib import Path
 
 from cmkms.config.home import Home
@@ -72,51 +71,25 @@ def hrs(height, round_=0, step=0):
     return HRS(height, round_, Step(step))
 
 
-def state(at, sign_bytes):
-    return GuardRecord(
-        CHAIN, "node-0", KEY_HASH, NONCE, ROSTER, 1, armed=True, hrs=at, sign_bytes=sign_bytes, accepted_at=NOW
-    )
-
-
 def record(at, sign_bytes=None, sequence=4):
     return GuardRecord(
-        chain_id=CHAIN,
-        member_id="node-0",
-        key_hash=KEY_HASH,
-        nonce=NONCE,
-        roster_id=ROSTER,
-        sequence=sequence,
-        armed=True,
-        hrs=at,
-        sign_bytes=sign_bytes,
-        accepted_at=NOW,
+        CHAIN, "node-0", KEY_HASH, NONCE, ROSTER, sequence, armed=True, hrs=at, sign_bytes=sign_bytes, accepted_at=NOW
     )
 
 
-@dataclass
-class Clock:
-    """A wall clock that tests set."""
-
-    now: float = NOW
-    clocks: GuardClocks = field(init=False)
-
-    def __post_init__(self):
-        self.clocks = GuardClocks(wall=lambda: self.now, monotonic=lambda: 0.0)
-
-
-CLOCKS = Clock().clocks
+CLOCKS = GuardClocks(wall=lambda: NOW, monotonic=lambda: 0.0)
 
 
 def make_guard_files(path, **more):
-    """Make an empty home at `path`, as `cmkms init` leaves it, and name its guard; takes what `site_at` does."""
+    """Make an empty home at `path`, as `cmkms init` leaves it, and name its guard; takes what `guard_files_at` does."""
     home = Home(path)
     for directory in (home.path, home.data_dir, home.priv_dir):
         directory.mkdir(mode=0o700, exist_ok=True)
-    return site_at(path, **more)
+    return guard_files_at(path, **more)
 
 
-def site_at(path, *, member="node-0", identity=IDENTITY, key=KEY, members=(), typed=frozenset()):
-    """Name the guard of a home, which need not be there; of one replica if not told else."""
+def guard_files_at(path, *, member="node-0", identity=IDENTITY, key=KEY, members=(), typed=frozenset()):
+    """Name the guard of a home, which need not be there; by default of a replica that signs alone."""
     home = Home(path)
     return GuardFiles(
         home=home,

@@ -56,11 +56,11 @@ CHOICE = Choice(2, ABD)
 
 
 class TestASignedStatement:
-    SAID = sign("a")(Agreement(ABC.id.hash, 2, ABD.id.hash))
+    SIGNED = sign("a")(Agreement(ABC.id.hash, 2, ABD.id.hash))
 
     def test_is_read_back(self):
-        assert read(self.SAID, Agreement, ABC.id.hash) == Agreement(ABC.id.hash, 2, ABD.id.hash)
-        assert self.SAID.identity == member("a").identity
+        assert read(self.SIGNED, Agreement, ABC.id.hash) == Agreement(ABC.id.hash, 2, ABD.id.hash)
+        assert self.SIGNED.identity == member("a").identity
 
     @pytest.mark.parametrize(
         "forged",
@@ -76,17 +76,17 @@ class TestASignedStatement:
     )
     def test_is_void_after_any_change(self, forged):
         with pytest.raises(RosterError):
-            read(replace(self.SAID, **forged), Agreement, ABC.id.hash)
+            read(replace(self.SIGNED, **forged), Agreement, ABC.id.hash)
 
     def test_is_void_for_another_roster_or_kind(self):
         with pytest.raises(RosterError):
-            read(self.SAID, Agreement, ABD.id.hash)
+            read(self.SIGNED, Agreement, ABD.id.hash)
         with pytest.raises(RosterError):
-            read(self.SAID, MembershipVote, ABC.id.hash)
+            read(self.SIGNED, MembershipVote, ABC.id.hash)
 
     def test_differs_from_other_signatures_of_the_same_key(self):
         key = SigningKey(hashlib.sha256(b"identity of a").digest())
-        bare = SignedStatement(self.SAID.body, self.SAID.key, key.sign(self.SAID.body).signature)
+        bare = SignedStatement(self.SIGNED.body, self.SIGNED.key, key.sign(self.SIGNED.body).signature)
         with pytest.raises(RosterError):
             read(bare, Agreement, ABC.id.hash)
 
@@ -251,7 +251,7 @@ class TestAnApproval:
     def test_names_no_guard_that_its_machine_does_not_have(self):
         plan = approved("abd", by="a", join=False)
         self.refuses("d: not ready", plan)
-        (invented,) = (sign("a")(JoinStatement(ABC.id.hash, member("d"))),)
+        invented = sign("a")(JoinStatement(ABC.id.hash, member("d")))
         self.refuses("d: not ready", replace(plan, joins=(invented,)))
         self.refuses("d: not ready", replace(plan, joins=joins(ABC, member("d", 1))))
         self.refuses("d: not ready", replace(plan, joins=joins(ABC, member("d"), epoch=b"other")))

@@ -30,9 +30,9 @@ def at(height, held=None, step=3):
     return Watermark(hrs(height, 0, step), held)
 
 
-def told(ballot=2, **stands):
+def stated(ballot=2, **watermarks):
     """What these members stated as they closed: where each of them is."""
-    return [Statement(name, ballot, stand) for name, stand in stands.items()]
+    return [Statement(name, ballot, stand) for name, stand in watermarks.items()]
 
 
 def following(plan, begins, before=ABC):
@@ -45,46 +45,46 @@ def following(plan, begins, before=ABC):
 class TestWhoMayFollow:
     def test_as_many_members_as_sign_together_choose(self):
         with pytest.raises(RosterError, match="1 of the 2 members"):
-            may_follow(ABC, 2, told(a=at(5)), ABD)
-        assert may_follow(ABC, 2, told(a=at(5), b=at(5)), ABD) == following(ABD, at(5))
+            may_follow(ABC, 2, stated(a=at(5)), ABD)
+        assert may_follow(ABC, 2, stated(a=at(5), b=at(5)), ABD) == following(ABD, at(5))
 
     def test_with_key_shares_a_change_needs_the_remaining_members(self):
         shared = replace(ABC, epoch=NEW_EPOCH)
         with pytest.raises(RosterError, match="members are there that stay"):
-            may_follow(shared, 2, told(a=at(5), c=at(5)), ABD)
-        assert may_follow(shared, 2, told(a=at(5), c=at(5)), ACD).members == ACD.members
+            may_follow(shared, 2, stated(a=at(5), c=at(5)), ABD)
+        assert may_follow(shared, 2, stated(a=at(5), c=at(5)), ACD).members == ACD.members
 
     def test_with_key_shares_leaving_members_do_not_raise_the_start(self):
         shared = replace(ABC, epoch=NEW_EPOCH)
-        assert may_follow(shared, 2, told(a=at(5), b=at(9), c=at(50)), ABD).begins == at(9)
-        assert may_follow(shared, 2, told(a=at(5), b=at(9), c=at(1)), ABD).begins == at(9)
+        assert may_follow(shared, 2, stated(a=at(5), b=at(9), c=at(50)), ABD).begins == at(9)
+        assert may_follow(shared, 2, stated(a=at(5), b=at(9), c=at(1)), ABD).begins == at(9)
 
     def test_strangers_and_other_ballots_do_not_count(self):
-        said = [*told(a=at(5), d=at(5)), *told(ballot=3, b=at(5))]
+        reported = [*stated(a=at(5), d=at(5)), *stated(ballot=3, b=at(5))]
         with pytest.raises(RosterError, match="1 of the 2 members"):
-            may_follow(ABC, 2, said, ABD)
+            may_follow(ABC, 2, reported, ABD)
 
     def test_a_member_counts_once_however_often_it_speaks(self):
         with pytest.raises(RosterError, match="1 of the 2 members"):
-            may_follow(ABC, 2, told(a=at(5)) * 2, ABD)
+            may_follow(ABC, 2, stated(a=at(5)) * 2, ABD)
 
     def test_an_earlier_vote_of_a_member_is_finished(self):
         begun = Choice(2, following(ABD, at(5)))
-        a, c = told(ballot=3, a=at(5), c=at(9))
+        a, c = stated(ballot=3, a=at(5), c=at(9))
         assert may_follow(ABC, 3, [replace(a, voted=begun), c], ACD) == begun.roster
 
     def test_of_two_votes_the_newer_ballot_counts(self):
         older, newer = Choice(2, following(ABD, at(5))), Choice(3, following(ACD, at(5)))
-        a, b = told(ballot=4, a=at(5), b=at(5))
+        a, b = stated(ballot=4, a=at(5), b=at(5))
         assert may_follow(ABC, 4, [replace(a, voted=newer), replace(b, voted=older)], ABD) == newer.roster
 
     def test_the_same_members_continue_if_a_new_machine_is_gone(self):
-        again = may_follow(ABC, 2, told(a=at(5), b=at(5)), ABC.renewed)
+        again = may_follow(ABC, 2, stated(a=at(5), b=at(5)), ABC.renewed)
         assert (again.members, again.number) == (ABC.members, 2)
         assert again.id != ABC.id
 
     def test_all_guards_start_at_the_height_of_a_reset(self):
-        roster = may_follow(ABC, 2, told(a=at(900), b=at(900)), replace(ABC.renewed, lowers_to=NEVER))
+        roster = may_follow(ABC, 2, stated(a=at(900), b=at(900)), replace(ABC.renewed, lowers_to=NEVER))
         assert (roster.begins, roster.lowered) == (Watermark(NEVER), True)
 
 
@@ -93,12 +93,12 @@ class TestALostGuard:
 
     def test_a_new_file_may_vote_if_all_members_sign(self):
         all_sign = first("abc", 3)
-        a, b, c = told(a=at(6, b"x"), b=at(6, b"x"), c=Watermark(NEVER))
+        a, b, c = stated(a=at(6, b"x"), b=at(6, b"x"), c=Watermark(NEVER))
         roster = may_follow(all_sign, 2, [a, b, replace(c, forgot=True)], all_sign.renewed)
         assert roster.begins == at(6, b"x")
 
     def test_a_new_file_may_not_vote_if_two_of_three_sign(self):
-        a, c = told(a=at(5), c=Watermark(NEVER))
+        a, c = stated(a=at(5), c=Watermark(NEVER))
         with pytest.raises(RosterError, match="lost their guard"):
             may_follow(ABC, 2, [a, replace(c, forgot=True)], ABD)
 
@@ -158,23 +158,23 @@ class TestAChangeOfAnOlderRelease:
         return replace(statement, voted=Choice(OLD_BALLOT, following(plan, None)))
 
     def test_its_members_follow_if_most_guards_may_have_moved(self):
-        a, b, c = told(a=at(5), b=at(5), c=at(5))
+        a, b, c = stated(a=at(5), b=at(5), c=at(5))
         for other in (ACD, ABC.renewed):
             with pytest.raises(RosterError, match="a change to a, b, d: approve"):
                 may_follow(ABC, 2, [self.moved(a, ABD), b], other)
         assert may_follow(ABC, 2, [self.moved(a, ABD), b, c], ACD).members == ACD.members
 
     def test_the_present_approval_sets_the_threshold(self):
-        a, b = told(a=at(5), b=at(5))
+        a, b = stated(a=at(5), b=at(5))
         plan = replace(ABD, needed=3, epoch=NEW_EPOCH)
         assert may_follow(ABC, 2, [self.moved(a, ABD), b], plan) == following(plan, at(5))
 
     def test_two_unfinished_changes_need_one_more_guard(self):
-        a, b, c = told(a=at(5), b=at(5), c=at(5))
-        said = [self.moved(a, ABD), self.moved(b, ACD)]
+        a, b, c = stated(a=at(5), b=at(5), c=at(5))
+        reported = [self.moved(a, ABD), self.moved(b, ACD)]
         with pytest.raises(RosterError, match="two changes"):
-            may_follow(ABC, 2, said, ACD)
-        assert may_follow(ABC, 2, [*said, self.moved(c, ACD)], ACD).members == ACD.members
+            may_follow(ABC, 2, reported, ACD)
+        assert may_follow(ABC, 2, [*reported, self.moved(c, ACD)], ACD).members == ACD.members
 
 
 class TestTheRoster:

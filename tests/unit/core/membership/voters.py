@@ -48,16 +48,16 @@ def closes(name, roster, ballot, stand, *, voted=None, file=0):
 
 
 def agrees(names, choice):
-    return _said(Agreement, names, choice)
+    return _signed_by(Agreement, names, choice)
 
 
 def votes(names, choice):
-    return _said(MembershipVote, names, choice)
+    return _signed_by(MembershipVote, names, choice)
 
 
 def joins(roster, *new, epoch=b""):
     return tuple(sign(member.id)(JoinStatement(roster.id.hash, member, epoch)) for member in new)
 
 
-def _said(kind, names, choice):
+def _signed_by(kind, names, choice):
     return tuple(sign(name)(kind(choice.roster.previous, choice.ballot, choice.roster.id.hash)) for name in names)

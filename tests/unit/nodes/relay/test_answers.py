@@ -1,7 +1,5 @@
 """A replica's answer passes to the node only if it is valid, for every request and key type."""
 
-from functools import partial
-
 import pytest
 from msgspec.structs import replace
 
@@ -10,7 +8,6 @@ from cmkms.core.votes.signbytes import extension_sign_bytes
 from cmkms.core.votes.values import NIL_BLOCK
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.secp256k1 import Secp256k1Key
-from cmkms.keys.types import signed_by
 from cmkms.nodes.relay.answers import Refusal, ValidatorKey, encode_refusal, read_answer
 from cmkms.nodes.reply import encode_answer
 from cmkms.privval.messages import (
@@ -41,14 +38,8 @@ def key(request):
     return request.param
 
 
-def public(key):
-    return ValidatorKey(key.type_name, key.pub_key, partial(signed_by, key.pub_key))
-
-
 def sign(key, request, *, over=None, extension=None):
-    """Return a replica's answer; with a signature `over` another request, or another `extension` signature, if
-    given.
-    """
+    """Return a replica's answer, perhaps with a signature `over` another request, or a wrong `extension`."""
     _, asked = canonical(request)
     _, signed = canonical(over or request)
     if extension is None:
@@ -62,13 +53,13 @@ def sign(key, request, *, over=None, extension=None):
 @pytest.mark.parametrize("request_", [*VOTES, proposal()], ids=lambda request: type(request).__name__)
 def test_a_valid_signature_passes_unchanged(key, request_):
     message = sign(key, request_)
-    assert read_answer(request_, message, public(key)) == message
+    assert read_answer(request_, message, ValidatorKey.of(key.pub_key)) == message
 
 
 def test_a_vote_may_have_been_signed_at_an_earlier_time(key):
     earlier = replace(prevote(), vote=replace(prevote().vote, timestamp=at(-3)))
     message = sign(key, prevote(), over=earlier)
-    assert read_answer(prevote(), message, public(key)) == message
+    assert read_answer(prevote(), message, ValidatorKey.of(key.pub_key)) == message
 
 
 @pytest.mark.parametrize(
@@ -86,22 +77,22 @@ def test_a_vote_may_have_been_signed_at_an_earlier_time(key):
 )
 def test_every_other_answer_is_refused(key, request_, changes):
     with pytest.raises(PeerError):
-        read_answer(request_, sign(key, request_, **changes), public(key))
+        read_answer(request_, sign(key, request_, **changes), ValidatorKey.of(key.pub_key))
 
 
 def test_a_public_key_and_raw_bytes_are_checked_too(key):
     asked = PubKeyRequest(CHAIN)
     message = encode_pub_key_response(key.type_name, key.pub_key)
-    assert read_answer(asked, message, public(key)) == message
+    assert read_answer(asked, message, ValidatorKey.of(key.pub_key)) == message
     raw = encode_signed_raw_bytes_response(key.sign(raw_sign_bytes(RAW)))
-    assert read_answer(RAW, raw, public(key)) == raw
+    assert read_answer(RAW, raw, ValidatorKey.of(key.pub_key)) == raw
     other = next(candidate for candidate in KEYS if candidate is not key)
     for request_, false in ((asked, encode_pub_key_response(other.type_name, other.pub_key)), (RAW, message)):
         with pytest.raises(PeerError):
-            read_answer(request_, false, public(key))
+            read_answer(request_, false, ValidatorKey.of(key.pub_key))
 
 
 @pytest.mark.parametrize("request_", [prevote(), proposal(), PubKeyRequest(CHAIN), RAW])
 def test_an_error_is_passed_on_as_an_error(key, request_):
     refusal = Refusal("conflicting data")
-    assert read_answer(request_, encode_refusal(request_, refusal), public(key)) == refusal
+    assert read_answer(request_, encode_refusal(request_, refusal), ValidatorKey.of(key.pub_key)) == refusal

@@ -1,11 +1,11 @@
-"""What a replica tells its operator of an activation of several that waits, or cannot be finished."""
+"""What a replica reports about an activation of several that waits, or cannot be finished."""
 
 import hashlib
 
 import pytest
 from msgspec.structs import replace
 
-from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
+from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, WatermarkKind
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, RosterId, activation_digest, first_roster
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.votes.hrs import NEVER
@@ -13,7 +13,6 @@ from cmkms.replica.membership.activation_rules import Blocked, Wait, next_step
 from tests.unit.core.guard.world import CHAIN, KEY_HASH, NOW, hrs, precommit
 
 NAMES = ("node-0", "node-1", "node-2")
-NEVER_SIGNED = InitialWatermark(WatermarkKind.NEVER_SIGNED, NEVER, None, 0)
 HIGH = InitialWatermark(WatermarkKind.STATE, hrs(50, 0, 3), precommit(50), NOW)
 
 
@@ -46,12 +45,8 @@ def armed(name, roster_id=ROSTER):
     return ObservedGuard(name, identity(name), claim)
 
 
-def with_claim(seen, **changes):
-    return replace(seen, claim=replace(seen.claim, **changes))
-
-
-def anew(seen):
-    return with_claim(seen, nonce=b"another nonce...")
+def with_new_file(guard):
+    return replace(guard, claim=replace(guard.claim, nonce=b"another nonce..."))
 
 
 def step(mine, *others, known=()):
@@ -77,14 +72,14 @@ class TestWhatCannotBeFinished:
 
     def test_a_replica_that_returned_with_another_file(self):
         for known in ((), MEMBERS):
-            said = stuck(step(bound("node-0"), bound("node-1"), anew(unbound("node-2")), known=known))
-            assert f"Stop node-0 and node-1, run there: {self.restart}" in said
+            text = stuck(step(bound("node-0"), bound("node-1"), with_new_file(unbound("node-2")), known=known))
+            assert f"Stop node-0 and node-1, run there: {self.restart}" in text
 
     def test_two_that_are_bound_to_different_activations(self):
         elsewhere = bound("node-1", roster_id=RosterId(1, bytes(32)))
-        said = stuck(step(bound("node-0"), elsewhere, unbound("node-2")))
-        assert "node-1 activates member list 1:00000000" in said
-        assert self.restart in said
+        text = stuck(step(bound("node-0"), elsewhere, unbound("node-2")))
+        assert "node-1 activates member list 1:00000000" in text
+        assert self.restart in text
 
     def test_two_that_are_bound_to_begin_at_different_points(self):
         assert self.restart in stuck(
@@ -93,20 +88,22 @@ class TestWhatCannotBeFinished:
 
     def test_no_restart_is_advised_while_a_missing_guard_may_be_armed(self):
         """An armed one would let this guard arm; to set its file aside would lose a member permanently."""
-        done = step(bound("node-0"), anew(unbound("node-1")), known=MEMBERS)
+        done = step(bound("node-0"), with_new_file(unbound("node-1")), known=MEMBERS)
         assert "waiting for node-2" in waiting(done)
         assert "waiting for node-0" in waiting(step(unbound("node-2", HIGH), bound("node-1")))
 
-    @pytest.mark.parametrize("mine", [anew(unbound("node-0")), bound("node-0", roster_id=RosterId(1, bytes(32)))])
+    @pytest.mark.parametrize(
+        "mine", [with_new_file(unbound("node-0")), bound("node-0", roster_id=RosterId(1, bytes(32)))]
+    )
     def test_a_guard_that_an_armed_roster_does_not_name_is_lost(self, mine):
-        said = stuck(step(mine, armed("node-1"), armed("node-2")))
-        assert said.startswith("node-1 and node-2 are activated already (member list")
-        assert "the guard of node-0 is new" in said
-        assert "the others sign without it" in said
+        text = stuck(step(mine, armed("node-1"), armed("node-2")))
+        assert text.startswith("node-1 and node-2 are activated already (member list")
+        assert "the guard of node-0 is new" in text
+        assert "the others sign without it" in text
 
 
 class TestWhoCannotBeMembersTogether:
     def test_the_same_identity_is_a_copied_home(self):
         copied = replace(unbound("node-2"), identity=identity("node-1"))
-        said = stuck(step(unbound("node-0"), unbound("node-1"), copied))
-        assert said.startswith("node-1 and node-2 have the same identity")
+        text = stuck(step(unbound("node-0"), unbound("node-1"), copied))
+        assert text.startswith("node-1 and node-2 have the same identity")
