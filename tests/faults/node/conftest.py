@@ -7,7 +7,8 @@ import pytest
 
 from judge.node import SimulatedNode
 from judge.oracle import Oracle
-from tests.faults.node.process import CHAIN, KEY, SECRET, SEED, Replica
+from tests.faults.node.process import CHAIN, KEY, OTHER, SECRET, SEED, Replica
+from tests.unit.nodes.peers import Listener
 
 ENCODINGS = (
     hexlify,
@@ -40,3 +41,20 @@ def replica(tmp_path, node):
     reported = replica.log_file.read_bytes() if replica.log_file.exists() else b""
     # After every test, even at debug level.
     assert not [form for form in (SECRET.encode(), SEED, *(encode(SEED) for encode in ENCODINGS)) if form in reported]
+
+
+@pytest.fixture
+def listener(replica):
+    """The replica dials this listener instead of the node."""
+    with Listener() as listener:
+        replica.chains = {CHAIN: [str(listener.where)]}
+        replica.configure()
+        yield listener
+
+
+@pytest.fixture
+async def other(oracle):
+    """A node of another chain, with the same key."""
+    async with SimulatedNode("tcp://127.0.0.1:0", OTHER, witness=oracle) as other:
+        other.knows(KEY.pub_key)
+        yield other

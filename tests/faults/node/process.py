@@ -7,15 +7,23 @@ import json
 import signal
 import time
 import urllib.request
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from subprocess import PIPE
 
+from typer.testing import CliRunner
+
+from cmkms.cli import app
 from cmkms.core.files import make_private_dir
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import write_key_file
 from cmkms.keys.identity import create_identity
 from judge import signer_process
-from judge.signer_process import CMKMS, RunningProgram
+from judge.chain import block_id
+from judge.errors import RemoteSignerError
+from judge.signer_process import CMKMS, RunningProgram, run_cmkms
+from judge.values import MessageType, Time, Vote
 from tests.patience import within
 
 SEED = bytes(range(100, 132))
@@ -23,11 +31,22 @@ SEED = bytes(range(100, 132))
 SECRET = "a-s3cret-of-a-store"
 """The passphrase for every store and key file."""
 KEY = Ed25519Key(SEED)
-CHAIN = "testnet-1"
+CHAIN, OTHER = "testnet-1", "other-1"
 
 UP = "cmkms is up"
 PATIENCE = within(10.0)
 """The time limit for a process (s)."""
+
+
+def vote(height, kind=MessageType.PREVOTE):
+    return Vote(kind, height, 0, block_id(height, 0), Time(1_700_000_000), bytes(20))
+
+
+async def signs(node, asked):
+    try:
+        return bool((await node.sign_vote(asked)).reply.vote.signature)
+    except RemoteSignerError:
+        return False
 
 
 @dataclass(slots=True)
@@ -83,38 +102,26 @@ class Replica:
 
     def spawn(self, *flags, never_signed=False):
         """Start a process without waiting for it."""
-        said = [part for chain in self.chains if never_signed for part in ("--never-signed", chain)]
+        statements = [part for chain in self.chains if never_signed for part in ("--never-signed", chain)]
         self._read_from = self.log_file.stat().st_size if self.log_file.exists() else 0
-        arguments = ("start", "--home", str(self.home), *said, *flags)
+        arguments = ("start", "--home", str(self.home), *statements, *flags)
         with self.log_file.open("ab") as log:
             self.process = signer_process.launch(CMKMS, arguments, log, log, self.environment)
 
     async def start(self, *flags, never_signed=False):
-        """Start a process, and wait until it logs that it is up. Returns the duration in seconds."""
-        before = time.monotonic()
+        """Start a process, and wait until it logs that it is up."""
         self.spawn(*flags, never_signed=never_signed)
         await self.logged(UP)
-        return time.monotonic() - before
-
-    @property
-    def running(self):
-        if self.process is None:
-            raise RuntimeError("no process was started")
-        return self.process
-
-    @property
-    def pid(self):
-        return self.running.pid
 
     async def ended(self, seconds=PATIENCE):
         """Wait for the process to end; returns its exit code. Raises TimeoutError."""
         async with asyncio.timeout(seconds):
-            while (code := self.running.poll()) is None:  # noqa: ASYNC110 - a process sets no event
+            while (code := self.process.poll()) is None:  # noqa: ASYNC110 - a process sets no event
                 await asyncio.sleep(0.005)
         return code
 
     async def stop(self, number=signal.SIGTERM):
-        self.running.send_signal(number)
+        self.process.send_signal(number)
         return await self.ended()
 
     def close(self):
@@ -123,7 +130,31 @@ class Replica:
             self.process.kill()
             self.process.wait()
 
-    # ----------------------------------------------------------------------------------------------- what it tells
+    # --------------------------------------------------------------------------------------------------------- commands
+
+    async def cmkms(self, *words):
+        """Run a command as a process, and return its output. Raises SignerProcessError."""
+        return await asyncio.to_thread(run_cmkms, *words, "--home", str(self.home))
+
+    async def invoke(self, *words):
+        """Run a command in this process, and return its result."""
+        return await asyncio.to_thread(CliRunner().invoke, app, [*words, "--home", str(self.home)])
+
+    @asynccontextmanager
+    async def begin_at_its_prompt(self, *words):
+        """Run `cmkms cluster begin` until it asks its operator, and yield the process."""
+        words = ("cluster", "begin", "--home", str(self.home), *words)
+        command = await asyncio.create_subprocess_exec(*CMKMS, *words, stdin=PIPE, stdout=PIPE, stderr=PIPE)
+        try:
+            async with asyncio.timeout(PATIENCE):
+                await command.stderr.readuntil(b"none start again?")
+                yield command
+        finally:
+            if command.returncode is None:
+                command.kill()
+                await command.wait()
+
+    # --------------------------------------------------------------------------------------------------- log and status
 
     @property
     def log(self):
@@ -136,8 +167,8 @@ class Replica:
         """Wait until the log contains this text. Raises TimeoutError with the log."""
         deadline = time.monotonic() + seconds
         while text not in self.log:
-            if time.monotonic() > deadline or self.running.poll() is not None:
-                raise TimeoutError(f"no {text!r} in the log (exit code {self.running.poll()}):\n{self.log}")
+            if time.monotonic() > deadline or self.process.poll() is not None:
+                raise TimeoutError(f"no {text!r} in the log (exit code {self.process.poll()}):\n{self.log}")
             await asyncio.sleep(0.005)
 
     def events(self, event):
@@ -152,6 +183,9 @@ class Replica:
     async def chain_status(self, chain=CHAIN):
         (found,) = [entry for entry in (await self.status())["chains"] if entry["chain_id"] == chain]
         return found
+
+    async def guard_state(self, chain=CHAIN):
+        return (await self.chain_status(chain))["guard"]["state"]
 
 
 def _get(url):

@@ -4,21 +4,17 @@ import asyncio
 import json
 import os
 from functools import partial
-from subprocess import PIPE
 
 import pytest
 
-from cmkms.core.votes.hrs import HRS, Step
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.signing.pending_votes import canonical
-from judge.chain import block_id
-from judge.errors import RemoteSignerError
-from judge.signer_process import CMKMS, SignerProcessError, run_cmkms
-from judge.values import MessageType, Time, Vote
-from tests.faults.node.process import CHAIN, KEY, PATIENCE
+from judge.signer_process import SignerProcessError
+from judge.values import MessageType
+from tests.faults.node.process import CHAIN, KEY, PATIENCE, signs, vote
 from tests.ports import free_port
 from tests.unit.nodes.test_rpc import node as rpc_of_a_node
-from tests.unit.signing.messages import precommit
+from tests.unit.signing import messages
 
 NEVER_LED = {"height": "0", "round": 0, "step": 0}
 """The state that a node with a remote signer writes for itself, as does every Go CometKMS replica that never led."""
@@ -31,15 +27,20 @@ TMKMS = {
 """Step 2 of tmkms is a precommit, and that of CometBFT is a prevote."""
 
 
-def vote(height, kind=MessageType.PRECOMMIT):
-    return Vote(kind, height, 0, block_id(height, 0), Time(1_700_000_000), bytes(20))
+precommit = partial(vote, kind=MessageType.PRECOMMIT)
 
 
 async def begin(replica, *words):
-    return await asyncio.to_thread(run_cmkms, "cluster", "begin", "--home", str(replica.home), "--yes", *words)
+    return await replica.cmkms("cluster", "begin", "--yes", *words)
 
 
-def lay(path, state):
+def signed_state(folder, height):
+    hrs, sign_bytes = canonical(messages.precommit(height))
+    (folder / "state.json").write_bytes(render_state(SignState(hrs, sign_bytes, KEY.sign(sign_bytes))))
+    return str(folder / "state.json")
+
+
+def write_state(path, state):
     path.write_text(json.dumps(state))
     path.chmod(0o600)
     return str(path)
@@ -57,22 +58,15 @@ async def on_chain(replica):
             await asyncio.sleep(0.05)
 
 
-async def signs(node, asked):
-    try:
-        return bool((await node.sign_vote(asked)).reply.vote.signature)
-    except RemoteSignerError:
-        return False
-
-
 async def test_a_state_at_height_zero_has_no_effect(replica, node):
-    state = lay(replica.key_file(CHAIN).with_name("priv_validator_state.json"), NEVER_LED)
+    state = write_state(replica.key_file(CHAIN).with_name("priv_validator_state.json"), NEVER_LED)
     await replica.start()
     with pytest.raises(SignerProcessError, match="no replica can ask a node"):
         await begin(replica)
     with pytest.raises(SignerProcessError, match="does not show what was signed"):
         await begin(replica, "--from", state)
-    assert (await replica.chain_status())["guard"]["state"] == "unborn"
-    asking = asyncio.create_task(signs(node, vote(1)))
+    assert await replica.guard_state() == "unborn"
+    asking = asyncio.create_task(signs(node, precommit(1)))
     await begin(replica, "--never-signed")
     assert await asking
 
@@ -85,7 +79,7 @@ async def test_no_key_starts_while_its_state_file_is_missing(replica, tmp_path):
     await replica.start()
     with pytest.raises(SignerProcessError, match=r"old-state\.json: no such file"):
         await begin(replica, "--above", "900", "--timeout", "1")
-    lay(state, {"height": "1000", "round": 0, "step": 3})
+    write_state(state, {"height": "1000", "round": 0, "step": 3})
     with pytest.raises(SignerProcessError, match="knows of precommit at 1000/0"):
         await begin(replica, "--above", "900", "--confirm", CHAIN)
     assert "precommit at 1000/0" in await begin(replica, "--confirm", CHAIN)
@@ -93,20 +87,12 @@ async def test_no_key_starts_while_its_state_file_is_missing(replica, tmp_path):
 
 async def test_signatures_of_the_old_signer_during_the_prompt_count(replica, tmp_path):
     """The old signer is often stopped only then."""
-    state = lay(tmp_path / "state.json", {"height": "100", "round": 0, "step": 3})
+    state = write_state(tmp_path / "state.json", {"height": "100", "round": 0, "step": 3})
     await replica.start()
-    words = ("cluster", "begin", "--home", str(replica.home), "--from", state, "--confirm", CHAIN)
-    command = await asyncio.create_subprocess_exec(*CMKMS, *words, stdin=PIPE, stdout=PIPE, stderr=PIPE)
-    try:
-        async with asyncio.timeout(PATIENCE):
-            await command.stderr.readuntil(b"none start again?")
-            lay(tmp_path / "state.json", {"height": "200", "round": 0, "step": 3})
-            said, _ = await command.communicate(b"y\n")
-    finally:
-        if command.returncode is None:
-            command.kill()
-            await command.wait()
-    assert "more was signed since you answered. Signing starts after precommit at 200/0" in said.decode()
+    async with replica.begin_at_its_prompt("--from", state, "--confirm", CHAIN) as command:
+        write_state(tmp_path / "state.json", {"height": "200", "round": 0, "step": 3})
+        output, _ = await command.communicate(b"y\n")
+    assert "more was signed since you answered. Signing starts after precommit at 200/0" in output.decode()
     assert (await replica.chain_status())["guard"]["height"] == 200
 
 
@@ -119,27 +105,28 @@ async def test_no_rpc_answer_starts_a_key(replica, node, sync):
         await on_chain(replica)
         with pytest.raises(SignerProcessError, match="gave up after 1 s"):
             await begin(replica, "--above", "now", "--timeout", "1")
-        assert (await replica.chain_status())["guard"]["state"] == "unborn"
+        assert await replica.guard_state() == "unborn"
 
 
 async def test_a_state_of_tmkms_is_used_exactly(replica, node, tmp_path):
     await replica.start()
-    asking = asyncio.create_task(signs(node, vote(100)))
-    assert "precommit at 100/0" in await begin(replica, "--from", lay(tmp_path / "testnet-1-consensus.json", TMKMS))
+    asking = asyncio.create_task(signs(node, precommit(100)))
+    assert "precommit at 100/0" in await begin(
+        replica, "--from", write_state(tmp_path / "testnet-1-consensus.json", TMKMS)
+    )
     assert not await asking
     # It is the newest state, because the node waits for that very height.
-    assert await signs(node, vote(101, MessageType.PREVOTE))
+    assert await signs(node, vote(101))
 
 
 async def test_a_chain_that_needs_this_validator_continues_at_its_present_height(replica, node, tmp_path):
     await replica.start()
-    asking = asyncio.create_task(signs(node, vote(101)))
-    state = lay(tmp_path / "testnet-1-consensus.json", TMKMS)
-    assert "begins     after precommit at 100/0" in await begin(
-        replica, "--from", state, "--chain-waits", "--confirm", CHAIN
-    )
+    asking = asyncio.create_task(signs(node, precommit(101)))
+    state = write_state(tmp_path / "testnet-1-consensus.json", TMKMS)
+    output = await begin(replica, "--from", state, "--chain-waits", "--confirm", CHAIN)
+    assert "begins     after precommit at 100/0" in output
     assert await asking
-    assert await signs(node, vote(102))
+    assert await signs(node, precommit(102))
 
 
 @pytest.fixture
@@ -154,30 +141,30 @@ def node_rpc(replica, node):
 @pytest.mark.parametrize("others", [0, 2])
 async def test_a_chain_that_needs_this_validator_is_not_left_waiting(replica, node, tmp_path, node_rpc, others):
     """Otherwise the height that a new signer skips would never be decided."""
-    state = lay(tmp_path / "testnet-1-consensus.json", TMKMS)
+    state = write_state(tmp_path / "testnet-1-consensus.json", TMKMS)
     with node_rpc(validators=(KEY.address, *(f"{number}A" * 20 for number in range(others)))):
         await replica.start()
-        asking = asyncio.create_task(signs(node, vote(101)))
+        asking = asyncio.create_task(signs(node, precommit(101)))
         for words, why in (
             (("--from", state), f"waits for it at height 101, so signing starts there.*--confirm {CHAIN}"),
             (("--above", "now"), "so it would halt.*give --above 100"),
         ):
             with pytest.raises(SignerProcessError, match=why):
                 await begin(replica, *words)
-        assert (await replica.chain_status())["guard"]["state"] == "unborn"
+        assert await replica.guard_state() == "unborn"
         await begin(replica, "--from", state, "--confirm", CHAIN)
         assert await asking
 
 
 async def test_a_vote_that_only_the_old_signer_can_repeat_is_refused(replica, node, tmp_path, node_rpc):
-    state = lay(tmp_path / "testnet-1-consensus.json", TMKMS)
+    state = write_state(tmp_path / "testnet-1-consensus.json", TMKMS)
     with node_rpc(validators=(KEY.address,)):
         await replica.start()
-        asking = asyncio.create_task(signs(node, vote(100)))
+        asking = asyncio.create_task(signs(node, precommit(100)))
         with pytest.raises(SignerProcessError, match="start the old signer until the next block"):
             await begin(replica, "--from", state, "--confirm", CHAIN)
-        assert (await replica.chain_status())["guard"]["state"] == "unborn"
-        lay(tmp_path / "testnet-1-consensus.json", TMKMS | {"step": 1})
+        assert await replica.guard_state() == "unborn"
+        write_state(tmp_path / "testnet-1-consensus.json", TMKMS | {"step": 1})
         await begin(replica, "--from", state)
         assert await asking
 
@@ -185,30 +172,27 @@ async def test_a_vote_that_only_the_old_signer_can_repeat_is_refused(replica, no
 async def test_a_chain_with_enough_other_validators_misses_only_the_first_height(replica, node, tmp_path, node_rpc):
     with node_rpc(validators=(KEY.address, *(f"{number}A" * 20 for number in range(3)))):
         await replica.start()
-        asking = asyncio.create_task(signs(node, vote(101)))
-        await begin(replica, "--from", lay(tmp_path / "testnet-1-consensus.json", TMKMS))
+        asking = asyncio.create_task(signs(node, precommit(101)))
+        await begin(replica, "--from", write_state(tmp_path / "testnet-1-consensus.json", TMKMS))
         assert not await asking
 
 
 async def test_a_key_continues_from_the_state_of_another_signer(replica, node, tmp_path):
     """With the same steps as the first time, the guards would not know those heights, and sign them again."""
     await replica.start(never_signed=True)
-    assert await signs(node, vote(1))
-    sign_bytes = canonical(precommit(50))[1]
-    state = render_state(SignState(HRS(50, 0, Step.PRECOMMIT), sign_bytes, KEY.sign(sign_bytes)))
-    (tmp_path / "state.json").write_bytes(state)
-    assert "continue from there" in await begin(replica, "--from", str(tmp_path / "state.json"))
-    assert not await signs(node, vote(50))
-    assert not await signs(node, vote(51))
-    assert await signs(node, vote(52))
-    state = lay(tmp_path / "tmkms.json", TMKMS)
+    assert await signs(node, precommit(1))
+    assert "continue from there" in await begin(replica, "--from", signed_state(tmp_path, 50))
+    assert not await signs(node, precommit(50))
+    assert not await signs(node, precommit(51))
+    assert await signs(node, precommit(52))
+    state = write_state(tmp_path / "tmkms.json", TMKMS)
     with pytest.raises(SignerProcessError, match="cmkms state import"):
         await begin(replica, "--from", state)
     await replica.stop()
-    run_cmkms("state", "import", "--home", str(replica.home), CHAIN, state)
+    await replica.cmkms("state", "import", CHAIN, state)
     await replica.start()
-    assert not await signs(node, vote(101))
-    assert await signs(node, vote(102))
+    assert not await signs(node, precommit(101))
+    assert await signs(node, precommit(102))
 
 
 async def test_a_state_older_than_the_keys_signatures_is_refused(replica, tmp_path):
@@ -217,17 +201,16 @@ async def test_a_state_older_than_the_keys_signatures_is_refused(replica, tmp_pa
         configure_rpc(replica, rpc)
         await replica.start(never_signed=True)
         await on_chain(replica)
-        sign_bytes = canonical(precommit(50))[1]
-        state = render_state(SignState(HRS(50, 0, Step.PRECOMMIT), sign_bytes, KEY.sign(sign_bytes)))
-        (tmp_path / "state.json").write_bytes(state)
         with pytest.raises(SignerProcessError, match="this state is too old"):
-            await begin(replica, "--from", str(tmp_path / "state.json"))
+            await begin(replica, "--from", signed_state(tmp_path, 50))
 
 
 async def test_homes_that_were_made_again_do_not_start_at_the_old_state(replica, node, oracle):
-    lay(replica.key_file(CHAIN).with_name("priv_validator_state.json"), {"height": "100", "round": 0, "step": 3})
+    write_state(
+        replica.key_file(CHAIN).with_name("priv_validator_state.json"), {"height": "100", "round": 0, "step": 3}
+    )
     await replica.start()
-    asking = asyncio.create_task(signs(node, vote(300)))
+    asking = asyncio.create_task(signs(node, precommit(300)))
     with pytest.raises(SignerProcessError, match="199 heights further"):
         await begin(replica)
     with pytest.raises(SignerProcessError, match="2701 blocks would stay unsigned"):
@@ -235,7 +218,7 @@ async def test_homes_that_were_made_again_do_not_start_at_the_old_state(replica,
     # The node has waited for a while, on a busy machine for a long time.
     assert "height 320" in await begin(replica, "--above", "now", "--confirm", CHAIN)
     assert not await asking
-    assert not await signs(node, vote(320))
-    assert await signs(node, vote(321))
+    assert not await signs(node, precommit(320))
+    assert await signs(node, precommit(321))
     assert "is active already" in await begin(replica, "--above", "now")
     assert oracle.violations == []

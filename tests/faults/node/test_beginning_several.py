@@ -3,18 +3,14 @@
 import asyncio
 import re
 from contextlib import AsyncExitStack
-from subprocess import PIPE
 
 import pytest
-from typer.testing import CliRunner
 
-from cmkms.cli import app
 from cmkms.config.home import Home
 from cmkms.replica.control.client import control
 from judge.node import SimulatedNode
-from judge.signer_process import CMKMS
-from tests.faults.node.process import KEY, PATIENCE, Replica
-from tests.faults.node.test_beginning import signs, vote
+from tests.faults.node.process import KEY, Replica, signs
+from tests.faults.node.test_beginning import precommit
 
 CHAINS = ("alpha-1", "beta-1", "gamma-1")
 
@@ -37,7 +33,7 @@ async def asking(nodes):
     def ask(chain, height):
         if chain in tasks:
             tasks[chain].cancel()
-        tasks[chain] = asyncio.create_task(signs(nodes[chain], vote(height)))
+        tasks[chain] = asyncio.create_task(signs(nodes[chain], precommit(height)))
         return tasks[chain]
 
     yield ask
@@ -55,8 +51,7 @@ def replica(tmp_path, nodes):
 
 
 async def begin(replica, *words):
-    words = ["cluster", "begin", "--home", str(replica.home), *words]
-    return await asyncio.to_thread(CliRunner().invoke, app, words)
+    return await replica.invoke("cluster", "begin", *words)
 
 
 async def known(replica, chain):
@@ -89,21 +84,13 @@ async def test_doubtful_or_mistyped_chains_are_skipped_and_the_others_start(repl
 async def test_what_a_chain_shows_during_the_prompt_counts_for_that_chain(replica, asking):
     await replica.start()
     served = [asking(chain, 1) for chain in CHAINS]
-    words = ("cluster", "begin", "--home", str(replica.home), "--never-signed")
-    command = await asyncio.create_subprocess_exec(*CMKMS, *words, stdin=PIPE, stdout=PIPE, stderr=PIPE)
-    try:
-        async with asyncio.timeout(PATIENCE):
-            await command.stderr.readuntil(b"none start again?")
-            asking("gamma-1", 400)
-            while (await known(replica, "gamma-1"))["asked"] != 400:  # noqa: ASYNC110 - a process sets no event
-                await asyncio.sleep(0.05)
-            said, why = await command.communicate(b"y\n")
-    finally:
-        if command.returncode is None:
-            command.kill()
-            await command.wait()
+    async with replica.begin_at_its_prompt("--never-signed") as command:
+        asking("gamma-1", 400)
+        while (await known(replica, "gamma-1"))["asked"] != 400:  # noqa: ASYNC110 - a process sets no event
+            await asyncio.sleep(0.05)
+        output, why = await command.communicate(b"y\n")
     assert command.returncode == 1
-    assert "can sign for alpha-1, beta-1" in said.decode()
+    assert "can sign for alpha-1, beta-1" in output.decode()
     assert re.search("gamma-1: the chain is ahead of .*, since you answered", why.decode())
     assert await asyncio.gather(*served[:2]) == [True, True]
     assert (await states(replica))["gamma-1"] == "unborn"

@@ -4,8 +4,7 @@ import os
 
 import pytest
 
-from judge.chain import block_id
-from judge.values import MessageType, Time, Vote
+from tests.faults.node.process import signs, vote
 
 PLANTED = """
 import asyncio, json
@@ -39,11 +38,10 @@ async def test_an_error_of_ours_in_a_callback_ends_the_process(replica, node, tm
     assert await replica.ended() == 1
     [line] = replica.events("a bug ends this process; please report it")
     assert (line["level"], "TypeError" in line["exception"]) == ("critical", True)
-    assert [said for said in replica.log.splitlines() if not said.startswith("{")] == []
+    assert [text for text in replica.log.splitlines() if not text.startswith("{")] == []
     replica.environment.clear()
     replica.spawn()
-    vote = Vote(MessageType.PREVOTE, 1, 0, block_id(1, 0), Time(1_700_000_000), bytes(20))
-    assert (await node.sign_vote(vote)).reply.vote.signature
+    assert await signs(node, vote(1))
 
 
 @pytest.mark.slow
@@ -51,6 +49,5 @@ async def test_an_error_of_a_library_in_a_callback_is_logged_and_signing_continu
     plant(replica, tmp_path, "json.loads, ''")
     await replica.start(never_signed=True)
     await replica.logged("an error in a library")
-    vote = Vote(MessageType.PREVOTE, 1, 0, block_id(1, 0), Time(1_700_000_000), bytes(20))
-    assert (await node.sign_vote(vote)).reply.vote.signature
-    assert [said for said in replica.log.splitlines() if not said.startswith("{")] == []
+    assert await signs(node, vote(1))
+    assert [text for text in replica.log.splitlines() if not text.startswith("{")] == []

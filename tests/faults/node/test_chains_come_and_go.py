@@ -9,47 +9,39 @@ import pytest
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import write_key_file
 from cmkms.replica.control.client import control
-from judge.chain import block_id
-from judge.node import SimulatedNode
-from judge.signer_process import SignerProcessError, run_cmkms
-from judge.values import MessageType, Time, Vote
-from tests.faults.node.process import CHAIN, KEY, PATIENCE
-
-OTHER = "other-1"
-
-
-def vote(height, kind=MessageType.PREVOTE):
-    return Vote(kind, height, 0, block_id(height, 0), Time(1_700_000_000), bytes(20))
+from judge.signer_process import SignerProcessError
+from judge.values import MessageType
+from tests.faults.node.process import CHAIN, OTHER, PATIENCE, signs, vote
 
 
 def notes(replica):
     """The notes in memory that its process has open, one for each guard."""
-    opened = (path.resolve() for path in Path(f"/proc/{replica.pid}/fd").iterdir())
+    opened = (path.resolve() for path in Path(f"/proc/{replica.process.pid}/fd").iterdir())
     return sorted(path.name for path in opened if path.parent == Path("/dev/shm"))  # noqa: S108
 
 
-async def cmkms(replica, *words):
-    return await asyncio.to_thread(run_cmkms, *words, "--home", str(replica.home))
+async def begin_and_sign(replica, other, height):
+    """The node asks first, because the command would wait ten seconds for a request."""
+    asking = asyncio.create_task(signs(other, vote(height)))
+    await replica.cmkms("cluster", "begin", OTHER, "--never-signed", "--yes", "--confirm", OTHER)
+    assert await asking
 
 
-async def test_a_chain_that_is_removed_and_added_continues_at_its_height(replica, node, oracle):
+async def test_a_chain_that_is_removed_and_added_continues_at_its_height(replica, node, other):
     await replica.start(never_signed=True)
-    async with SimulatedNode("tcp://127.0.0.1:0", OTHER, witness=oracle) as other:
-        other.knows(KEY.pub_key)
-        key = str(replica.key_file(CHAIN))
-        await cmkms(replica, "chain", "add", OTHER, "--validator-addr", other.address, "--key", key)
-        await cmkms(replica, "cluster", "begin", OTHER, "--never-signed", "--yes", "--confirm", OTHER)
-        assert (await other.sign_vote(vote(7))).reply.vote.signature
-        assert (await node.sign_vote(vote(1))).reply.vote.signature
-        assert "can sign" in await cmkms(replica, "chain", "list")
-        both = notes(replica)
-        await cmkms(replica, "chain", "remove", OTHER, "--yes")
-        assert (len(both), len(notes(replica))) == (2, 1)
-        assert OTHER not in await cmkms(replica, "chain", "list")
-        await cmkms(replica, "chain", "add", OTHER, "--validator-addr", other.address)
-        assert notes(replica) == both
-        assert (await other.sign_vote(vote(7, MessageType.PRECOMMIT))).reply.vote.signature
-    assert (await node.sign_vote(vote(1, MessageType.PRECOMMIT))).reply.vote.signature
+    key = str(replica.key_file(CHAIN))
+    await replica.cmkms("chain", "add", OTHER, "--validator-addr", other.address, "--key", key)
+    await begin_and_sign(replica, other, 7)
+    assert await signs(node, vote(1))
+    assert "can sign" in await replica.cmkms("chain", "list")
+    both = notes(replica)
+    await replica.cmkms("chain", "remove", OTHER, "--yes")
+    assert (len(both), len(notes(replica))) == (2, 1)
+    assert OTHER not in await replica.cmkms("chain", "list")
+    await replica.cmkms("chain", "add", OTHER, "--validator-addr", other.address)
+    assert notes(replica) == both
+    assert await signs(other, vote(7, MessageType.PRECOMMIT))
+    assert await signs(node, vote(1, MessageType.PRECOMMIT))
 
 
 async def test_a_mistake_in_one_chain_stops_no_other(replica, node):
@@ -57,24 +49,20 @@ async def test_a_mistake_in_one_chain_stops_no_other(replica, node):
     good = config.read_text()
     config.write_text(f'{good}\n[[chain]]\nid = "{OTHER}"\nvalidatr_addr = "tcp://127.0.0.1:1"\n')
     await replica.start(never_signed=True)
-    assert (await node.sign_vote(vote(1))).reply.vote.signature
-    assert "validatr_addr" in await cmkms(replica, "chain", "list")
+    assert await signs(node, vote(1))
+    assert "validatr_addr" in await replica.cmkms("chain", "list")
     key = ("--key", str(replica.key_file(CHAIN)))
-    await cmkms(replica, "chain", "add", "third-1", "--validator-addr", "tcp://127.0.0.1:1", *key)
-    assert "third-1  " in await cmkms(replica, "chain", "list")
+    await replica.cmkms("chain", "add", "third-1", "--validator-addr", "tcp://127.0.0.1:1", *key)
+    assert "third-1  " in await replica.cmkms("chain", "list")
     before = config.read_text()
     with pytest.raises(SignerProcessError, match=r'two .* tables have the chain "third-1"'):
-        await cmkms(replica, "chain", "add", "third-1", "--validator-addr", "tcp://127.0.0.1:2", *key)
+        await replica.cmkms("chain", "add", "third-1", "--validator-addr", "tcp://127.0.0.1:2", *key)
     with pytest.raises(SignerProcessError, match="share the validator"):
-        await cmkms(replica, "chain", "add", "fourth-1", "--validator-addr", "tcp://127.0.0.1:1", "--generate-key")
+        await replica.cmkms("chain", "add", "fourth-1", "--validator-addr", "tcp://127.0.0.1:1", "--generate-key")
     assert (config.read_text(), (replica.home / "priv/fourth-1").exists()) == (before, False)
     config.write_text(good)
-
-    async def is_gone():
-        return OTHER not in await cmkms(replica, "chain", "list")
-
     async with asyncio.timeout(30):
-        while not await is_gone():  # noqa: ASYNC110 - a process sets no event
+        while OTHER in await replica.cmkms("chain", "list"):  # noqa: ASYNC110 - a process sets no event
             await asyncio.sleep(0.2)
 
 
@@ -95,64 +83,59 @@ REFUSED = {
 """Changes of config.toml after which a chain could not be signed."""
 
 
-async def test_no_change_of_config_toml_stops_a_chain_that_is_signed(replica, node, oracle):
-    async with SimulatedNode("tcp://127.0.0.1:0", OTHER, witness=oracle) as other:
-        other.knows(KEY.pub_key)
-        replica.add_chain(OTHER, other.address)
-        # An editor or a configuration tool may have made a link.
-        config, written = replica.home / "config.toml", replica.folder / "written.toml"
-        config.rename(written)
-        config.symlink_to(written)
-        written.chmod(0o600)
-        good = written.read_text()
-        write_key_file(replica.home / "priv/another.json", Ed25519Key(bytes(32)))
-        await replica.start(never_signed=True)
+async def test_no_change_of_config_toml_stops_a_chain_that_is_signed(replica, node, other):
+    replica.add_chain(OTHER, other.address)
+    # An editor or a configuration tool may have made a link.
+    config, written = replica.home / "config.toml", replica.folder / "written.toml"
+    config.rename(written)
+    config.symlink_to(written)
+    written.chmod(0o600)
+    good = written.read_text()
+    write_key_file(replica.home / "priv/another.json", Ed25519Key(bytes(32)))
+    await replica.start(never_signed=True)
 
-        async def troubles(*, expected):
-            control(replica.home / "data/@control", {"do": "load"})
-            async with asyncio.timeout(PATIENCE):
-                while True:
-                    found = json.loads(await cmkms(replica, "status", "-o", "json"))["troubles"]
-                    if bool(found) == expected:
-                        return " ".join(found)
-                    await asyncio.sleep(0.1)
+    async def troubles(*, expected):
+        control(replica.home / "data/@control", {"do": "load"})
+        async with asyncio.timeout(PATIENCE):
+            while True:
+                found = json.loads(await replica.cmkms("status", "-o", "json"))["troubles"]
+                if bool(found) == expected:
+                    return " ".join(found)
+                await asyncio.sleep(0.1)
 
-        for height, (what, change) in enumerate(REFUSED.items(), 1):
-            written.write_text(change(good, other.address))
-            assert await troubles(expected=True), what
-            for one in (node, other):
-                signed = await asyncio.wait_for(one.sign_vote(vote(height)), PATIENCE)
-                assert signed.reply.vote.signature, what
-            written.write_text(good)
-            await troubles(expected=False)
-        written.write_text(REFUSED["cut off before a chain"](good, ""))
-        assert f"cmkms chain remove {OTHER}" in await troubles(expected=True)
-        await cmkms(replica, "chain", "remove", OTHER, "--yes")
-        assert OTHER not in await cmkms(replica, "chain", "list")
-        key = str(replica.key_file(CHAIN))
-        await cmkms(replica, "chain", "add", OTHER, "--validator-addr", other.address, "--key", key)
-        assert (await other.sign_vote(vote(height + 1))).reply.vote.signature
-        assert config.is_symlink()
+    for height, (what, change) in enumerate(REFUSED.items(), 1):
+        written.write_text(change(good, other.address))
+        assert await troubles(expected=True), what
+        for one in (node, other):
+            signed = await asyncio.wait_for(one.sign_vote(vote(height)), PATIENCE)
+            assert signed.reply.vote.signature, what
+        written.write_text(good)
+        await troubles(expected=False)
+    written.write_text(REFUSED["cut off before a chain"](good, ""))
+    assert f"cmkms chain remove {OTHER}" in await troubles(expected=True)
+    await replica.cmkms("chain", "remove", OTHER, "--yes")
+    assert OTHER not in await replica.cmkms("chain", "list")
+    key = str(replica.key_file(CHAIN))
+    await replica.cmkms("chain", "add", OTHER, "--validator-addr", other.address, "--key", key)
+    assert await signs(other, vote(height + 1))
+    assert config.is_symlink()
 
 
-async def test_a_refused_chain_is_tried_again_automatically(replica, node, oracle):
-    async with SimulatedNode("tcp://127.0.0.1:0", OTHER, witness=oracle) as other:
-        other.knows(KEY.pub_key)
-        replica.add_chain(OTHER, other.address)
-        key, away = replica.key_file(OTHER), replica.folder / "away"
-        key.rename(away)
-        await replica.start(never_signed=True)
-        assert "no such file" in await cmkms(replica, "chain", "list")
-        away.rename(key)
-        await replica.logged("config.toml has changed", PATIENCE)
-        await cmkms(replica, "cluster", "begin", OTHER, "--never-signed", "--yes", "--confirm", OTHER)
-        assert (await other.sign_vote(vote(1))).reply.vote.signature
+async def test_a_refused_chain_is_tried_again_automatically(replica, node, other):
+    replica.add_chain(OTHER, other.address)
+    key, away = replica.key_file(OTHER), replica.folder / "away"
+    key.rename(away)
+    await replica.start(never_signed=True)
+    assert "no such file" in await replica.cmkms("chain", "list")
+    away.rename(key)
+    await replica.logged("config.toml has changed", PATIENCE)
+    await begin_and_sign(replica, other, 1)
 
 
 async def test_a_new_peer_list_loses_no_key_whose_store_is_offline(replica, node):
     await replica.start(never_signed=True)
-    assert (await node.sign_vote(vote(1))).reply.vote.signature
+    assert await signs(node, vote(1))
     replica.key_file(CHAIN).unlink()
     control(replica.home / "data/@control", {"do": "list replicas", "lines": ["node-0=127.0.0.1:9431"]})
     await replica.logged("this replica is loading the new peer list")
-    assert (await node.sign_vote(vote(2))).reply.vote.signature
+    assert await signs(node, vote(2))

@@ -3,17 +3,12 @@
 import asyncio
 import re
 from contextlib import closing
-from dataclasses import replace
 
 import pytest
 
-from judge.chain import block_id
 from judge.signer_process import run_cmkms
-from judge.values import MessageType, Time, Vote
-from tests.faults.node.process import CHAIN, SECRET
+from tests.faults.node.process import CHAIN, SECRET, signs, vote
 from tests.keystores import SOFTHSM, OpenBao, make_token
-
-VOTE = Vote(MessageType.PREVOTE, 10, 0, block_id(10, 0), Time(1_700_000_000), bytes(20))
 
 
 @pytest.fixture
@@ -22,10 +17,6 @@ def vault():
         vault.allow({"secret/data/validator": ["create", "read"]})
         vault.add_role("cmkms", SECRET)
         yield vault
-
-
-def at(height):
-    return replace(VOTE, height=height, block_id=block_id(height, 0))
 
 
 def move(replica, to, tables, **environment):
@@ -49,15 +40,15 @@ async def test_while_a_store_is_offline_at_the_start_only_votes_wait(replica, no
     await replica.start(never_signed=True)
     # After it has its key, it needs no store.
     vault.seal()
-    assert (await node.sign_vote(at(1))).reply.vote.signature
+    assert await signs(node, vote(1))
     await replica.stop()
 
     await replica.start()
     assert "does not serve now (status 503)" in (await replica.chain_status())["key_notice"]
-    held = asyncio.create_task(node.sign_vote(at(2)))
+    held = asyncio.create_task(signs(node, vote(2)))
     await replica.logged("nothing is signed here for now")
     vault.unseal()
-    assert (await held).reply.vote.signature
+    assert await held
     assert not (await replica.chain_status())["key_notice"]
 
 
@@ -80,7 +71,7 @@ async def test_a_fallback_key_signs_and_is_reported(replica, node, vault):
 
     vault.seal()
     await replica.start()
-    assert (await node.sign_vote(at(1))).reply.vote.signature
+    assert await signs(node, vote(1))
     assert "FALL-BACK" in (await replica.chain_status(CHAIN))["key_notice"]
 
 
@@ -90,11 +81,11 @@ async def test_while_a_device_fails_votes_wait(replica, node):
     move(replica, "pkcs11:validator", table, **replica.environment)
     assert not list(replica.home.rglob("priv_validator_key.json"))
     await replica.start(never_signed=True)
-    assert (await node.sign_vote(at(1))).reply.vote.signature
+    assert await signs(node, vote(1))
 
     tokens = replica.folder / "tokens"
     tokens.rename(replica.folder / "unplugged")
-    held = asyncio.create_task(node.sign_vote(at(2)))
+    held = asyncio.create_task(signs(node, vote(2)))
     await replica.logged("nothing is signed here for now")
     (replica.folder / "unplugged").rename(tokens)
-    assert (await held).reply.vote.signature
+    assert await held

@@ -9,13 +9,9 @@ from pathlib import Path
 import pytest
 
 from cmkms.replica.doctor.home import untrusted_file_system
-from judge.chain import block_id
-from judge.node import SimulatedNode
-from judge.values import MessageType, Time, Vote
 from judge.wire import PingReply, PingRequest, PubKeyReply, PubKeyRequest, SignVoteRequest
-from tests.faults.node.process import CHAIN, KEY, Replica
+from tests.faults.node.process import CHAIN, KEY, OTHER, Replica, signs, vote
 from tests.patience import within
-from tests.unit.nodes.peers import Listener
 
 OPERATOR_ERROR = 2
 """The exit code for errors that the operator must fix."""
@@ -24,25 +20,21 @@ MAY_PASS = 1
 MEMORY = Path("/dev/shm")  # noqa: S108 - what a test here is about
 NEEDLESS = ("judge", "demo", "httpx", "tests")
 """Modules that no replica loads: the judge, the demo, the tests, and their libraries."""
-VOTE = Vote(MessageType.PREVOTE, 1, 0, block_id(1, 0), Time(1_700_000_000), bytes(20))
 
 
 class TestUnborn:
     """Without a state file or a statement, votes wait, and the reason is reported."""
 
-    async def test_the_public_key_and_pings_are_answered_and_a_vote_waits(self, replica):
-        with Listener() as listener:
-            replica.chains = {CHAIN: [str(listener.where)]}
-            replica.configure()
-            await replica.start()
-            peer = await listener.meet()
-            await peer.ask(PingRequest())
-            assert await peer.answer() == PingReply()
-            await peer.ask(PubKeyRequest(CHAIN))
-            assert isinstance(reply := await peer.answer(), PubKeyReply)
-            assert reply.pub_key == KEY.pub_key
-            await peer.ask(SignVoteRequest(CHAIN, VOTE))
-            assert not await peer.has_answer(3.5)
+    async def test_the_public_key_and_pings_are_answered_and_a_vote_waits(self, replica, listener):
+        await replica.start()
+        peer = await listener.meet()
+        await peer.ask(PingRequest())
+        assert await peer.answer() == PingReply()
+        await peer.ask(PubKeyRequest(CHAIN))
+        assert isinstance(reply := await peer.answer(), PubKeyReply)
+        assert reply.pub_key == KEY.pub_key
+        await peer.ask(SignVoteRequest(CHAIN, vote(1)))
+        assert not await peer.has_answer(3.5)
 
     async def test_log_and_status_name_what_is_missing(self, replica):
         await replica.start()
@@ -57,19 +49,14 @@ class TestUnborn:
 class TestSeveralChains:
     """A broken chain does not stop another one."""
 
-    @pytest.fixture
-    async def other(self):
-        async with SimulatedNode("tcp://127.0.0.1:0", "testnet-2") as other:
-            yield other
-
     async def test_the_others_are_served(self, replica, node, other):
-        replica.add_chain("testnet-2", other.address)
-        replica.key_file("testnet-2").unlink()
+        replica.add_chain(OTHER, other.address)
+        replica.key_file(OTHER).unlink()
         await replica.start(never_signed=True)
-        assert (await node.sign_vote(VOTE)).reply.vote.signature
+        assert await signs(node, vote(1))
         (line,) = replica.events("nothing is signed for this chain here")
-        assert line["chain"] == "testnet-2"
-        assert str(replica.key_file("testnet-2").parent) in line["reason"]
+        assert line["chain"] == OTHER
+        assert str(replica.key_file(OTHER).parent) in line["reason"]
 
     @pytest.mark.slow
     async def test_if_all_chains_are_refused_the_start_fails(self, replica):
@@ -85,12 +72,12 @@ class TestRefusedToStart:
     async def test_a_second_process_on_the_same_home(self, replica, node):
         await replica.start(never_signed=True)
         second = Replica(replica.folder, replica.chains)
-        first_pid = replica.pid
+        first_pid = replica.process.pid
         second.spawn()
         assert await second.ended() == MAY_PASS
         assert f"process {first_pid}" in second.log
         assert "Stop it first" in second.log
-        assert (await node.sign_vote(VOTE)).reply.vote.signature
+        assert await signs(node, vote(1))
 
     @pytest.mark.slow
     async def test_a_file_system_that_forgets(self, replica):
@@ -123,7 +110,7 @@ class TestService:
         with socket.create_server(("127.0.0.1", 0)) as taken:
             address = f"127.0.0.1:{taken.getsockname()[1]}"
             await replica.start("--http-addr", address, never_signed=True)
-            assert (await node.sign_vote(VOTE)).reply.vote.signature
+            assert await signs(node, vote(1))
             (trouble,) = replica.events("no status page and no metrics: trying again every few seconds")
         assert address in trouble["reason"]
         assert "Traceback" not in replica.log
@@ -143,14 +130,14 @@ class TestService:
     @pytest.mark.slow
     async def test_it_leaves_no_core_dump(self, replica):
         await replica.start(never_signed=True)
-        limits = Path(f"/proc/{replica.pid}/limits").read_text(encoding="ascii")  # noqa: ASYNC240
+        limits = Path(f"/proc/{replica.process.pid}/limits").read_text(encoding="ascii")  # noqa: ASYNC240
         (core,) = [line.split() for line in limits.splitlines() if line.startswith("Max core file size")]
         assert core[4:6] == ["0", "0"]
 
     @pytest.mark.slow
     async def test_everything_it_makes_is_for_its_owner_only(self, replica, node):
         await replica.start(never_signed=True)
-        await node.sign_vote(VOTE)
+        await node.sign_vote(vote(1))
         await replica.stop()
         made = [path for path in replica.home.rglob("*") if path.name != "config.toml"]
         assert len(made) > 5

@@ -6,37 +6,23 @@ import resource
 
 import pytest
 
-from judge.chain import block_id
-from judge.node import SimulatedNode
-from judge.values import MessageType, Time, Vote
 from judge.wire import SignVoteRequest, VoteReply
-from tests.faults.node.process import CHAIN
-from tests.unit.nodes.peers import Listener
+from tests.faults.node.process import CHAIN, OTHER, vote
 
 HALF_A_GUARD_FILE = 8192
 """A limit on the size of files. The second slot of a guard is above it."""
 
 
-def vote(height):
-    return SignVoteRequest(
-        CHAIN, Vote(MessageType.PREVOTE, height, 0, block_id(height, 0), Time(1_700_000_000), bytes(20))
-    )
-
-
-@pytest.fixture
-def listener():
-    with Listener() as listener:
-        yield listener
+def request(height):
+    return SignVoteRequest(CHAIN, vote(height))
 
 
 @pytest.fixture
 async def peer(replica, listener):
     """A validator whose signer signed height 1, and then could not write any more."""
-    replica.chains = {CHAIN: [str(listener.where)]}
-    replica.configure()
     await replica.start(never_signed=True)
     peer = await listener.meet()
-    await peer.ask(vote(1))
+    await peer.ask(request(1))
     assert isinstance(await peer.answer(), VoteReply)
     await break_disk(replica, peer)
     return peer
@@ -44,8 +30,8 @@ async def peer(replica, listener):
 
 async def break_disk(replica, peer):
     """From now on, one of any two writes of a guard fails. Send requests until one did."""
-    resource.prlimit(replica.pid, resource.RLIMIT_FSIZE, (HALF_A_GUARD_FILE, HALF_A_GUARD_FILE))
-    await peer.ask(vote(2), vote(3))
+    resource.prlimit(replica.process.pid, resource.RLIMIT_FSIZE, (HALF_A_GUARD_FILE, HALF_A_GUARD_FILE))
+    await peer.ask(request(2), request(3))
     await replica.logged("GUARD DISABLED")
 
 
@@ -62,18 +48,16 @@ async def test_a_restart_does_not_clear_it(replica, peer, listener):
     await replica.stop()
     await replica.start()
     again = await listener.meet()
-    await again.ask(vote(3), vote(4))
+    await again.ask(request(3), request(4))
     assert not await again.has_answer(1.0)
-    assert (await replica.chain_status())["guard"]["state"] == "fused"
+    assert await replica.guard_state() == "fused"
     assert "cmkms guard replace" in replica.log
 
 
 @pytest.mark.slow
-async def test_the_other_chains_of_the_disk_are_not_signed_for_either(replica, listener):
-    async with SimulatedNode("tcp://127.0.0.1:0", "testnet-2") as other:
-        replica.chains = {CHAIN: [str(listener.where)]}
-        replica.add_chain("testnet-2", other.address)
-        await replica.start(never_signed=True)
-        peer = await listener.meet()
-        await break_disk(replica, peer)
-        assert (await replica.chain_status("testnet-2"))["guard"]["state"] == "fused"
+async def test_the_other_chains_of_the_disk_are_not_signed_for_either(replica, listener, other):
+    replica.add_chain(OTHER, other.address)
+    await replica.start(never_signed=True)
+    peer = await listener.meet()
+    await break_disk(replica, peer)
+    assert await replica.guard_state(OTHER) == "fused"
