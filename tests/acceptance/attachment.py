@@ -37,8 +37,8 @@ CLUSTER_UP_SECONDS = 60.0
 SOME_TIME = Time(1_600_000_000, 123_456_789)
 
 _POLL_SECONDS = 0.02
-TOLD_SECONDS = within(1.0)
-"""Within which a replica's status tells that it serves a node, or does no more."""
+_STATUS_SECONDS = within(1.0)
+"""Within which a replica's status shows whether it serves a node."""
 
 
 @dataclass
@@ -54,12 +54,6 @@ class Attachment:
     @property
     def node(self):
         return self.nodes[0]
-
-    @property
-    def signer(self):
-        """The replica that is alone."""
-        (member,) = self.cluster.members
-        return self.cluster.replica(member)
 
     async def next_height(self):
         """A height above everything that any test has asked this signer for; ten of its own for each.
@@ -97,7 +91,7 @@ class Attachment:
             await self.node.pub_key()
             assert self.node.endpoint.accepted > before
             with suppress(TimeoutError):
-                await self._until(partial(self._served_by_another_than, serving), TOLD_SECONDS)
+                await self._until(partial(self._served_by_another_than, serving), _STATUS_SECONDS)
         raise AssertionError(f"no wanted replica came to serve the node\n{self.cluster.logs()}")
 
     def _served_by_another_than(self, member):
@@ -125,7 +119,7 @@ class Attachment:
 
 
 @asynccontextmanager
-async def attached(directory, *addresses, replicas=1, peer_proxies=False):
+async def attached(directory, *addresses, replicas=1):
     """Start nodes and cmkms, hand over once every node is served, end both, and ask the oracle."""
     oracle = Oracle([CHAIN])
     async with AsyncExitStack() as stack:
@@ -133,9 +127,7 @@ async def attached(directory, *addresses, replicas=1, peer_proxies=False):
             await stack.enter_async_context(SimulatedNode(address, CHAIN, name=f"sentry-{number}", witness=oracle))
             for number, address in enumerate(addresses)
         ]
-        cluster = CmkmsCluster(
-            directory, CHAIN, [node.address for node in nodes], replicas=replicas, peer_proxies=peer_proxies
-        )
+        cluster = CmkmsCluster(directory, CHAIN, [node.address for node in nodes], replicas=replicas)
         stack.callback(cluster.close)
         pub_key = await asyncio.to_thread(cluster.initialise)
         cluster.start_all()

@@ -17,10 +17,9 @@ BACK_SECONDS = within(1.0)
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
-@pytest_asyncio.fixture(loop_scope="module", scope="module", params=["tcp"])
-async def attachment(request, tmp_path_factory):
-    directory = tmp_path_factory.mktemp("connections")
-    async with attached(directory, TRANSPORTS[request.param].format(directory)) as attachment:
+@pytest_asyncio.fixture(loop_scope="module", scope="module")
+async def attachment(tmp_path_factory):
+    async with attached(tmp_path_factory.mktemp("connections"), TRANSPORTS["tcp"]) as attachment:
         yield attachment
 
 
@@ -31,12 +30,8 @@ async def sentries(tmp_path_factory):
         yield attachment
 
 
-@pytest_asyncio.fixture(loop_scope="module")
-async def height(attachment):
-    return await attachment.next_height()
-
-
-async def test_a_node_that_restarts_is_served_again(attachment, height):
+async def test_a_node_that_restarts_is_served_again(attachment):
+    height = await attachment.next_height()
     await attachment.node.sign_vote(prevote(height))
     await attachment.node.stop()
     await asyncio.sleep(0.3)

@@ -44,8 +44,8 @@ def started(temporary, *arguments, **streams):
 
 def run(temporary, *arguments):
     with started(temporary, *arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as running:
-        said = running.communicate(timeout=PATIENCE)
-        return subprocess.CompletedProcess(running.args, running.returncode, *said)
+        output = running.communicate(timeout=PATIENCE)
+        return subprocess.CompletedProcess(running.args, running.returncode, *output)
 
 
 def processes_in(directory):

@@ -125,25 +125,19 @@ async def test_another_chain_is_refused(attachment, height, chain_id):
 # -------------------------------------------------------------------------------------------- what it signs beside that
 
 
-async def test_a_precommit_for_nil_carries_no_extension_signature(attachment, height):
-    await attachment.node.sign_vote(prevote(height))
-    answer = await attachment.node.sign_vote(precommit(height, block=NIL_BLOCK))
+@pytest.mark.parametrize(
+    ("block", "skips", "is_signed"),
+    [
+        pytest.param(NIL_BLOCK, False, False, id="not for nil"),
+        pytest.param(None, False, True, id="for a block, even if the extension is empty"),
+        pytest.param(None, True, False, id="not if a node of v1 skips it"),
+    ],
+)
+async def test_the_extension_of_a_precommit_is_signed(attachment, height, block, skips, is_signed):
+    answer = await attachment.node.sign_vote(precommit(height, block=block), skip_extension_signing=skips)
 
     assert answer.reply.vote.signature
-    assert not answer.reply.vote.extension_signature
-
-
-async def test_a_precommit_for_a_block_carries_one_even_where_the_extension_is_empty(attachment, height):
-    answer = await attachment.node.sign_vote(precommit(height))
-
-    assert answer.reply.vote.extension_signature
-
-
-async def test_a_node_of_v1_may_forgo_the_extension_signature(attachment, height):
-    answer = await attachment.node.sign_vote(precommit(height), skip_extension_signing=True)
-
-    assert answer.reply.vote.signature
-    assert not answer.reply.vote.extension_signature
+    assert bool(answer.reply.vote.extension_signature) is is_signed
 
 
 async def test_an_extension_of_a_mebibyte_is_signed_and_not_sent_back(attachment, height):

@@ -13,6 +13,10 @@ from tests.unit.signing.messages import CHAIN, KEY, prevote
 LONGEST_SECONDS = 0.5
 
 
+def command(cluster, name, do, **more):
+    return operate(cluster.process(name).replica, {"do": do, "chain": CHAIN, **more})
+
+
 class SharingMachines(Machines):
     """The first three of five have shares. The others get theirs later."""
 
@@ -32,9 +36,6 @@ class SharingMachines(Machines):
             self.cluster.kill(name)
             self.cluster.start(name)
             self.cluster.run(3.0)
-
-    def operate(self, name, do, **more):
-        return operate(self.cluster.process(name).replica, {"do": do, "chain": CHAIN, **more})
 
     def ask(self):
         """Let a node request the next vote. Returns its longest waiting time."""
@@ -60,7 +61,7 @@ class SharingMachines(Machines):
         for _ in range(400):
             self.ask()
             self.look_for_old_shares()
-            if self.operate(members[0], "progress")["members"] == members:
+            if command(self.cluster, members[0], "progress")["members"] == members:
                 break
         for _ in range(40):
             self.ask()
@@ -73,7 +74,7 @@ class SharingMachines(Machines):
 @pytest.mark.slow
 def test_the_node_hardly_notices(tmp_path, monkeypatch):
     machines = SharingMachines(tmp_path, 1, monkeypatch)
-    plan = machines.operate("node-0", "plan", members=machines.names)
+    plan = command(machines.cluster, "node-0", "plan", members=machines.names)
     assert (plan["new"], plan["away"], plan["together"]) == (machines.names[3:], [], 4)
     machines.move(machines.names[:3], machines.names)
     assert machines.longest < LONGEST_SECONDS
@@ -88,21 +89,21 @@ def test_a_new_threshold_needs_enough_approvals(tmp_path):
     cluster = Cluster(tmp_path, threshold=2).up()
     members = [*cluster.hosts]
 
-    def operate_at(name, do, **more):
-        return operate(cluster.process(name).replica, {"do": do, "chain": CHAIN, **more})
-
-    plan = operate_at("node-0", "plan", members=members, threshold=3)
+    plan = command(cluster, "node-0", "plan", members=members, threshold=3)
     assert (plan["together"], plan["approvals"]) == (3, 3)
-    assert not operate_at("node-0", "set threshold", threshold=3, why="")["ok"]
+    assert not command(cluster, "node-0", "set threshold", threshold=3, why="")["ok"]
     for name in members[: plan["approvals"]]:
         assert cluster.process(name).chain.roster.needed == 2
-        assert operate_at(name, "change", **{"from": plan["from"]}, members=members, threshold=3)["ok"]
+        assert command(cluster, name, "change", **{"from": plan["from"]}, members=members, threshold=3)["ok"]
     assert cluster.run(10.0, until=lambda: all(process.chain.roster.needed == 3 for process in cluster.running))
     assert cluster.ask(prevote(1)).signed
     assert {process.chain.sharing.current.threshold for process in cluster.running} == {3}
     assert {process.chain.roster.number for process in cluster.running} == {2}
-    assert operate_at("node-0", "progress")["left_behind"] == []
-    assert operate_at("node-0", "set threshold", threshold=3, why="a test says so")["why_threshold"] == "a test says so"
+    assert command(cluster, "node-0", "progress")["left_behind"] == []
+    assert (
+        command(cluster, "node-0", "set threshold", threshold=3, why="a test says so")["why_threshold"]
+        == "a test says so"
+    )
     cluster.kill(cluster.others[0])
     sentry = cluster.sentries[0].ask(prevote(2))
     assert not cluster.run(3.0, until=lambda: sentry.answer is not None)
@@ -117,8 +118,7 @@ def test_a_restart_before_the_election_keeps_the_threshold(tmp_path):
         return all(process.chain.sharing.dealt_to(tuple(members), 3) for process in cluster.running)
 
     for name in members:
-        request = {"do": "change", "chain": CHAIN, "from": 1, "members": members, "threshold": 3}
-        assert operate(cluster.process(name).replica, request)["ok"]
+        assert command(cluster, name, "change", **{"from": 1}, members=members, threshold=3)["ok"]
     assert cluster.run(10.0, until=have_new_shares)
     cluster.kill(*members)
     cluster.start()

@@ -1,7 +1,5 @@
 """What the others believe if one replica lies, or its guard forgets votes. Each test goes up to the possible harm."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 
@@ -40,29 +38,15 @@ def ready(cluster):
     return cluster
 
 
-def says_of_itself(process, member, **changes):
-    """Deliver a changed heartbeat of another replica to a process."""
-    other = process.replica.others.get(member)
-    assert other.status is not None
-    process.replica.received(member, replace(other.status, **changes))
+def report_guard(process, member, claim):
+    """Deliver a replica's heartbeat with a false status of its guard to a process."""
+    process.replica.received(member, replace(process.replica.others.get(member).status, guards=(claim,)))
 
 
-def claims(process, member, *reported):
-    """Deliver false statuses of a replica's guards to a process, in order."""
-    for claim in reported:
-        says_of_itself(process, member, guards=(claim,))
-
-
-def words(host, nonce, sequence):
+def signed_sequence(host, nonce, sequence):
     """The signed statement of a replica about its guard file, from an earlier process."""
     signed = signs(host.key.seed)(GuardProgress(nonce, b"earlier", sequence))
     return SignedSequence(CHAIN, signed.body, signed.key, signed.signature)
-
-
-def claim_of(process, member):
-    """The last status that a replica reported of its guard."""
-    other = process.replica.others.get(member)
-    return other.guards[CHAIN]
 
 
 def accepted_by(process):
@@ -78,8 +62,8 @@ class TestAcknowledgementsOfBefore:
         asked = cluster.sentries[0].ask(prevote(6))
         both = sorted((holder.host.name, back))
         assert cluster.run(0.05, until=lambda: accepted_by(holder) == [both])
-        claim = claim_of(holder, back)
-        claims(holder, back, replace(claim, sequence=claim.sequence - 1))
+        claim = holder.replica.others.get(back).guards[CHAIN]
+        report_guard(holder, back, replace(claim, sequence=claim.sequence - 1))
         cluster.links.unblock([(third, holder.host.name)])
         cluster.run(0.02)
         assert asked.answer is None
@@ -96,7 +80,7 @@ class TestAcknowledgementsOfBefore:
         record = holder.chain.guard.record
         holder.replica.received(second, DisableGuard(CHAIN, record.nonce, record.sequence + 1))
         assert holder.chain.phase is GuardPhase.ARMED
-        holder.replica.received(second, words(holder.host, record.nonce, record.sequence + 1))
+        holder.replica.received(second, signed_sequence(holder.host, record.nonce, record.sequence + 1))
         assert holder.chain.phase is GuardPhase.FUSED
         assert not any(holder.host.name in names for names in accepted_by(holder))
         cluster.links.unblock([(second, holder.host.name)])
@@ -112,11 +96,8 @@ class TestTheView:
     @staticmethod
     def shown(process):
         """The last signature in /status."""
-        return (
-            ServedChain(process.chain, Journal(Log(), Metrics([CHAIN])), RecentRequests("here", [CHAIN]))
-            .status()
-            .last_signed
-        )
+        served = ServedChain(process.chain, Journal(Log(), Metrics([CHAIN])), RecentRequests("here", [CHAIN]))
+        return served.status().last_signed
 
     @pytest.mark.parametrize("what", ["another place", "another key", "other bytes", "no vote", "no chain of ours"])
     def test_an_invalid_signature_is_not_shown_and_hides_no_valid_one(self, cluster, what):

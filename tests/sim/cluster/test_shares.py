@@ -9,8 +9,12 @@ from tests.sim.cluster.cluster import Cluster
 from tests.unit.signing.messages import CHAIN, is_signature, precommit, prevote
 
 
-def test_a_silent_signer_is_replaced_by_another(tmp_path):
-    cluster = Cluster(tmp_path, threshold=2).up()
+@pytest.fixture
+def cluster(tmp_path):
+    return Cluster(tmp_path, threshold=2).up()
+
+
+def test_a_silent_signer_is_replaced_by_another(cluster):
     assert cluster.ask(precommit(1)).signed
     for name in sorted(set(cluster.hosts) - {cluster.holder}):
         cluster.stop(name)
@@ -18,8 +22,7 @@ def test_a_silent_signer_is_replaced_by_another(tmp_path):
         cluster.resume(name)
 
 
-def test_distant_replicas_are_rarely_asked_twice(tmp_path):
-    cluster = Cluster(tmp_path, threshold=2).up()
+def test_distant_replicas_are_rarely_asked_twice(cluster):
     cluster.links.slow = {way: (0.04, 0.04) for pair in cluster.links.all_pairs() for way in cluster.links.ways(*pair)}
     cluster.run(2.0)
     before = len(cluster.judge._nonces)
@@ -28,8 +31,7 @@ def test_distant_replicas_are_rarely_asked_twice(tmp_path):
     assert len(cluster.judge._nonces) - before < 50
 
 
-def test_raw_bytes_are_signed_together_for_the_node_of_any_replica(tmp_path):
-    cluster = Cluster(tmp_path, threshold=2).up()
+def test_raw_bytes_are_signed_together_for_the_node_of_any_replica(cluster):
     request = SignRawBytesRequest(CHAIN, bytes(35_000), "compactBlock")
     signatures = []
     for number, process in enumerate(cluster.running, 1):
@@ -55,8 +57,7 @@ def test_a_lost_share_is_replaced_if_more_than_a_majority_signs(tmp_path):
     assert cluster.run(10.0, until=lambda: cluster.process("node-0").chain.sharing.current is not None)
 
 
-def test_false_shares_of_one_replica_do_not_prevent_signing(tmp_path):
-    cluster = Cluster(tmp_path, threshold=2).up()
+def test_false_shares_of_one_replica_do_not_prevent_signing(cluster):
     first, liar = cluster.holder, cluster.process(cluster.others[0]).chain.sharing
     old, send = liar.current, liar._send
 
@@ -72,8 +73,7 @@ def test_false_shares_of_one_replica_do_not_prevent_signing(tmp_path):
     assert cluster.ask(prevote(1), within=1.0).signed
 
 
-def test_raw_bytes_allowed_by_one_replica_only_time_out_and_votes_continue(tmp_path):
-    cluster = Cluster(tmp_path, threshold=2).up()
+def test_raw_bytes_allowed_by_one_replica_only_time_out_and_votes_continue(cluster):
     chain = next(process.chain for process in cluster.running if process.holds)
     chain.guards.raw_bytes.ids = {"only here"}
     assert chain.guards.raw_bytes.sign(SignRawBytesRequest(CHAIN, b"content", "only here"), pytest.fail) == ""

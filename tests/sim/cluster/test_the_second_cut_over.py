@@ -20,15 +20,13 @@ from tests.unit.signing.messages import BLOCK_B, CHAIN, precommit
 
 @pytest.fixture
 def cluster(tmp_path):
-    """All replicas are stopped while a plain node signs."""
-    cluster = Cluster(tmp_path).up()
-    assert cluster.ask(precommit(100)).signed
-    cluster.kill(*cluster.hosts)
-    return cluster
+    return Cluster(tmp_path).up()
 
 
 def test_after_an_import_on_all_replicas_nothing_conflicts_with_the_node(cluster):
     """Members do not wait for a state file. They continue at their watermark, even if one gets a file."""
+    assert cluster.ask(precommit(100)).signed
+    cluster.kill(*cluster.hosts)
     for host in cluster.hosts.values():
         cluster.judge.signed_elsewhere(copy_state(host, 200))
         with home_alone(host) as files:
@@ -40,9 +38,8 @@ def test_after_an_import_on_all_replicas_nothing_conflicts_with_the_node(cluster
     assert cluster.ask(precommit(201)).signed
 
 
-def test_a_state_file_copied_to_one_running_replica_raises_all_guards(tmp_path):
+def test_a_state_file_copied_to_one_running_replica_raises_all_guards(cluster):
     """No replica has to be stopped, and no guard stays below the node's last signature."""
-    cluster = Cluster(tmp_path).up()
     assert cluster.ask(precommit(100)).signed
     name = cluster.others[0]
     cluster.judge.signed_elsewhere(copy_state(cluster.hosts[name], 200))
@@ -56,8 +53,7 @@ def test_a_state_file_copied_to_one_running_replica_raises_all_guards(tmp_path):
     assert cluster.ask(precommit(201)).signed
 
 
-def test_an_incomplete_state_file_is_waited_for(tmp_path):
-    cluster = Cluster(tmp_path).up()
+def test_an_incomplete_state_file_is_waited_for(cluster):
     host = cluster.hosts["node-0"]
     cluster.judge.signed_elsewhere(copy_state(host, 200))
     whole = host.files.state_file.read_bytes()
@@ -69,9 +65,8 @@ def test_an_incomplete_state_file_is_waited_for(tmp_path):
     assert not cluster.ask(precommit(199)).signed
 
 
-def test_the_others_report_a_refused_state_file_until_it_is_applied(tmp_path):
+def test_the_others_report_a_refused_state_file_until_it_is_applied(cluster):
     """The others must report it, because an operator may ask them before starting a node. The guard still counts."""
-    cluster = Cluster(tmp_path).up()
     host = cluster.hosts["node-0"]
     host.files.state_file.write_text('{"height": "2')
     cluster.run(0.5)
@@ -89,9 +84,8 @@ def test_the_others_report_a_refused_state_file_until_it_is_applied(tmp_path):
     assert guard.to_do == ""
 
 
-def test_a_second_state_file_during_the_rename_of_the_first_counts(tmp_path, monkeypatch):
+def test_a_second_state_file_during_the_rename_of_the_first_counts(cluster, monkeypatch):
     """It must not be renamed unread instead of the first file, because the guards would stay below it."""
-    cluster = Cluster(tmp_path).up()
     host = cluster.hosts["node-0"]
     copies = [250]
 
@@ -107,25 +101,23 @@ def test_a_second_state_file_during_the_rename_of_the_first_counts(tmp_path, mon
     assert not cluster.ask(precommit(249)).signed
 
 
-def test_a_state_file_without_a_signature_needs_an_import_by_most_guards(tmp_path):
+def test_a_state_file_without_a_signature_needs_an_import_by_most_guards(cluster):
     """A renamed file is no proof: with an import at one of three, the others could sign below it."""
-    cluster = Cluster(tmp_path).up()
     assert cluster.ask(precommit(100)).signed
     first, second = (cluster.hosts[name] for name in cluster.others)
     for host in (first, second):
         write_state(host, 200)
     import_state_file(cluster, first)
-    assert "copy it to the other replicas" in _told_of(cluster, first)
+    assert "copy it to the other replicas" in _reported_reason(cluster, first)
     assert first.files.state_file.exists()
     import_state_file(cluster, second)
-    assert (_told_of(cluster, first), _told_of(cluster, second)) == ("", "")
+    assert (_reported_reason(cluster, first), _reported_reason(cluster, second)) == ("", "")
     assert not first.files.state_file.exists()
     assert not cluster.ask(precommit(150)).signed
 
 
-def test_the_last_vote_is_answered_if_one_guard_has_another_and_one_is_offline(tmp_path):
+def test_the_last_vote_is_answered_if_one_guard_has_another_and_one_is_offline(cluster):
     """A validator alone on its chain requests its last vote again after a restart, with a new timestamp."""
-    cluster = Cluster(tmp_path).up()
     second, third = cluster.others
     leave_a_vote(cluster, 101)
     cluster.heal()
@@ -138,7 +130,7 @@ def test_the_last_vote_is_answered_if_one_guard_has_another_and_one_is_offline(t
     assert cluster.ask(precommit(102)).signed
 
 
-def _told_of(cluster, host):
+def _reported_reason(cluster, host):
     """The remedy for this replica's operator, as the others report it."""
     other = next(process for process in cluster.running if process.host is not host)
     return other.replica.others.guards(CHAIN)[host.name].claim.reason
@@ -163,18 +155,17 @@ def test_a_state_file_at_a_replica_that_does_not_sign_must_be_moved(tmp_path, ru
     if not running:
         cluster.start(spare)
     cluster.run(1)
-    assert "move it to a replica" in _told_of(cluster, host)
+    assert "move it to a replica" in _reported_reason(cluster, host)
     host.files.state_file.rename(cluster.hosts[members[0]].files.state_file)
     cluster.run(1)
-    assert _told_of(cluster, host) == ""
+    assert _reported_reason(cluster, host) == ""
     assert not cluster.hosts[members[0]].files.state_file.exists()
     assert not cluster.ask(precommit(150)).signed
 
 
 @pytest.fixture
-def astray(tmp_path):
+def astray(cluster):
     """All run again. The former leader's guard has a vote at 101 that nobody signed."""
-    cluster = Cluster(tmp_path).up()
     leave_a_vote(cluster, 101)
     cluster.heal()
     cluster.run(2)

@@ -18,7 +18,7 @@ def verdicts(cluster):
     return {process.host.name: process.chain.verdict for process in cluster.running}
 
 
-def said(cluster):
+def common_status(cluster):
     """The common status of all replicas: whether they can sign, and how many more may fail."""
     [alike] = {(verdict.can_sign, verdict.spare) for verdict in verdicts(cluster).values()}
     return alike
@@ -37,13 +37,13 @@ def lose_share(cluster, name):
 
 def test_with_four_of_five_signers_one_replica_can_fail(tmp_path):
     cluster = Cluster(tmp_path, 5, threshold=4).up()
-    assert said(cluster) == (True, 1)
+    assert common_status(cluster) == (True, 1)
     cluster.kill(cluster.others[0])
     cluster.run(SOON)
-    assert said(cluster) == (True, 0)
+    assert common_status(cluster) == (True, 0)
     cluster.kill(cluster.others[1])
     cluster.run(SOON)
-    assert said(cluster) == (False, 0)
+    assert common_status(cluster) == (False, 0)
     cluster.sentries[0].ask(prevote(20))
     assert not cluster.run(SOON, until=lambda: cluster.judge.signed)
 
@@ -54,7 +54,7 @@ def test_a_cut_between_two_replicas_leaves_no_spare(tmp_path):
     one, other = cluster.others
     cluster.links.block(cluster.links.ways(one, other))
     cluster.run(ELSEWHERE_SECONDS)
-    assert said(cluster) == (True, 0)
+    assert common_status(cluster) == (True, 0)
     assert cluster.process(one).replica.others.reported(other)[0] == cluster.holder
 
 
@@ -73,12 +73,12 @@ def test_a_replica_without_a_share_is_no_spare(tmp_path):
     cluster = Cluster(tmp_path, threshold=2).up()
     holder, (one, other) = cluster.holder, cluster.others
     lose_share(cluster, one)
-    assert said(cluster) == (True, 0)
+    assert common_status(cluster) == (True, 0)
     assert verdicts(cluster)[holder].lacking == (
         f"{one}: it has no share of the key: `cmkms shares renew` gives it one",
     )
     lose_share(cluster, other)
-    assert said(cluster) == (False, 0)
+    assert common_status(cluster) == (False, 0)
     cluster.sentries[0].ask(prevote(20))
     assert not cluster.run(SOON, until=lambda: cluster.judge.signed)
 
@@ -109,14 +109,14 @@ def test_a_home_from_before_the_last_change_is_named_with_its_remedy(tmp_path):
     copytree(home, backup)
     renew_guard(cluster, old)
     change(cluster, cluster.holder)
-    assert said(cluster) == (True, 1)
+    assert common_status(cluster) == (True, 1)
     # No running replica knows the newer one.
     cluster.kill(*cluster.hosts)
     cluster.roll_back(old, before)
     copytree(backup, home, dirs_exist_ok=True)
     cluster.start()
     cluster.run(5)
-    assert said(cluster) == (True, 0)
+    assert common_status(cluster) == (True, 0)
     [[why]] = {verdict.lacking for verdict in verdicts(cluster).values()}
     assert why.startswith(f"{old}: its home is from before the last change of the guards; ")
     assert f"`cmkms cluster renew-guard {old}`" in why
@@ -127,8 +127,8 @@ def test_replicas_whose_keys_are_out_of_reach_are_no_spare(tmp_path):
     for name in cluster.others:
         cluster.process(name).chain.key.trouble = "the HSM does not answer"
     cluster.run(1.5)
-    assert said(cluster) == (True, 0)
+    assert common_status(cluster) == (True, 0)
     assert cluster.ask(prevote(20), within=SOON).signed
     cluster.kill(cluster.holder)
     cluster.run(2.0)
-    assert said(cluster) == (False, 0)
+    assert common_status(cluster) == (False, 0)

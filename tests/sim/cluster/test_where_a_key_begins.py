@@ -136,9 +136,8 @@ def test_a_state_file_of_an_offline_replica_raises_all_unarmed_guards(tmp_path, 
     _up(cluster, at=-1)
     cluster.run(1)
     cluster.kill(*(process.host.name for process in cluster.running))
-    assert [(host.stored.generation, host.stored.armed) for host in cluster.hosts.values() if host.stored] == [
-        (1, False)
-    ] * 3
+    stored = [(host.stored.generation, host.stored.armed) for host in cluster.hosts.values() if host.stored]
+    assert stored == [(1, False)] * 3
     for host in cluster.hosts.values():
         host.disk.kill_at = 0
     cluster.start("node-0", "node-1")

@@ -12,6 +12,14 @@ def cluster(tmp_path):
     return Cluster(tmp_path, sentries=2).up()
 
 
+def serve_a_node(cluster, name, pace=0.3):
+    node = cluster.sentries[0]
+    node.pace = pace
+    node.connect(name)
+    node.begin()
+    cluster.run(1.0)
+
+
 def test_the_leader_follows_the_node_within_a_second(cluster):
     node = cluster.sentries[0]
     node.pace = 0.3
@@ -36,11 +44,7 @@ def test_the_leader_does_not_alternate_between_two_nodes(cluster):
 
 def test_a_leader_chosen_by_an_operator_stays_though_the_node_is_elsewhere(cluster):
     left, to = cluster.holder, cluster.others[1]
-    node = cluster.sentries[0]
-    node.pace = 0.3
-    node.connect(left)
-    node.begin()
-    cluster.run(1.0)
+    serve_a_node(cluster, left)
     assert hand_over(cluster, to, left) == f"{left} is the leader already"
     assert not hand_over(cluster, left, to)
     assert cluster.run(1.0, until=lambda: cluster.holder == to)
@@ -54,11 +58,7 @@ def test_a_leader_chosen_by_an_operator_stays_though_the_node_is_elsewhere(clust
 @pytest.mark.parametrize("at", [0, 1])
 def test_an_operator_can_choose_the_leader_at_any_replica(cluster, at):
     left, here, to = cluster.holder, cluster.others[0], cluster.others[at]
-    node = cluster.sentries[0]
-    node.pace = 0.3
-    node.connect(left)
-    node.begin()
-    cluster.run(1.0)
+    serve_a_node(cluster, left)
     assert not hand_over(cluster, here, to)
     assert cluster.run(4.0, until=lambda: cluster.holder == to)
     cluster.run(12.0)
@@ -75,11 +75,8 @@ def test_if_the_chosen_leader_stops_another_leads_immediately(cluster):
 
 def test_a_stopping_replica_does_not_get_the_leadership_back(cluster):
     """If it refused, the node would wait for an election."""
-    left, node = cluster.holder, cluster.sentries[0]
-    node.pace = 0.05
-    node.connect(left)
-    node.begin()
-    cluster.run(1.0)
+    left = cluster.holder
+    serve_a_node(cluster, left, pace=0.05)
     cluster.process(left).replica.resign()
     assert cluster.run(0.1, until=lambda: cluster.holder not in {"", left})
     holder, term = cluster.holder, cluster.process(cluster.holder).replica.coordination.term

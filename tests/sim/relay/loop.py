@@ -63,7 +63,7 @@ class End(asyncio.Transport):
     def get_extra_info(self, name, default=None):
         return {"socket": _Socket(), "peername": (self.far.machine, 0)}.get(name, default)
 
-    def take(self, data):
+    def receive(self, data):
         """Bytes have arrived, or the end (None)."""
         if self.closing:
             return
@@ -79,16 +79,14 @@ class Network:
 
     def __init__(self, loop):
         self.loop = loop
-        self.doors = {}
-        self.delays = {}
-        """The delay of a machine's messages in seconds, by its name."""
+        self.listeners = {}
         self.held = {}
         self._last = {}
 
     def hold(self, machine):
         self.held.setdefault(machine, deque())
 
-    def let_go(self, machine):
+    def release(self, machine):
         for end, data in self.held.pop(machine, ()):
             self.carry(end, data)
 
@@ -97,8 +95,8 @@ class Network:
             if machine in self.held:
                 self.held[machine].append((end, data))
                 return
-        # A stream keeps its order, even if its delay changes.
-        at = max(self.loop.time() + self.delays.get(end.machine, 0.0002), self._last.get(end, 0.0))
+        # A stream keeps its order.
+        at = max(self.loop.time() + 0.0002, self._last.get(end, 0.0))
         self._last[end] = at
         if data is None:
             del self._last[end]
@@ -108,16 +106,16 @@ class Network:
         if end.far.machine in self.held:
             self.held[end.far.machine].append((end, data))
         else:
-            end.far.take(data)
+            end.far.receive(data)
 
     async def dial(self, machine, where):
         """Connect to a listening port as a machine. `connect` makes the connection."""
         while machine in self.held:  # noqa: ASYNC110 - the time is virtual
             await asyncio.sleep(0.1)
         await asyncio.sleep(0.0002)
-        if where not in self.doors:
+        if where not in self.listeners:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "nobody listens there")
-        return _Dialled(machine, *self.doors[where])
+        return _Dialled(machine, *self.listeners[where])
 
     def connect(self, dialled, make):
         near, far = End(self, dialled.machine, make()), End(self, dialled.listener, dialled.answer())
@@ -141,7 +139,7 @@ class _Server:
         self._network, self._where = network, where
 
     def close(self):
-        self._network.doors.pop(self._where, None)
+        self._network.listeners.pop(self._where, None)
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
@@ -156,7 +154,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return self._waiting.now
 
     async def create_server(self, make, *_, sock=None, **__):
-        self.network.doors[sock] = _machine.get(), make
+        self.network.listeners[sock] = _machine.get(), make
         return _Server(self.network, sock)
 
     async def dial(self, host, port):

@@ -45,7 +45,7 @@ class Day:
                 self.late.append((self.world.loop.time(), slowest, [*self.world.log.last][-20:]))
             await asyncio.sleep(self.random.uniform(1, 9))
 
-    async def go_on(self, hours):
+    async def run(self, hours):
         world, chance = self.world, self.random
         world.start()
         await self.all_connected()
@@ -78,23 +78,23 @@ class Day:
             assert world.loop.time() < end, f"{world.loop.time()}: {world.order} {states}\n{[*world.log.last][-30:]}"
             await asyncio.sleep(0.5)
 
-    async def last(self):
+    async def wait_a_while(self):
         await asyncio.sleep(self.random.uniform(0.1, 40))
 
     async def unplug(self, replica):
         replica.unplug()
-        await self.last()
+        await self.wait_a_while()
         replica.plug_in()
 
     async def kill(self, replica):
         replica.kill()
-        await self.last()
+        await self.wait_a_while()
         replica.start()
 
-    async def behave(self, replica, manner=sign, seconds=0.001):
-        replica.manner, replica.seconds = manner, seconds
-        await self.last()
-        replica.manner, replica.seconds = sign, 0.001
+    async def behave(self, replica, answer=sign, seconds=0.001):
+        replica.answer, replica.seconds = answer, seconds
+        await self.wait_a_while()
+        replica.answer, replica.seconds = sign, 0.001
 
     async def hang(self, replica):
         await self.behave(replica, hold)
@@ -129,7 +129,7 @@ class Day:
 def live_through(hours, seed):
     async def scenario(world):
         day = Day(world, seed)
-        await day.go_on(hours)
+        await day.run(hours)
         assert not day.late, day.late[0]
         assert world.node.oracle.signed + world.node.oracle.refused >= 3 * day.blocks - 3
         return day

@@ -4,7 +4,7 @@ import asyncio
 
 from cmkms.privval.messages import PubKeyRequest as ForwardedKeyRequest
 from judge.wire import PubKeyRequest
-from tests.sim.relay.world import CHAIN, KEY, OTHER_KEY, hold, run, sign
+from tests.sim.relay.world import CHAIN, KEY, OTHER_KEY, hold, sign, simulated
 
 CHANGED = 5
 """The first height of the new key."""
@@ -22,31 +22,24 @@ async def _key(world):
     return next(key for key in (KEY, OTHER_KEY) if key.pub_key in answer)
 
 
-def test_each_replica_knows_the_height_though_one_answers_all_votes():
-    async def scenario(world):
-        world.start()
-        await asyncio.sleep(2)
-        for replica in world.replicas:
-            replica.manner = _by_height
-        for height in range(1, CHANGED):
-            await world.node.play(height)
-        return await _key(world)
-
-    assert run(scenario) is OTHER_KEY
+@simulated
+async def test_each_replica_knows_the_height_though_one_answers_all_votes(world):
+    world.start()
+    await asyncio.sleep(2)
+    world.let_all_answer(_by_height)
+    for height in range(1, CHANGED):
+        await world.node.play(height)
+    assert await _key(world) is OTHER_KEY
 
 
-def test_a_key_that_is_told_too_late_costs_one_height():
-    async def scenario(world):
-        world.start()
-        await asyncio.sleep(2)
-        for height in range(1, CHANGED):
-            await world.node.play(height)
-        for replica in world.replicas:
-            replica.manner = hold
-        assert await _key(world) is KEY
-        for replica in world.replicas:
-            replica.manner = _by_height
-        await asyncio.sleep(2)
-        return await _key(world)
-
-    assert run(scenario) is OTHER_KEY
+@simulated
+async def test_a_key_that_is_reported_too_late_costs_one_height(world):
+    world.start()
+    await asyncio.sleep(2)
+    for height in range(1, CHANGED):
+        await world.node.play(height)
+    world.let_all_answer(hold)
+    assert await _key(world) is KEY
+    world.let_all_answer(_by_height)
+    await asyncio.sleep(2)
+    assert await _key(world) is OTHER_KEY

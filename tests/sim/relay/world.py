@@ -11,7 +11,8 @@ import base64
 import random
 from collections import Counter, deque
 from contextlib import contextmanager
-from functools import lru_cache
+from functools import lru_cache, partial, wraps
+from inspect import Signature, signature
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -26,11 +27,11 @@ from cmkms.nodes import reconnect as dialling
 from cmkms.nodes.connection import Caller, NodeConnection
 from cmkms.nodes.reconnect import Link
 from cmkms.nodes.relay import relay as product
+from cmkms.nodes.relay.answers import Refusal, encode_refusal
 from cmkms.nodes.relay.config import load_relay_config
 from cmkms.nodes.relay.relay import Relay
 from cmkms.nodes.reply import encode_answer
-from cmkms.privval.errors import RequestKind
-from cmkms.privval.messages import PubKeyRequest, SignVoteRequest, encode_error_response, encode_pub_key_response
+from cmkms.privval.messages import PubKeyRequest, encode_pub_key_response
 from cmkms.signing.answers import Signed
 from cmkms.signing.keys import wants_extension
 from cmkms.signing.pending_votes import canonical
@@ -76,11 +77,7 @@ def sign(request, key=KEY):
 
 
 def refuse(request):
-    if isinstance(request, PubKeyRequest):
-        kind = RequestKind.PUB_KEY
-    else:
-        kind = RequestKind.SIGN_VOTE if isinstance(request, SignVoteRequest) else RequestKind.SIGN_PROPOSAL
-    return encode_error_response(kind, 0, "no")
+    return encode_refusal(request, Refusal("no"))
 
 
 def hold(_request):
@@ -114,10 +111,10 @@ class _Connection(NodeConnection):
 
     def _serve(self, request):
         self._pending = request
-        if (message := self._caller.replica.manner(request)) is not None:
-            self._loop.call_later(self._caller.replica.seconds, self._say, request, message)
+        if (message := self._caller.replica.answer(request)) is not None:
+            self._loop.call_later(self._caller.replica.seconds, self._send, request, message)
 
-    def _say(self, request, message):
+    def _send(self, request, message):
         if self._pending is request:
             self._answer_pending(message)
             self._handle_queued()
@@ -127,12 +124,12 @@ class _Connection(NodeConnection):
 
 
 class Replica:
-    """One replica. `manner` makes its answers, which take `seconds`."""
+    """One replica. `answer` makes its answers, which take `seconds`."""
 
     def __init__(self, world, name, seed):
         self.world, self.name = world, name
         self.identity = Identity.from_seed(bytes([seed]) * 32)
-        self.manner, self.seconds = sign, 0.001
+        self.answer, self.seconds = sign, 0.001
         self.state = "dialling"
         self._task = None
 
@@ -147,9 +144,8 @@ class Replica:
     def start(self):
         caller = _Dialler("", self, self.identity.seed, None, self.world.bugs.append, self)
         host, _, port = LISTEN.partition(":")
-        link = Link(ValidatorAddress(Scheme.TCP, host, int(port)), caller)
-        self._link = link
-        self._task = asyncio.create_task(on(self.name, link.run()))
+        self._link = Link(ValidatorAddress(Scheme.TCP, host, int(port)), caller)
+        self._task = asyncio.create_task(on(self.name, self._link.run()))
 
     def kill(self):
         """End its process. The kernel resets the connection."""
@@ -160,7 +156,7 @@ class Replica:
         self.world.network.hold(self.name)
 
     def plug_in(self):
-        self.world.network.let_go(self.name)
+        self.world.network.release(self.name)
 
 
 # ---------------------------------------------------------------------------------------------------------- the node
@@ -210,12 +206,12 @@ class Node:
         self.hangs = False
 
     def start(self):
-        self.world.network.doors[SOCKET] = "node", lambda: _Signer(self)
+        self.world.network.listeners[SOCKET] = "node", lambda: _Signer(self)
         if self._pinging is None:
             self._pinging = asyncio.create_task(on("node", self._keep_pinging()))
 
     def stop(self):
-        del self.world.network.doors[SOCKET]
+        del self.world.network.listeners[SOCKET]
         for signer in (*self.calls, *([self.signer] if self.signer else ())):
             signer.transport.abort()
         self.calls.clear()
@@ -291,21 +287,21 @@ class Lines:
         self.events, self.last = Counter(), deque(maxlen=100)
 
     def __getattr__(self, level):
-        def tell(event, **fields):
+        def log(event, **fields):
             self.events[event] += 1
             self.last.append((asyncio.get_running_loop().time(), level, event, fields))
 
-        return tell
+        return log
 
 
 class World:
     """The whole simulation, started by `run`."""
 
-    def __init__(self, loop, count=3):
+    def __init__(self, loop):
         self.loop, self.network = loop, loop.network
         self.bugs, self.log = [], Lines()
         self.node = Node(self)
-        self.replicas = [Replica(self, f"node-{number}", number + 1) for number in range(count)]
+        self.replicas = [Replica(self, f"node-{number}", number + 1) for number in range(3)]
         pins = tuple(f"{replica.name}#{replica.identity.public_key.hex()}" for replica in self.replicas)
         pub_key = base64.b64encode(KEY.pub_key).decode()
         flags = RelayFlags(home="/nowhere", node=f"unix://{SOCKET}", listen=LISTEN, pub_key=pub_key, replica=pins)
@@ -325,6 +321,10 @@ class World:
         self.start_relay()
         for replica in self.replicas:
             replica.start()
+
+    def let_all_answer(self, answer, seconds=0.001):
+        for replica in self.replicas:
+            replica.answer, replica.seconds = answer, seconds
 
     @property
     def order(self):
@@ -356,16 +356,27 @@ def _simulated(loop, seed):
         yield
 
 
-def run(scenario, count=3, seed=0):
+def run(scenario, seed=0):
     """Play `scenario(world)`, and check that there was no bug and no false answer."""
     loop = VirtualLoop()
     with _simulated(loop, seed), asyncio.Runner(loop_factory=lambda: loop) as runner:
 
         async def play():
-            world = World(loop, count)
+            world = World(loop)
             result = await scenario(world)
             assert not world.bugs, world.bugs
             assert not world.node.oracle.violations, world.node.oracle.violations
             return result
 
         return runner.run(play())
+
+
+def simulated(scenario):
+    """Make a test of an async function, whose first parameter is the world. pytest provides the others."""
+
+    @wraps(scenario)
+    def test(**parameters):
+        run(partial(scenario, **parameters))
+
+    test.__signature__ = Signature([*signature(scenario).parameters.values()][1:])
+    return test

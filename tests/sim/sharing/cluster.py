@@ -42,17 +42,15 @@ class SharingCluster:
         self.live = {}
         self.wires = {}
         self.cut = set()
-        for name, home in self.homes.items():
+        for home in self.homes.values():
             for path in (home.path, home.data_dir, home.priv_dir):
                 path.mkdir()
-            if name in ids:
-                write_key_marker(home, self.chain, KeyMarker())
+            write_key_marker(home, self.chain, KeyMarker())
 
     def start(self, *ids):
         for name in ids or self.members:
-            store = ShareStore(
-                self.homes[name], self.chain, read_key_marker(self.homes[name], self.chain) or KeyMarker()
-            )
+            home = self.homes[name]
+            store = ShareStore(home, self.chain, read_key_marker(home, self.chain) or KeyMarker())
             ports = SharingPorts(
                 send=lambda to, data, name=name: self._send(name, to, data),
                 clock=lambda: self.now,
@@ -63,6 +61,12 @@ class SharingCluster:
             self.live[name] = self._open(name, store, ports)
             for other in self.live:
                 self._link(name, other)
+
+    def up(self):
+        """Start all members, and wait until they have made a key."""
+        self.start()
+        self.until(self.settled)
+        return self
 
     def kill(self, one):
         if self.live.pop(one, None) is not None:

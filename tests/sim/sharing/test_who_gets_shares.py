@@ -13,16 +13,19 @@ from tests.unit.signing.shares.test_sessions import run
 
 
 def sharing(folder, ids, members, **options):
-    """Return a cluster whose `members` have made a key, and the key. The others have homes with the typed public
-    key.
-    """
+    """Return a cluster whose `members` have made a key, and the key. The others' homes have the public key."""
     cluster = SharingCluster(folder, ids, **options)
     cluster.members = cluster.guards = tuple(members)
-    cluster.start()
-    cluster.until(cluster.settled)
+    cluster.up()
     (key,) = cluster.recoverable()
     cluster.type_key(key, *({*ids} - {*members}))
     return cluster, key
+
+
+def type_list(cluster, replicas, members, needed):
+    """Run `cmkms cluster change` on these replicas."""
+    for name in replicas:
+        cluster.live[name].hand_to({member: member.encode() for member in members}, needed)
 
 
 @pytest.mark.parametrize(
@@ -93,8 +96,7 @@ def test_a_list_typed_during_a_new_connection_reaches_the_other(tmp_path):
     cluster.kill("c")
     cluster.part("a", "b")
     cluster.heal()
-    for name in "ab":
-        cluster.live[name].hand_to({it: it.encode() for it in "ab"}, 2)
+    type_list(cluster, "ab", "ab", 2)
     cluster.until(lambda: cluster.live["a"].deal_to_list() == "")
     cluster.guards = tuple("ab")
     cluster.run(10)
@@ -143,15 +145,12 @@ def test_all_dealers_know_who_ordered_a_session_and_for_which_machines(tmp_path)
     cluster.write_list("abc", "abcx")
     for name, dealer in cluster.live.items():
         dealer.on_dealt = reported.setdefault(name, []).append
-    for name in "ab":
-        cluster.live[name].hand_to({it: it.encode() for it in "abx"}, 2)
+    type_list(cluster, "ab", "abx", 2)
     cluster.run(0.2)
     cluster.until(lambda: cluster.live["b"].deal_to_list() == "")
-    said, why = (
-        "a, b, x get new shares of the key of testnet-1, 2 of 3 sign: asked for by b, ",
-        "by `cmkms cluster change`",
-    )
-    assert reported == {"a": [f'{said}"{why}"'], "b": [said + why], "c": [], "x": []}
+    text = "a, b, x get new shares of the key of testnet-1, 2 of 3 sign: asked for by b, "
+    why = "by `cmkms cluster change`"
+    assert reported == {"a": [f'{text}"{why}"'], "b": [text + why], "c": [], "x": []}
 
 
 def test_a_relayed_order_names_its_origin(tmp_path):
@@ -200,13 +199,12 @@ def test_a_replacement_gets_a_share_without_one_of_the_operators(tmp_path):
     cluster.start("f")
     assert cluster.live["f"].set_threshold(3, "as the others") == ""
     cluster.run(0.1)
-    for name in "abc":
-        cluster.live[name].hand_to({it: it.encode() for it in "abcdf"}, 3)
+    type_list(cluster, "abc", "abcdf", 3)
     cluster.run(0.2)
     cluster.until(lambda: cluster.live["a"].deal_to_list() == "")
     cluster.guards = tuple("abcdf")
     cluster.until(lambda: cluster.settled(*"abcf") or {*cluster.live["a"].current.holders} == {*"abcf"})
-    cluster.live["d"].hand_to({it: it.encode() for it in "abcdf"}, 3)
+    type_list(cluster, "d", "abcdf", 3)
     cluster.until(lambda: cluster.settled(*"abcdf"), 200)
     assert cluster.recoverable() == {key}
 
@@ -253,8 +251,7 @@ def test_a_removal_does_not_wait_for_a_session_with_the_removed_member(tmp_path)
     cluster.live["c"].received = lambda *_: None
     assert cluster.live["a"].renew() == ""
     cluster.run(0.2)
-    for name in "ab":
-        cluster.live[name].hand_to({it: it.encode() for it in "ab"}, 2)
+    type_list(cluster, "ab", "ab", 2)
     cluster.until(lambda: cluster.live["a"].deal_to_list() == "", 5)
 
 
