@@ -88,6 +88,7 @@ from cmkms.privval.messages import (
     decode_response,
     encode_request,
 )
+from cmkms.privval.secret_connection import SecretConnection
 from cmkms.privval.session import ValidatorSession
 from cmkms.replica.control import encode_line, parse_line
 from cmkms.replica.guard_opening import inspect_guard
@@ -123,8 +124,7 @@ from tests.unit.core.guard.world import (
 )
 from tests.unit.core.membership.voters import agrees, first, joins, member, members, votes
 from tests.unit.privval import test_noise as noise
-from tests.unit.privval.node_side import NODE_SEED, SIGNER_SEED
-from tests.unit.privval.vectors import HANDSHAKE, MESSAGES, SIGN_BYTES
+from tests.unit.privval.vectors import HANDSHAKE, MESSAGES, NODE_SEED, SIGN_BYTES, SIGNER_SEED
 from tests.unit.signing import messages as requests
 
 RAW_BYTES = bytes.fromhex(json.loads((noise.DATA / "raw-bytes.json").read_text())["messages"]["no bytes"]["request"])
@@ -188,12 +188,11 @@ def session(begin):
 
 
 def noise_session():
-    begun = ValidatorSession(noise.signer())
-    begun.start()
-    return begun
+    return ValidatorSession(noise.started())
 
 
-SECRET_SESSION = partial(ValidatorSession.secret, SIGNER_SEED, ephemeral_seed=HANDSHAKE["ephemeral_seed_a"])
+def secret_session():
+    return ValidatorSession(SecretConnection(SIGNER_SEED, ephemeral_seed=HANDSHAKE["ephemeral_seed_a"]))
 
 
 def request(data):
@@ -223,7 +222,7 @@ def sign_bytes(data):
 
 
 def secret_opening():
-    node = ValidatorSession.secret(NODE_SEED, ephemeral_seed=HANDSHAKE["ephemeral_seed_b"])
+    node = SecretConnection(NODE_SEED, ephemeral_seed=HANDSHAKE["ephemeral_seed_b"])
     return [node.start(), b"\x22\x0a\x20" + bytes(32), b"\x22\x0a"]
 
 
@@ -438,7 +437,7 @@ def sealed_file(path):
 # ------------------------------------------------------------------------------------------ what people and tools write
 
 
-def told(error):
+def check_printable(error):
     """An error reaches a terminal or a log: text that drives nothing."""
     assert all(char.isprintable() or char == "\n" for char in printable(str(error)))
 
@@ -447,7 +446,7 @@ def config_file(path):
     try:
         resolve_config(Flags(home=str(path.parent)), {})
     except CmkmsError as error:
-        told(error)
+        check_printable(error)
         raise
 
 
@@ -476,7 +475,7 @@ def flags(data):
     try:
         resolve_config(Flags(**given), {})
     except CmkmsError as error:
-        told(error)
+        check_printable(error)
         raise
 
 
@@ -525,11 +524,11 @@ def sharing():
     """Replicas that have made a key, and all that the first one has heard."""
     cluster = SharingCluster(Path(tempfile.mkdtemp(prefix="fuzz-")), ["a", "b", "c"])
     cluster.start()
-    heard, received = [], cluster.live["a"].received
-    cluster.live["a"].received = lambda member, data: (heard.append(data), received(member, data))
+    messages, received = [], cluster.live["a"].received
+    cluster.live["a"].received = lambda member, data: (messages.append(data), received(member, data))
     cluster.until(cluster.settled)
     cluster.live["a"].received = received
-    return cluster.live["a"], heard
+    return cluster.live["a"], messages
 
 
 def share_message(data):
@@ -570,8 +569,8 @@ REGISTRY = abi([(1, "http://a", bytes(32)), (2, "http://b", bytes(32))])
 PAGES = [b"GET /status x=1 localhost", b"HEAD /metrics  localhost"]
 
 DECODERS = (
-    Decoder("privval-session", session(ValidatorSession.plain), [*FRAMED, b"".join(FRAMED[:4])], (PeerError,)),
-    Decoder("secret-connection", session(SECRET_SESSION), secret_opening(), (PeerError,)),
+    Decoder("privval-session", session(ValidatorSession), [*FRAMED, b"".join(FRAMED[:4])], (PeerError,)),
+    Decoder("secret-connection", session(secret_session), secret_opening(), (PeerError,)),
     Decoder("noise-connection", session(noise_session), NOISE, (PeerError,)),
     Decoder("relay-answer", relay_answer, list(MESSAGES.values())),
     Decoder("privval-request", request, [*MESSAGES.values(), RAW_BYTES], (PeerError,)),

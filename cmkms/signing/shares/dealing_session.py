@@ -3,8 +3,8 @@
 1. Each member of the new epoch sends a fresh encryption key to each dealer.
 2. Each dealer chooses a polynomial: a random one for a new key, else one through its old share. It sends each member
    the commitments, a proof that it knows its secret, and, encrypted, the member's value.
-3. Each member checks the values against the commitments and adds them up: its new share. It sends everybody digests of
-   what it received, and a proof that it knows its new share.
+3. Each member checks the values against the commitments and adds them up: its new share. It sends all parties digests
+   of what it received, and a proof that it knows its new share.
 4. A replica that received equal digests from all members has the new epoch. If it only dealt, it may delete its old
    share after the members have stored theirs.
 
@@ -79,7 +79,6 @@ class DealingPlan(Struct, frozen=True):
 
     @property
     def parties(self) -> tuple[str, ...]:
-        """The members and dealers."""
         return tuple(sorted({*(member.id for member in self.members), *(dealer.id for dealer in self.dealers)}))
 
     @property
@@ -89,7 +88,6 @@ class DealingPlan(Struct, frozen=True):
 
 
 def _check_plan(plan: DealingPlan) -> None:
-    """Raise ValueError for an impossible plan."""
     members, dealers = {member.id for member in plan.members}, {dealer.id for dealer in plan.dealers}
     receiving = {member.index for member in plan.members} - {0}
     dealing = {dealer.index for dealer in plan.dealers} - {0} if plan.group_key else dealers
@@ -103,7 +101,6 @@ PLAN: Final = Record(DealingPlan, _check_plan)
 
 
 def plan_first(context: bytes, since: int, members: Sequence[str], threshold: int) -> DealingPlan:
-    """Return the plan for a new key, dealt by all members."""
     ids = sorted(members)
     receivers = tuple(Receiver(member, index) for index, member in enumerate(ids, 1))
     dealers = tuple(Dealer(member_id, 0, b"") for member_id in ids)
@@ -229,13 +226,11 @@ class DealingSession:
 
     @property
     def missing(self) -> list[str]:
-        """The replicas whose messages are missing."""
         boxes = {*self._index} - {*self._boxes} if self._coefficients else set[str]()
         deals = {*self._dealers} - {*self._deals} if self._me in self._index else set[str]()
         return sorted(boxes or deals or {*self._index} - {*self._dealt})
 
     def receive(self, sender: str, data: bytes) -> None:
-        """Handle a message of this replica. `outbox` and `outcome` contain the result."""
         if sender not in self._parties or self.outcome is not None:
             return
         try:
@@ -243,13 +238,13 @@ class DealingSession:
         except PeerProtocolError as error:
             self._blame(sender, str(error))
             return
-        speaks_as = self._dealers if isinstance(message, _Deal) else self._index
-        if sender in speaks_as or isinstance(message, _Blame):
-            self._take(sender, message)
+        allowed_senders = self._dealers if isinstance(message, _Deal) else self._index
+        if sender in allowed_senders or isinstance(message, _Blame):
+            self._handle(sender, message)
         else:
             self._blame(sender, "it sent a message that its role does not allow")
 
-    def _take(self, sender: str, message: _Message) -> None:
+    def _handle(self, sender: str, message: _Message) -> None:
         if self.outcome is not None:
             return
         match message:
@@ -267,10 +262,10 @@ class DealingSession:
             case _Blame(who=who, why=why):
                 self._end(Failed(who, why, sender))
 
-    def _is_new(self, known: dict[str, _T], sender: str, message: _T) -> bool:
-        if sender in known and known[sender] != message:
+    def _is_new(self, received: dict[str, _T], sender: str, message: _T) -> bool:
+        if sender in received and received[sender] != message:
             self._blame(sender, "it sent two different messages, as after a restart")
-        return known.setdefault(sender, message) is message
+        return received.setdefault(sender, message) is message
 
     # -------------------------------------------------------------------------------------------------- its three steps
 
@@ -307,9 +302,9 @@ class DealingSession:
                 self._blame(dealer.id, str(error))
                 return
             if plan.group_key:
-                counts = weight(group, dealer.index, dealing)
-                share = group.multiply(counts, share)
-                public = {index: group.scale(counts, share) for index, share in public.items()}
+                factor = weight(group, dealer.index, dealing)
+                share = group.multiply(factor, share)
+                public = {index: group.scale(factor, share) for index, share in public.items()}
             shares.append(share)
             publics.append(public)
         self._share = reduce(group.add, shares)
@@ -386,7 +381,7 @@ class DealingSession:
             if member != self._me:
                 self.outbox.setdefault(member, []).append(data)
         if self._me in receivers:
-            self._take(self._me, message)
+            self._handle(self._me, message)
 
     def _blame(self, who: str, why: str) -> None:
         self._send(self._parties, _Blame(who, why))

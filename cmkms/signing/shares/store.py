@@ -30,6 +30,7 @@ if TYPE_CHECKING:  # A key in shares may be kept without any encryption.
     _Sealer = OwnSealer | EitherSealer
 
 _MAX_FILE_BYTES: Final = 64 * 1024
+_MAX_KEY_BYTES: Final = 4096
 _PROBE_BYTES: Final = 8 * 1024
 """More than an epoch with nine holders."""
 _STAGED: Final = ".staged"
@@ -132,7 +133,6 @@ class ShareStore:
         remove_durably(probe)
 
     def stage(self, epoch: Epoch) -> None:
-        """Store a new epoch beside the old ones."""
         make_private_dir(self._folder)
         path = self._folder / f"share-{epoch.number}{_STAGED}"
         content = encode_epoch(epoch)
@@ -145,7 +145,7 @@ class ShareStore:
     def disown(self, epoch: Epoch) -> None:
         """Ignore a share of another replica. The next epoch deletes its file."""
         self.damage.append(f"{self._paths.pop(epoch.id)}: is another replica's share, or was changed")
-        self.epochs = tuple(known for known in self.epochs if known is not epoch)
+        self.epochs = tuple(other for other in self.epochs if other is not epoch)
         self.staged -= {epoch.id}
 
     def use(self, epoch_id: bytes) -> None:
@@ -198,7 +198,6 @@ class ShareStore:
                 remove_durably(path)
 
     def sealed(self) -> list[bytes]:
-        """Return all stored shares of other replicas."""
         return [read_secret(path, _MAX_FILE_BYTES) for path in sorted(self._folder.glob(f"{_SEALED}*"))]
 
     def look_for_key(self) -> bool:
@@ -209,17 +208,13 @@ class ShareStore:
         return bool(self.marker.key)
 
     def mark(self, marker: KeyMarker) -> None:
-        """Write the marker."""
         write_key_marker(self._home, self._chain_id, marker)
         self.marker = marker
 
     def _add(self, epoch: Epoch, path: Path, *, staged: bool) -> None:
         self._paths[epoch.id] = path
-        self.epochs = tuple(sorted((*self.epochs, epoch), key=lambda known: known.number))
+        self.epochs = tuple(sorted((*self.epochs, epoch), key=lambda stored: stored.number))
         self.staged |= {epoch.id} if staged else set()
-
-
-_MAX_KEY_BYTES: Final = 4096
 
 
 def open_kept(store: ShareStore, group: Group, key_file: Path) -> list[Epoch]:

@@ -68,7 +68,7 @@ async def test_a_bound_identity_survives_a_restart():
     async with meshed(one, two):
         pass
     two.identity = identity()
-    async with running(one.renewed(), two):
+    async with running(one.restarted(), two):
         await eventually(lambda: two.has_reported("node-1 has another identity than before"))
 
 
@@ -79,7 +79,7 @@ async def test_replicas_that_have_met_connect_without_the_consensus_key():
         pass
     for without in (one, two):
         without.keys = ()
-        async with meshed(one.renewed(), two.renewed()):
+        async with meshed(one.restarted(), two.restarted()):
             pass
 
 
@@ -125,7 +125,7 @@ async def test_the_first_bound_identity_stays_even_if_another_session_began_befo
         assert one.net.identify(slow, "node-1") == ""
         TrustOnFirstUse(one.home, ()).bind("node-1", identity().public_key)
         with pytest.raises(PeerError, match="node-1 has another identity than before"):
-            one.net.greeted(slow, two.hello())
+            one.net.established(slow, two.hello())
         assert one.events == []
 
 
