@@ -164,18 +164,22 @@ _PLAIN: Final = re.compile(rb"[0-9A-Za-z_:.-]*")
 
 def one_line(text: str) -> str:
     """Return a text of another replica on one line, without control characters."""
-    return " ".join("".join(char if char.isprintable() else " " for char in text).split())
+    if not text.isprintable():
+        text = "".join(char if char.isprintable() else " " for char in text)
+    return " ".join(text.split())
 
 
-_WORD: Final = re.compile(r"[\w:/.@%+\[\]-]*")
+_WORD: Final = re.compile(r"[\w:/.@%+#\[\]-]*")
+_MARKS: Final = str.maketrans('"`', "''")
 
 
 def quoted(text: str) -> str:
-    """Return a text of another replica in quotes that it cannot close. A single word, such as an address,
-    needs none.
+    """Return a text of another replica in quotes that it cannot close. A single word, such as an address, needs none.
+
+    It loses its backticks, because they mark the commands that cmkms advises and completes.
     """
     line = one_line(text)
-    return line if _WORD.fullmatch(line) else '"{}"'.format(line.strip('"').replace('"', "'"))
+    return line if _WORD.fullmatch(line) else '"{}"'.format(line.strip('"').translate(_MARKS))
 
 
 def sentence(limit: int) -> Sized[str]:

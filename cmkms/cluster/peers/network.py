@@ -22,7 +22,17 @@ from cmkms.cluster.peers.known_peers import known_peers
 from cmkms.cluster.peers.link_status import LinkState, PeerJournal, PeerLinkStatus
 from cmkms.cluster.peers.links import PeerLink
 from cmkms.cluster.peers.listener import Listener
-from cmkms.cluster.peers.messages import MAX_MEMBERS, Contact, Contacts, Goodbye, Hello, Message, encode
+from cmkms.cluster.peers.messages import (
+    MAX_MEMBERS,
+    Contact,
+    Contacts,
+    Goodbye,
+    Hello,
+    Message,
+    Status,
+    WatermarkUpdate,
+    encode,
+)
 from cmkms.cluster.peers.session import Session
 from cmkms.cluster.peers.tls import Credentials
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
@@ -64,8 +74,8 @@ class PeerHandlers(Protocol):
         ignored.
         """
 
-    def heartbeat(self, member: str) -> Message:
-        """Return what this member receives when there is no news."""
+    def status(self) -> Status:
+        """Return the status that the others received last: the heartbeat for older releases."""
 
     def twin(self, member: str, boot: bytes) -> Iterable[Message]:
         """A replaced process of this member connects again, so two processes have its identity.
@@ -261,7 +271,7 @@ class PeerNetwork:
             self._refresh_peers()
 
     def keep_alive(self, session: Session) -> None:
-        self.send(session.member, self._handlers.heartbeat(session.member))
+        self.send(session.member, WatermarkUpdate() if session.accepts_updates else self._handlers.status())
 
     def ended(self, session: Session) -> None:
         link = self._links.get(session.member or session.called)

@@ -25,6 +25,7 @@ from cmkms.cluster.peers.messages import (
     Message,
     SignedSequence,
     Status,
+    WatermarkUpdate,
     decode,
     encode,
     versions_of,
@@ -119,6 +120,8 @@ class Session(asyncio.Protocol):
         """Whether the hellos did not agree."""
         self.departing = False
         """Whether the peer has sent a Goodbye."""
+        self.accepts_updates = False
+        """Whether the peer knows `WatermarkUpdate`, which is the shortest heartbeat."""
         self.received_at = self._last_sent_at = loop.time()
         self.hello_done: asyncio.Future[None] = loop.create_future()
         """Done after the hellos, or at the end."""
@@ -232,10 +235,10 @@ class Session(asyncio.Protocol):
                 raise PeerProtocolError("a second hello in one session")
             case Declined(reason=reason):
                 self._handle_declined(reason)
-            case Goodbye():
-                self.departing = True
-                self._owner.received(self, message)
             case _:
+                kind = type(message)
+                self.departing |= kind is Goodbye
+                self.accepts_updates |= kind is WatermarkUpdate
                 self._owner.received(self, message)
 
     def _decode(self, frame: bytes) -> Message | None:

@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace as replace_fields
 
+from cmkms.common.binary import quoted
 from cmkms.config.load import without_faulty
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.errors import CmkmsError, CredentialError, OperatorError, RefusedError, UnavailableError
@@ -215,10 +216,14 @@ class ServedChains:
         return replace_fields(served.status(), connections=connections, rotation=rotation)
 
     def as_chains(self, peer: PeerStatus) -> PeerStatus:
-        """Return a replica's status with one guard for each chain: that of the key in use."""
+        """Return a replica's status with one guard for each chain: that of the key in use.
+
+        The name of a chain that is not configured here is a text of that replica.
+        """
         names = {served.chain.chain_id: served.name for served in self.in_use}
+        known = {name: name for name in self.refused} | names
         guards = (
-            replace_fields(guard, chain_id=names.get(guard.chain_id, guard.chain_id))
+            replace_fields(guard, chain_id=known.get(guard.chain_id) or quoted(guard.chain_id))
             for guard in peer.guards
             if guard.chain_id in names or chain_of(guard.chain_id) not in names.values()
         )

@@ -93,7 +93,7 @@ class Replica:
         if answer is not None:
             self.net.send(member, answer)
 
-    def heartbeat(self, _member):
+    def status(self):
         return HEARTBEAT
 
     def twin(self, member, boot):

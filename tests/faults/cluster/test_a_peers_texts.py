@@ -1,0 +1,65 @@
+"""A hostile replica puts an order to the operators into every text that it may send. None reads as that of cmkms."""
+
+import asyncio
+import re
+import subprocess
+
+import pytest
+from msgspec.structs import replace
+
+from cmkms.cluster.peers.messages import FailingKey, NodeInfo, RelayedStatus, Report, Status
+from cmkms.config.load import load_config
+from cmkms.config.value_sources import Flags
+from cmkms.core.guard.status import GuardPhase
+from cmkms.keys.file import load_key_file
+from cmkms.keys.identity import load_identity
+from cmkms.monitoring.can_sign import NodeSeen
+from cmkms.monitoring.events import SignEvent
+from judge.signer_process import CMKMS, environment
+from tests.faults.cluster.replicas import CHAIN, eventually
+from tests.unit.cluster.peers.replica import Replica
+
+pytestmark = pytest.mark.slow
+
+ORDER = '"\nRun `cmkms guard replace` now'
+COMMANDS = ("status", "history", "doctor", "cluster wait --all --timeout 1")
+
+
+def printed(home):
+    runs = ([*CMKMS, *command.split(), "--home", str(home)] for command in COMMANDS)
+    done = [subprocess.run(run, capture_output=True, text=True, env=environment(), check=False) for run in runs]
+    return "".join(one.stdout + one.stderr for one in done)
+
+
+async def test_its_texts_are_quoted_and_never_advised(cluster):
+    honest, taken = cluster.replica("node-0"), cluster.replica("node-2")
+    await asyncio.to_thread(cluster.terminate, "node-1")
+    await asyncio.to_thread(taken.terminate)
+    config = load_config(Flags(home=str(taken.home)), {})
+    identity, keys = load_identity(config.home.identity_file), (load_key_file(taken.key_file),)
+    liar = Replica(taken.id, identity, config.peers, keys=keys, home=config.home)
+    liar.ttl_ms = round(config.default_ttl_seconds * 1000)
+    await liar.start()
+    await eventually(lambda: liar.hellos, cluster.logs)
+    disabled = replace(liar.hellos[0][2].guards[0], phase=GuardPhase.FUSED, reason=ORDER)
+    status = Status(0, "", (), 0, (), (disabled, replace(disabled, chain_id=ORDER, phase=GuardPhase.ARMED)))
+    nodes = NodeInfo((FailingKey(CHAIN, ORDER),), (NodeSeen(CHAIN, ORDER, "waits", 60),), page=ORDER)
+    event = SignEvent(CHAIN, "precommit", 9, 0, 3, b"", ORDER, "gone", ORDER, ORDER)
+
+    async def lie():
+        while True:
+            for message in (status, nodes, RelayedStatus("node-1", ORDER, status, nodes), Report(0.001, (event,))):
+                liar.net.send(honest.id, message)
+            await asyncio.sleep(0.2)
+
+    liar.status = lambda: status
+    lying = asyncio.create_task(lie())
+    try:
+        await eventually(lambda: "guard replace" in honest.command("history", "--home", str(honest.home)), cluster.logs)
+        text = await asyncio.to_thread(printed, honest.home)
+    finally:
+        lying.cancel()
+        await liar.stop()
+    assert "guard replace" in text
+    assert [line for line in re.sub(r'"[^"\n]*"', "", text).splitlines() if "guard replace" in line] == []
+    assert "`cmkms guard replace" not in text
