@@ -276,10 +276,15 @@ def _machines(
     if all(entry.startswith(("+", "!")) for entry in wanted):
         joining, leaving = ({entry[1:] for entry in wanted if entry[0] == sign} for sign in "+!")
         wanted = tuple(({*present} | joining) - leaving)
-    typed, guards = request.get("identities") or {}, chain.everyone
+    guards = chain.everyone
+    try:
+        identities = convert(request.get("identities") or {}, dict[str, str])
+        typed = {member: bytes.fromhex(identity) for member, identity in identities.items()}
+    except ValueError:
+        return "expected the identity of each replica in hex digits"
 
     def identity(member: str) -> bytes:
-        if given := bytes.fromhex(typed.get(member, "")):
+        if given := typed.get(member):
             return given
         if chain.sharing is not None:
             # It gets a share, so only an identity counts that was typed on this machine.

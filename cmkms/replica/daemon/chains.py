@@ -287,6 +287,7 @@ class ServedChains:
         for chain_id in removed & {*self.served}:
             await self._end(chain_id)
         for one in loaded:
+            await asyncio.sleep(0)  # Votes of the other chains go first.
             if (why := await self._replace(one)) is not None:
                 errors[one.config.id] = why
         in_force |= {chain_id: served.chain.config for chain_id, served in self.served.items()}
@@ -333,7 +334,8 @@ class ServedChains:
         )
         for one in (loaded, *([served.opened] if served is not None else [])):
             try:
-                opened = await asyncio.to_thread(open_chain, one, self._log, never_signed=never_signed)
+                # Not in a thread: if the replica restarted meanwhile, the guard would stay open and locked.
+                opened = open_chain(one, self._log, never_signed=never_signed)
             except NOT_OPENED as error:
                 why = why or error
                 continue

@@ -41,10 +41,10 @@ def sharing_of(host, log, send):
 
 def watch_shares(name, chain, judge):
     """Show the judge all shares that a replica gives, if its key is split."""
-    guard, sharing = chain.guards._own, chain.sharing
+    guard, sharing = chain.guards._cosigning, chain.sharing
     if sharing is not None:
         assert isinstance(guard, CosigningGuard)
-        chain.guards._own = _WatchedGuard(name, sharing, guard, judge)
+        chain.guards._cosigning = _WatchedGuard(name, sharing, guard, judge)
 
 
 class _WatchedGuard:

@@ -13,6 +13,7 @@ from tests.unit.signing.messages import CHAIN, prevote
 
 COMMANDS = (
     "known", "begin", "progress", "plan", "change", "shares", "renew shares", "set threshold", "share the key", "?",
+    "hand over", "rotate key",
 )  # fmt: skip
 FIELDS = {
     "chain": CHAIN,
@@ -21,10 +22,14 @@ FIELDS = {
     "to_hash": "00",
     "threshold": 3,
     "why": "because",
+    "identities": {},
+    "height": 5,
+    "to": "node-1",
+    "from": 0,
 }
 ODD = (
     None, True, 0, -1, 2**70, 1.5, float("nan"), "", "\ud800", [], ["status"], [["node-0"]], {}, {"do": "status"},
-    {"kind": 1, "hrs": {"height": -1}},
+    {"kind": 1, "hrs": {"height": -1}}, {"node-0": 1}, {"node-0": "zz"},
 )  # fmt: skip
 
 
