@@ -52,7 +52,7 @@ _REPLICATE_SECONDS: Final = 0.1
 """Seconds between two messages with changes of the view; only the newest state counts."""
 
 
-class _Published(NamedTuple):
+class _Reported(NamedTuple):
     """The state whose changes call `changed`. `holder` is empty without a lease."""
 
     term: int
@@ -60,7 +60,7 @@ class _Published(NamedTuple):
     lease_term: int
 
 
-class Coordination:
+class Leadership:
     """The leader election of one replica. Times are seconds of `clock` (CLOCK_BOOTTIME).
 
     `send(member, data)` returns before any answer arrives; `changed(led)` is called with the former `led_term` after
@@ -108,7 +108,7 @@ class Coordination:
         """Called on the leader if an operator wants another member to lead."""
         self._calls: deque[Callable[[], None]] = deque()
         self._running = False
-        self._published = self._current_state()
+        self._reported = self._current_state()
 
     # ------------------------------------------------------------------------------------------------------------ state
 
@@ -133,7 +133,7 @@ class Coordination:
 
         The lease itself may end between two reports, and return.
         """
-        return self._published.lease_term if self._published.holder == self._me else None
+        return self._reported.lease_term if self._reported.holder == self._me else None
 
     # ----------------------------------------------------------------------------------------------------------- events
 
@@ -219,17 +219,17 @@ class Coordination:
                 self._calls.popleft()()
         finally:
             self._running = False
-        published = self._current_state()
-        if published == self._published:
+        state = self._current_state()
+        if state == self._reported:
             return
-        led, self._published = self.led_term, published
-        if published.holder == self._me:
-            self._merge(View(lease=LeaseTaken(published.lease_term, self._me)))
+        led, self._reported = self.led_term, state
+        if state.holder == self._me:
+            self._merge(View(lease=LeaseTaken(state.lease_term, self._me)))
         self._changed(led)
 
-    def _current_state(self) -> _Published:
+    def _current_state(self) -> _Reported:
         lease = self.lease
-        return _Published(self.term, "", 0) if lease is None else _Published(self.term, lease.holder, lease.term)
+        return _Reported(self.term, "", 0) if lease is None else _Reported(self.term, lease.holder, lease.term)
 
     # ------------------------------------------------------------------------------------------------ connections, time
 

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from cmkms.cluster.leadership import Coordination
+from cmkms.cluster.leadership import Leadership
 from cmkms.cluster.peers.messages import Hello, NodeInfo, RelayedStatus, Status
 from cmkms.common.binary import quoted
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
@@ -53,13 +53,13 @@ class OtherReplica(Struct):
     accepts_new_keys: bool = False
     """See `NewKey`."""
 
-    def update_node_info(self, surroundings: NodeInfo) -> frozenset[str]:
+    def update_node_info(self, node_info: NodeInfo) -> frozenset[str]:
         """Store what it reports about its keys and nodes. Returns the chains that it began or ceased to serve."""
-        self.node_info, nodes = surroundings, defaultdict[str, list[NodeSeen]](list)
-        for node in surroundings.nodes:
+        self.node_info, nodes = node_info, defaultdict[str, list[NodeSeen]](list)
+        for node in node_info.nodes:
             nodes[node.chain_id].append(node)
         self.nodes = {chain_id: tuple(seen) for chain_id, seen in nodes.items()}
-        before, self.served = self.served, frozenset(n.chain_id for n in surroundings.nodes if n.state == "served")
+        before, self.served = self.served, frozenset(n.chain_id for n in node_info.nodes if n.state == "served")
         return before ^ self.served
 
 
@@ -71,7 +71,7 @@ class OtherReplicas(Struct):
 
     me: str
     members: tuple[str, ...]
-    coordination: Coordination
+    leadership: Leadership
     clock: Callable[[], float]
     quiet: float
     trusts: Callable[[str, str, bytes], bool] = lambda _member, _chain_id, _nonce: True
@@ -121,13 +121,13 @@ class OtherReplicas(Struct):
     @property
     def heard(self) -> int:
         """How many voters, this one included, were heard recently."""
-        now, voters = self.clock(), self.coordination.members
+        now, voters = self.clock(), self.leadership.members
         return 1 + sum(now - other.heard <= self.quiet for other in self._connected.values() if other.member in voters)
 
     @property
     def cut_off(self) -> bool:
         """Whether this replica hears no majority of the voters."""
-        return self.heard <= len(self.coordination.members) // 2
+        return self.heard <= len(self.leadership.members) // 2
 
     def guards(self, chain_id: str) -> dict[str, ObservedGuard]:
         """Return the guards of a chain at connected replicas.
@@ -151,7 +151,7 @@ class OtherReplicas(Struct):
 
     def report(self, by: str, reported: RelayedStatus) -> None:
         """Store a status that another replica relays."""
-        if reported.member in {*self.members, *self.coordination.members} - {self.me, by}:
+        if reported.member in {*self.members, *self.leadership.members} - {self.me, by}:
             guards = {claim.chain_id: claim for claim in reported.status.guards}
             seen = OtherReplica(reported.member, b"", reported.release, self.clock(), guards, reported.status)
             seen.update_node_info(reported.node_info)
@@ -193,31 +193,29 @@ class OtherReplicas(Struct):
 
     def route(self) -> Route:
         """See `Routes.route`: by the own lease first, then by the reports of the others."""
-        if self.coordination.leads:
+        if self.leadership.leads:
             return LocalLeader()
-        lease = self.coordination.lease
+        lease = self.leadership.lease
         if lease is not None and lease.holder in self._connected:
             return ViaPeer(lease.holder, lease.holder, lease.term)
         reported = self._reported_route()
         if reported is not None:
             return reported
         if self.cut_off:
-            return NoLeader(
-                f"cut off: {self.heard} of {len(self.coordination.members)} replicas are heard", cut_off=True
-            )
+            return NoLeader(f"cut off: {self.heard} of {len(self.leadership.members)} replicas are heard", cut_off=True)
         return NoLeader("no replica is the leader: an election is under way", cut_off=False)
 
-    def detour(self, way: ViaPeer) -> ViaPeer | None:
+    def detour(self, route: ViaPeer) -> ViaPeer | None:
         for member, status in self._recently_heard():
-            if member != way.leader and way.leader in status.hears:
-                return ViaPeer(member, way.leader, way.term)
+            if member != route.leader and route.leader in status.hears:
+                return ViaPeer(member, route.leader, route.term)
         return None
 
     def leader(self) -> tuple[str, int]:
         """Return the current leader and its term; empty and 0 if unknown."""
         match self.route():
             case LocalLeader():
-                return self.me, self.coordination.term
+                return self.me, self.leadership.term
             case ViaPeer(leader=leader, term=term):
                 return leader, term
             case NoLeader():

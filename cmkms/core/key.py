@@ -19,7 +19,7 @@ from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.rpc import Answered, digest_of
 from cmkms.core.votes.signbytes import is_vote
 
-Take = Callable[[bytes], None]
+OnSignature = Callable[[bytes], None]
 """Receives a signature, perhaps before the call that requested it returns."""
 
 
@@ -30,7 +30,7 @@ class Granted(Struct, frozen=True):
     roster: Roster | None = None
     answers: tuple[Answered, ...] = ()
 
-    def is_shown(self, key_hash: bytes) -> bool:
+    def has_quorum(self, key_hash: bytes) -> bool:
         """Return whether the answers prove that, for this key."""
         roster, digest = self.roster, digest_of(self.sign_bytes)
         if roster is None or roster.key_hash != key_hash:
@@ -40,20 +40,20 @@ class Granted(Struct, frozen=True):
             for answer in self.answers
             if isinstance(answer.verdict, Accepted) and answer.roster_id == roster.id and answer.digest == digest
         }
-        files = _files(roster)
-        return bool(files) and len(accepted & files) >= roster.needed
+        nonces = _guard_nonces(roster)
+        return bool(nonces) and len(accepted & nonces) >= roster.needed
 
 
 def granted_by(record: GuardRecord, sign_bytes: bytes, roster: Roster) -> Granted:
     """Return what the record of an armed guard proves alone: the only guard of a key is its majority."""
     held = digest_of(record.sign_bytes or b"")
-    said = Accepted(advances=False) if record.armed else Sealed(record.hrs)
-    answer = Answered(0, record.chain_id, record.roster_id, record.hrs, held, record.nonce, record.sequence, said)
+    verdict = Accepted(advances=False) if record.armed else Sealed(record.hrs)
+    answer = Answered(0, record.chain_id, record.roster_id, record.hrs, held, record.nonce, record.sequence, verdict)
     return Granted(sign_bytes, roster, (answer,))
 
 
 @lru_cache(maxsize=4096)
-def _files(roster: Roster) -> frozenset[bytes]:
+def _guard_nonces(roster: Roster) -> frozenset[bytes]:
     """Return the guard files of a roster; none if two majorities of it could have no common member."""
     return frozenset(member.nonce for member in roster.members) if roster.is_sound else frozenset()
 
@@ -61,19 +61,19 @@ def _files(roster: Roster) -> frozenset[bytes]:
 class GuardedKey:
     """The only way to a signature of a whole key."""
 
-    def __init__(self, key_hash: bytes, sign: Callable[[bytes, Take], None]) -> None:
+    def __init__(self, key_hash: bytes, sign: Callable[[bytes, OnSignature], None]) -> None:
         """`sign` makes a signature, immediately or later."""
         self._key_hash = key_hash
         self._sign = sign
 
-    def sign_vote(self, granted: Granted, take: Take) -> None:
+    def sign_vote(self, granted: Granted, on_signature: OnSignature) -> None:
         """Sign a vote or proposal. Raises BrokenInvariantError if no majority has accepted it."""
-        if not granted.is_shown(self._key_hash):
+        if not granted.has_quorum(self._key_hash):
             raise BrokenInvariantError("a vote is to be signed that no majority of the guards has accepted")
-        self._sign(granted.sign_bytes, take)
+        self._sign(granted.sign_bytes, on_signature)
 
-    def sign_other(self, message: bytes, take: Take) -> None:
+    def sign_other(self, message: bytes, on_signature: OnSignature) -> None:
         """Sign anything but a vote or proposal. Raises BrokenInvariantError for one."""
         if is_vote(message):
             raise BrokenInvariantError("a vote is to be signed without the guards")
-        self._sign(message, take)
+        self._sign(message, on_signature)

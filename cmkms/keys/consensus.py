@@ -30,7 +30,7 @@ class ConsensusKey(Protocol):
 
 
 @runtime_checkable
-class SignsLater(ConsensusKey, Protocol):
+class AsyncKey(ConsensusKey, Protocol):
     """A key that signs asynchronously: it is in a device, or was unreachable at the start."""
 
     @property
@@ -59,7 +59,7 @@ def trouble_of(key: ConsensusKey) -> str:
 
 def signs_of(key: ConsensusKey) -> Callable[[bytes, Callable[[bytes], None]], None]:
     """Return a function that signs with a key, at once or later, and passes the signature on."""
-    return key.sign_soon if isinstance(key, SignsLater) else lambda sign_bytes, done: done(key.sign(sign_bytes))
+    return key.sign_soon if isinstance(key, AsyncKey) else lambda sign_bytes, done: done(key.sign(sign_bytes))
 
 
 @dataclass(frozen=True, slots=True)

@@ -134,7 +134,7 @@ class ChainView(Struct, frozen=True):
     shared: bool = False
     first: str = ""
     """What must happen first, such as the activation; empty if nothing must."""
-    no_way: str = ""
+    why_no_leader: str = ""
     """Why this replica reaches no leader; empty if it does."""
     holder: str = ""
     """The leader, if that is another replica."""
@@ -368,7 +368,7 @@ def node_served_elsewhere(nodes: Mapping[str, tuple[NodeSeen, ...]], seconds: in
 
 def _why_unable(view: ChainView, count: int) -> _Trouble | None:
     """Return why the replicas cannot sign; None if they can. `count`: how many take part, as seen from here."""
-    if view.is_able and not view.no_way:
+    if view.is_able and not view.why_no_leader:
         return None
     if view.first:
         return _Trouble(Code.NOT_READY, view.first)
@@ -378,8 +378,8 @@ def _why_unable(view: ChainView, count: int) -> _Trouble | None:
     if count < view.needed:
         text = f"{view.needed} of {len(view.parts)} replicas must sign together; {'; '.join(_lacking(view.parts))}"
         return _Trouble(Code.TOO_FEW, text)
-    if view.no_way:
-        return _Trouble(Code.NO_LEADER, view.no_way)
+    if view.why_no_leader:
+        return _Trouble(Code.NO_LEADER, view.why_no_leader)
     return _Trouble(Code.LEADER_CUT_OFF, f"{view.holder} is the leader, and does not reach enough replicas")
 
 

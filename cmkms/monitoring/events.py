@@ -13,7 +13,7 @@ SignResult = Literal["signed", "replayed", "refused", "gone"]
 
 RawBytesResult = Literal["signed", "refused", "gone"]
 
-MAX_TOLD: Final = 64
+MAX_REPORTED: Final = 64
 """Requests that a replica reports to the others at once, every second. A chain has about three for each block."""
 
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from cmkms.monitoring.events import MAX_TOLD, SignEvent
+from cmkms.monitoring.events import MAX_REPORTED, SignEvent
 
 SLOW_SYNC_SECONDS: Final = 0.05
 """Each signature waits for a write. The disk of a busy machine takes half this time."""
@@ -128,7 +128,7 @@ class RecentRequests:
         self._requests = {chain_id: deque[Request](maxlen=_MAX_REQUESTS) for chain_id in chains}
         self.votes: Final = {chain_id: MissedVotes() for chain_id in self._requests}
         """By chain."""
-        self._unsent: deque[SignEvent] = deque(maxlen=MAX_TOLD)
+        self._unsent: deque[SignEvent] = deque(maxlen=MAX_REPORTED)
         self._syncs: deque[float] = deque(maxlen=_MAX_SYNCS)
         self._peer_sync_seconds: dict[str, float] = {}
         self._reported_at = clock()

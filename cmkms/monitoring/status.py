@@ -424,7 +424,7 @@ class NodeStatus(Struct, frozen=True):
             states = {chain.chain_id: "not known" for chain in self.chains}
             states |= {guard.chain_id: guard.state for guard in replica.guards}
             unarmed += [
-                f"{replica.id}: its guard of {name_some(chains)} is {state}"
+                f"{replica.id}: its guard of {name_some(chains)}: {describe_guard(state)}"
                 for state, chains in group_by_text((state, chain_id) for chain_id, state in states.items()).items()
                 if state != "armed"
             ]

@@ -132,7 +132,9 @@ class SignerEndpoint(NodeConnection):
 
     def _submit(self, request: SignVoteRequest | SignProposalRequest) -> None:
         self._check_chain(request.chain_id)
-        pending = PendingRequest(request, lambda answer: self._send_answer(pending, answer), self._hang_up_cut_off)
+        pending = PendingRequest(
+            request, lambda answer: self._send_answer(pending, answer), self._close_because_cut_off
+        )
         self._pending = pending
         self._signing.signer.submit(pending)
 
@@ -180,7 +182,7 @@ class SignerEndpoint(NodeConnection):
             self._signing.signer.withdraw(pending)
             self._signing.observer.signed(self._sign_event(pending, None))
 
-    def _hang_up_cut_off(self) -> None:
+    def _close_because_cut_off(self) -> None:
         self._end(Trouble(TroubleKind.CUT_OFF, "cut off from the other replicas: one of them may serve the node"))
 
     def _check_chain(self, chain_id: str) -> None:

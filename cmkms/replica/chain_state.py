@@ -67,14 +67,14 @@ class ChainState:
         return ObservedGuard(self._info.me, self._info.identity, self.claim)
 
     @property
-    def heard(self) -> dict[str, ObservedGuard]:
+    def peer_guards(self) -> dict[str, ObservedGuard]:
         """The guards of the connected replicas, as they report them."""
         return self.others.guards(self.chain_id)
 
     @property
-    def everyone(self) -> dict[str, ObservedGuard]:
+    def all_guards(self) -> dict[str, ObservedGuard]:
         """The guards of all connected replicas, the own one first."""
-        return {self._info.me: self.own_guard, **self.heard}
+        return {self._info.me: self.own_guard, **self.peer_guards}
 
     def verify(self, sign_bytes: bytes, signature: bytes) -> bool:
         """Return whether this chain's key made `signature`."""

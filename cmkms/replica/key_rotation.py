@@ -51,12 +51,12 @@ class KeyRotation:
         chains: Mapping[str, ReplicaChain],
         sharings: Mapping[str, Sharing],
         others: OtherReplicas,
-        services: Environment,
+        environment: Environment,
     ) -> None:
         self._chains = chains
         self.sharings = sharings
         self._others = others
-        self._environment = services
+        self._environment = environment
         self._made: dict[str, WholeKey] = {}
         self.install: Install = _install_nowhere
         """Called with a new key, perhaps several times."""
@@ -79,7 +79,7 @@ class KeyRotation:
         # Another replica may have made a whole key, which it then has.
         if not _may_be_replaced(newest) and shares == (newest.sharing is not None):
             why = "" if newest.is_active else self._begin(newest)
-            ready = {member for member, guard in newest.everyone.items() if guard.claim.phase is GuardPhase.ARMED}
+            ready = {member for member, guard in newest.all_guards.items() if guard.claim.phase is GuardPhase.ARMED}
             late = ", ".join(member for member in self._others.members if member not in ready)
             return why or (f"the new key is not ready on {late}" if late else ""), newest
         if why := self._refusal(newest, shares=shares):
@@ -219,8 +219,8 @@ class KeyRotation:
 
 def _may_be_replaced(chain: ReplicaChain) -> bool:
     """Whether a key has signed. If two replicas made one each, at a change of the leader, both are replaced."""
-    is_contested = any(guard.claim.key_hash != chain.files.key_hash for guard in chain.everyone.values())
-    return _number(chain) == 1 or chain.stands_at > NEVER or is_contested
+    is_contested = any(guard.claim.key_hash != chain.files.key_hash for guard in chain.all_guards.values())
+    return _number(chain) == 1 or chain.highest_vote > NEVER or is_contested
 
 
 def _number(chain: ReplicaChain) -> int:

@@ -49,7 +49,7 @@ class LeaderPlacement:
         self._left = False
         self._next = ""
         """The next leader, if an operator chose it."""
-        others.coordination.on_request = self.hand_over
+        others.leadership.on_request = self.hand_over
 
     # ------------------------------------------------------------------------------------------ what is done about it
 
@@ -57,22 +57,22 @@ class LeaderPlacement:
         """Never lead again in this process. Returns whether the leadership is being transferred."""
         self._resigned = True
         self.yield_leadership()
-        coordination = self._others.coordination
-        return coordination.leads and coordination.hand_over(self.better_leader() or None)
+        leadership = self._others.leadership
+        return leadership.leads and leadership.hand_over(self.better_leader() or None)
 
     def hand_over(self, to: str) -> str:
         """Transfer the leadership to another replica, because an operator ordered it. Returns why not.
 
         A replica that does not lead first asks the leader to transfer it to this one.
         """
-        coordination = self._others.coordination
+        leadership = self._others.leadership
         leader, _ = self._others.leader()
         if to and to == leader:
             return f"{to} is the leader already"
         if to and to != self._others.me and not self._others.reaches(to):
             return f"{to}: no such replica is connected"
-        if not coordination.leads:
-            if not (leader and coordination.request_leadership(leader)):
+        if not leadership.leads:
+            if not (leader and leadership.request_leadership(leader)):
                 return (
                     f"{leader} is the leader: run this there" if leader else "no replica is the leader: wait a moment"
                 )
@@ -80,7 +80,7 @@ class LeaderPlacement:
             # Nodes still ask the former leader, and some replicas do not know yet that it should not lead again.
             self._looked = self._clock() + LOOK_AFTER_REQUEST_SECONDS
             return ""
-        if not coordination.hand_over(to or self.better_leader() or None):
+        if not leadership.hand_over(to or self.better_leader() or None):
             return "no other replica would follow at this moment; see `cmkms status`"
         self._left = True
         return ""
@@ -88,7 +88,7 @@ class LeaderPlacement:
     @property
     def has_handed_over(self) -> bool:
         """Whether the leadership was transferred on purpose, and has not returned since."""
-        self._left = self._left and not self._others.coordination.leads
+        self._left = self._left and not self._others.leadership.leads
         return self._left or self._resigned
 
     def yield_leadership(self) -> None:
@@ -96,7 +96,7 @@ class LeaderPlacement:
         # During a change of members every replica looks unfit for a moment. So only a lasting difference counts.
         changing = any(chain.is_closed for chain in self._chains.values())
         fitter = "" if changing else self.better_leader()
-        self._others.coordination.yield_leadership(
+        self._others.leadership.yield_leadership(
             aside=self._resigned or bool(fitter), to=None if self._resigned else fitter or None
         )
 
@@ -105,18 +105,18 @@ class LeaderPlacement:
 
         With outdated knowledge two replicas would transfer the leadership back and forth until their next heartbeats.
         """
-        if self._others.coordination.yields_leadership:
+        if self._others.leadership.yields_leadership:
             self.yield_leadership()
 
     def offer(self) -> str:
         """Transfer the leadership to a better replica, if there is one. Returns which."""
-        coordination = self._others.coordination
-        if self._next and coordination.leads and self._clock() > self._looked:
+        leadership = self._others.leadership
+        if self._next and leadership.leads and self._clock() > self._looked:
             following, self._next = self._next, ""
             return "" if self.hand_over(following) else following
         # Also without the leadership, because requests before this replica led do not count.
         better = self.handover_target()
-        return better if better and coordination.leads and coordination.hand_over(better) else ""
+        return better if better and leadership.leads and leadership.hand_over(better) else ""
 
     # -------------------------------------------------------------------------------------------------- who would be it
 
@@ -148,12 +148,12 @@ class LeaderPlacement:
             for chain_id in other.guards.keys() - self._chains.keys()
             if other.guards[chain_id].phase is GuardPhase.ARMED
         )
-        quorum = majority(len(self._others.coordination.members))
+        quorum = majority(len(self._others.leadership.members))
         return {*self._chains, *self._unserved, *(chain_id for chain_id, count in armed.items() if count >= quorum)}
 
     def _without_replaced(self, names: Iterable[str]) -> set[str]:
         """Drop the keys that signed before the present one of their chain: replicas retire them at different times."""
-        later = [name for name, chain in self._chains.items() if number_of(name) > 1 and chain.stands_at > NEVER]
+        later = [name for name, chain in self._chains.items() if number_of(name) > 1 and chain.highest_vote > NEVER]
         signed = {chain_of(name): number_of(name) for name in sorted(later, key=number_of)}
         return {name for name in names if not later or number_of(name) >= signed.get(chain_of(name), 1)}
 
@@ -172,7 +172,7 @@ class LeaderPlacement:
         prompt = (
             other
             for other in self._others
-            if self._others.coordination.election.is_prompt(other.member)
+            if self._others.leadership.election.is_prompt(other.member)
             if other.node_info is None or not other.node_info.left
         )
         sound = (other.member for other in prompt if (_able(other, own), _is_sound(other, own)) == fit)

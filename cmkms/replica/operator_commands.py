@@ -82,16 +82,16 @@ def _pause_or_resume(replica: Replica, chain: ReplicaChain, request: dict[str, A
     height = request.get("height")
     match request.get("do"):
         case "leave":
-            if served := chain.key_moves.served:
-                return {"ok": True, "left": chain.key_moves.gone, "served": served}
-            why = chain.key_moves.give_away()
+            if served := chain.key_handover.served:
+                return {"ok": True, "left": chain.key_handover.gone, "served": served}
+            why = chain.key_handover.give_away()
         case "come back":
             rivals = chain.rivals.why_stopped
-            why = f"{rivals}: stop that first" if rivals else chain.key_moves.take_back()
+            why = f"{rivals}: stop that first" if rivals else chain.key_handover.take_back()
         case _:
             why = chain.witnesses.open(height) if isinstance(height, int) else "expected a height"
     replica.announce()
-    return _refused(why) if why else {"ok": True, "left": chain.key_moves.gone}
+    return _refused(why) if why else {"ok": True, "left": chain.key_handover.gone}
 
 
 def _operate_shares(replica: Replica, request: dict[str, Any]) -> Reply:
@@ -138,11 +138,11 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
     """Return the effect of a change, and on how many replicas it has to be approved."""
     roster = chain.roster
     if roster is None:
-        armed = [member.member_id for member in chain.everyone.values() if member.claim.phase is GuardPhase.ARMED]
+        armed = [member.member_id for member in chain.all_guards.values() if member.claim.phase is GuardPhase.ARMED]
         if armed:
             return _refused(f"this replica is no member yet: run this on {' or '.join(armed)}")
         return _refused(f"chain {chain.chain_id} is not active yet: {chain.waiting_for}")
-    if chain.key_moves.gone:
+    if chain.key_handover.gone:
         return _refused("another signer has the key: take it back first, with `cmkms cluster begin`")
     lowers_to = _lowers_to(request)
     if isinstance(lowers_to, str):
@@ -150,7 +150,7 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
     machines = _machines(replica, chain, roster, request)
     if isinstance(machines, str):
         return _refused(machines)
-    guards = chain.everyone
+    guards = chain.all_guards
     connected = () if chain.sharing is None else {Machine(other.member, other.identity) for other in replica.others}
     statuses = {
         machine.id: _join_status(machine, roster, guards.get(machine.id), gets_share=machine in connected)
@@ -271,17 +271,13 @@ def _machines(
         wanted = (*present, *(member for member in listed if member not in {*present, *former}))
     else:
         wanted = _ids(named)
-    if wanted is None:
-        return "expected a list of replica ids, each once"
+    typed = _identities(request.get("identities") or {})
+    if wanted is None or typed is None:
+        return "expected a list of replica ids, each once, and identities in hex digits"
     if all(entry.startswith(("+", "!")) for entry in wanted):
         joining, leaving = ({entry[1:] for entry in wanted if entry[0] == sign} for sign in "+!")
         wanted = tuple(({*present} | joining) - leaving)
-    guards = chain.everyone
-    try:
-        identities = convert(request.get("identities") or {}, dict[str, str])
-        typed = {member: bytes.fromhex(identity) for member, identity in identities.items()}
-    except ValueError:
-        return "expected the identity of each replica in hex digits"
+    guards = chain.all_guards
 
     def identity(member: str) -> bytes:
         if given := typed.get(member):
@@ -301,6 +297,13 @@ def _machines(
     return tuple(sorted(machines, key=lambda machine: machine.id))
 
 
+def _identities(typed: object) -> dict[str, bytes] | None:
+    try:
+        return {member: bytes.fromhex(identity) for member, identity in convert(typed, dict[str, str]).items()}
+    except ValueError:
+        return None
+
+
 def _ids(members: object) -> tuple[str, ...] | None:
     if not isinstance(members, list):
         return None
@@ -312,7 +315,7 @@ def _ids(members: object) -> tuple[str, ...] | None:
 def _activation_status(replica: Replica, chain: ReplicaChain) -> Reply:
     """Return the progress of the activation: the connected replicas, what each one knows, and what a node requests."""
     others, on_chain = replica.others, chain.on_chain.newest_report or OnChain(trouble="no node is asked")
-    guards = chain.everyone
+    guards = chain.all_guards
     chain.asked.note(chain.asked_now.height)
     waits = any((chain.asked_now.height, *(other.asked.get(chain.chain_id, NEVER).height for other in others)))
     armed = [member for member, guard in guards.items() if guard.claim.phase is GuardPhase.ARMED]
@@ -340,10 +343,10 @@ def _activation_status(replica: Replica, chain: ReplicaChain) -> Reply:
         "asked_seconds": chain.asked.seconds,
         "found": {member: to_builtins(guard.claim.beyond) for member, guard in guards.items()},
         "refused": {member: guard.claim.reason for member, guard in guards.items() if guard.claim.reason},
-        "stands": to_builtins(chain.stands_at),
+        "stands": to_builtins(chain.highest_vote),
         "state_file": str(chain.files.state_file),
         "skipped": chain.witnesses.last,
-        "left": chain.key_moves.gone > 0,
+        "left": chain.key_handover.gone > 0,
     }
 
 
@@ -360,7 +363,7 @@ def _begin(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Re
         return _refused("expected a state, or that the key has never signed")
     if why := unusable(initial, chain.chain_id):
         return _refused(f"this is no state of chain {chain.chain_id}: {why}")
-    for member, guard in chain.everyone.items():
+    for member, guard in chain.all_guards.items():
         if guard.claim.beyond.hrs > initial.hrs:
             return _refused(f"{member} knows of {guard.claim.beyond.hrs.words}: the key cannot begin below that")
     together = tuple(member for member in replica.others.members if member in members)
@@ -370,7 +373,7 @@ def _begin(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Re
 
 def _progress(chain: ReplicaChain) -> Reply:
     roster, roster_change = chain.roster, chain.roster_change
-    guards = chain.everyone
+    guards = chain.all_guards
     members = [] if roster is None else [member.id for member in roster.members]
     ready = {member for member, guard in guards.items() if roster and guard.claim.answers_for(roster.id)}
     sharing = chain.sharing

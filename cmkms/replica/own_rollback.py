@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from cmkms.cluster.peers.messages import SignedSequence
 from cmkms.core.guard.guard import Guard
 from cmkms.core.membership.rules import RosterError
-from cmkms.core.membership.signed_statements import GuardProgress, Sign, SignedStatement, read, stands_in
+from cmkms.core.membership.signed_statements import GuardProgress, Sign, SignedStatement, progress_in, read
 from cmkms.replica.chain_state import ChainState
 
 
@@ -23,7 +23,7 @@ class SignedSequences:
     def __init__(self, chains: Mapping[str, ChainState], identity: bytes, boot: bytes, sign: Sign) -> None:
         """`identity` is that of this replica; `boot` names its process."""
         self._chains, self._identity, self._boot, self._sign = chains, identity, boot, sign
-        self._said: dict[str, tuple[GuardProgress, SignedSequence]] = {}
+        self._own: dict[str, tuple[GuardProgress, SignedSequence]] = {}
         self._kept: dict[tuple[str, str], tuple[GuardProgress, SignedSequence]] = {}
         """The last statements of each other replica, by replica and chain."""
         self._began: dict[str, int] = {}
@@ -36,55 +36,58 @@ class SignedSequences:
             record = None if chain.guard.disabled else chain.guard.record
             if record is None:
                 continue
-            stands = GuardProgress(record.nonce, self._boot, record.sequence)
+            now = GuardProgress(record.nonce, self._boot, record.sequence)
             self._began.setdefault(chain_id, record.sequence)
-            if chain_id not in self._said or self._said[chain_id][0] != stands:
-                signed = self._sign(stands)
-                words = SignedSequence(chain_id, signed.body, signed.key, signed.signature)
-                self._said[chain_id] = stands, words
-                found.append(words)
+            if chain_id not in self._own or self._own[chain_id][0] != now:
+                signed = self._sign(now)
+                message = SignedSequence(chain_id, signed.body, signed.key, signed.signature)
+                self._own[chain_id] = now, message
+                found.append(message)
         return found
 
     def to_announce(self, member: str) -> list[SignedSequence]:
         """Return what a replica receives when it connects: its own last statements, and those of this replica."""
         self.sign_changes()
-        return [*self.sequences_of(member), *(words for _, words in self._said.values())]
+        return [*self.sequences_of(member), *(message for _, message in self._own.values())]
 
     def sequences_of(self, member: str) -> list[SignedSequence]:
         """Return the last statement of a replica about each of its guards."""
-        return [words for (name, _), (_, words) in self._kept.items() if name == member]
+        return [message for (name, _), (_, message) in self._kept.items() if name == member]
 
-    def store(self, member: str, identity: bytes, words: SignedSequence) -> None:
+    def store(self, member: str, identity: bytes, message: SignedSequence) -> None:
         """Store the statement of a replica, or check one of this replica that another one returns.
 
         `identity`: that of the sender; empty if it is connected to another process with this identity.
         """
-        chain, signed = self._chains.get(words.chain_id), SignedStatement(words.body, words.key, words.signature)
+        chain, signed = (
+            self._chains.get(message.chain_id),
+            SignedStatement(message.body, message.key, message.signature),
+        )
         if chain is None:
             return
         if signed.identity == identity:
-            said, known = stands_in(signed), self._kept.get((member, words.chain_id))
+            progress, known = progress_in(signed), self._kept.get((member, message.chain_id))
             # A replica with a rolled-back guard must get the statement from before.
-            if said is not None and (known is None or not _is_behind(said, known[0])):
-                self._kept[member, words.chain_id] = said, words
+            if progress is not None and (known is None or not _is_behind(progress, known[0])):
+                self._kept[member, message.chain_id] = progress, message
         elif signed.identity == self._identity:
-            self._check_own_past(words.chain_id, chain.guard, signed)
+            self._check_own_past(message.chain_id, chain.guard, signed)
 
     def _check_own_past(self, chain_id: str, guard: Guard, signed: SignedStatement) -> None:
         if (record := guard.record) is None:
             return
         try:
-            stood = read(signed, GuardProgress, record.nonce)
+            before = read(signed, GuardProgress, record.nonce)
         except RosterError:
             return  # It is about another file.
         began = self._began.setdefault(chain_id, record.sequence)
-        forgot = record.sequence < stood.sequence if stood.boot == self._boot else began <= stood.sequence
+        forgot = record.sequence < before.sequence if before.boot == self._boot else began <= before.sequence
         if forgot:
             guard.disable(
-                f"this guard went backwards: it was at {stood.sequence}, and stands at {record.sequence}. It was "
+                f"this guard went backwards: it was at {before.sequence}, and stands at {record.sequence}. It was "
                 f"restored, its disk loses what was flushed, or two processes use a copied home"
             )
 
 
-def _is_behind(said: GuardProgress, before: GuardProgress) -> bool:
-    return said.roster == before.roster and said.sequence < before.sequence
+def _is_behind(progress: GuardProgress, before: GuardProgress) -> bool:
+    return progress.roster == before.roster and progress.sequence < before.sequence

@@ -133,8 +133,10 @@ class Forwarder:
             case Rejected(because=because):
                 # A node would take an error as final. So it gets none for trouble between replicas, or that a lying
                 # leader invented.
-                route, is_barred = pending.route, self._routing.is_barred
-                is_true = route and because in _FINAL and is_barred(pending.hrs, pending.sign_bytes, route.leader)
+                route, others_would_reject = pending.route, self._routing.others_would_reject
+                is_true = (
+                    route and because in _FINAL and others_would_reject(pending.hrs, pending.sign_bytes, route.leader)
+                )
                 return ("refused", answer) if is_true else ("lost", None)
             case Signed() as signed:
                 if not is_answer_to(pending.request, pending.sign_bytes, signed, self._routing.verify):

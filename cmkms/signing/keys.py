@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from cmkms.core.guard.roster_id import key_hash
-from cmkms.core.key import Granted, GuardedKey, Take
+from cmkms.core.key import Granted, GuardedKey, OnSignature
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.signbytes import extension_sign_bytes
 from cmkms.core.votes.values import SignedMsgType
@@ -30,15 +30,17 @@ def wants_extension(request: SignRequest) -> bool:
 class SigningKey:
     """Signs for one chain."""
 
-    def sign(self, granted: Granted, take: Take) -> None:
+    def sign(self, granted: Granted, on_signature: OnSignature) -> None:
         """Sign what a majority of the guards has accepted."""
         raise NotImplementedError
 
-    def extend(self, request: SignVoteRequest, granted: bytes, signature: bytes, take: Take) -> None:
+    def sign_extension(
+        self, request: SignVoteRequest, granted: bytes, signature: bytes, on_signature: OnSignature
+    ) -> None:
         """Sign the extension of a precommit for a block, whose sign-bytes are `granted`."""
         raise NotImplementedError
 
-    def sign_raw_bytes(self, request: SignRawBytesRequest, take: Take) -> None:
+    def sign_raw_bytes(self, request: SignRawBytesRequest, on_signature: OnSignature) -> None:
         """Sign raw bytes (`raw_sign_bytes`), which the configuration allows."""
         raise NotImplementedError
 
@@ -55,12 +57,16 @@ class UnsharedKey(SigningKey):
     def __init__(self, key: ConsensusKey) -> None:
         self._key: Final = GuardedKey(key_hash(key.type_name, key.pub_key), signs_of(key))
 
-    def sign(self, granted: Granted, take: Take) -> None:
-        self._key.sign_vote(granted, take)
+    def sign(self, granted: Granted, on_signature: OnSignature) -> None:
+        self._key.sign_vote(granted, on_signature)
 
-    def extend(self, request: SignVoteRequest, granted: bytes, signature: bytes, take: Take) -> None:  # noqa: ARG002
+    def sign_extension(
+        self, request: SignVoteRequest, _granted: bytes, _signature: bytes, on_signature: OnSignature
+    ) -> None:
         vote = request.vote
-        self._key.sign_other(extension_sign_bytes(request.chain_id, vote.height, vote.round, vote.extension), take)
+        self._key.sign_other(
+            extension_sign_bytes(request.chain_id, vote.height, vote.round, vote.extension), on_signature
+        )
 
-    def sign_raw_bytes(self, request: SignRawBytesRequest, take: Take) -> None:
-        self._key.sign_other(raw_sign_bytes(request), take)
+    def sign_raw_bytes(self, request: SignRawBytesRequest, on_signature: OnSignature) -> None:
+        self._key.sign_other(raw_sign_bytes(request), on_signature)

@@ -30,7 +30,7 @@ Outcome = Granted | Held | Conflict | Sealed | Regression | Refused | Split
 """The decision about a `PendingVote`: `Granted`, or a final refusal. During passing trouble, the request waits."""
 
 
-def canonical(request: SignRequest) -> tuple[HRS, bytes]:
+def hrs_and_sign_bytes(request: SignRequest) -> tuple[HRS, bytes]:
     """Return the height/round/step of a request, and its sign-bytes."""
     if isinstance(request, SignVoteRequest):
         vote = request.vote
@@ -65,7 +65,7 @@ class PendingRequest:
     ticks: int = 0
 
     def __post_init__(self) -> None:
-        self.hrs, self.sign_bytes = canonical(self.request)
+        self.hrs, self.sign_bytes = hrs_and_sign_bytes(self.request)
 
 
 @dataclass(eq=False, slots=True)

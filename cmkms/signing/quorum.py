@@ -276,7 +276,7 @@ class MajorityQuorum:
 
     def _handle_answer(self, member: str, answer: Answered) -> None:
         vote = self._by_rpc.get(answer.rpc)
-        if vote is None or not self._echoes(vote, answer):
+        if vote is None or not self._matches_request(vote, answer):
             return
         match answer.verdict:
             case Accepted():
@@ -305,7 +305,7 @@ class MajorityQuorum:
         self._refusals.pop(member, None)
         self._decide(vote)
 
-    def _echoes(self, vote: PendingVote, answer: Answered) -> bool:
+    def _matches_request(self, vote: PendingVote, answer: Answered) -> bool:
         return (
             answer.digest == vote.digest
             and answer.hrs == vote.hrs

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from cmkms.core.key import Take
+from cmkms.core.key import OnSignature
 from cmkms.core.votes.names import chain_of
 from cmkms.privval.messages import SignRawBytesRequest
 from cmkms.signing.keys import SigningKey
@@ -28,7 +28,7 @@ class RawBytes:
         self.ids = ids
         self._key = key
 
-    def sign(self, request: SignRawBytesRequest, take: Take) -> str:
+    def sign(self, request: SignRawBytesRequest, take: OnSignature) -> str:
         """Have it signed, at once or a little later; or say why it never is."""
         if why := self.objection(request):
             return why

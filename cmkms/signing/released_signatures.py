@@ -1,4 +1,4 @@
-"""The last released signatures of one key, by any replica, for repeated requests. Pure."""
+"""The last signature of one key, by any replica, for repeated requests; and which precommits it signed. Pure."""
 
 from __future__ import annotations
 

@@ -56,11 +56,10 @@ class Link(Protocol):
 class Routing(Struct, frozen=True):
     """What forwarding needs. `verify(sign_bytes, signature)`: checks a signature by the key.
 
-    `is_barred`: whether a majority of the guards, by the reports known here and the leader's refusal, would reject
-    this.
+    `others_would_reject`: whether most guards would reject a vote, by their reports and the leader's refusal.
     """
 
     routes: Routes
     link: Link
     verify: Callable[[bytes, bytes], bool]
-    is_barred: Callable[[HRS, bytes, str], bool]
+    others_would_reject: Callable[[HRS, bytes, str], bool]

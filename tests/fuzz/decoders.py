@@ -60,7 +60,13 @@ from cmkms.core.guard.status import GuardPhase, GuardStatus, short_reason
 from cmkms.core.json_text import unpack
 from cmkms.core.membership.files import parse_change, read_rosters
 from cmkms.core.membership.rules import Choice, RosterError
-from cmkms.core.membership.signed_statements import LastVote, MembershipProof, PromiseRecord, SignedStatement, stands_in
+from cmkms.core.membership.signed_statements import (
+    LastVote,
+    MembershipProof,
+    PromiseRecord,
+    SignedStatement,
+    progress_in,
+)
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.header import read_header
 from cmkms.core.votes.hrs import NEVER
@@ -396,7 +402,7 @@ def election(data):
 
 
 def statement(data):
-    stands_in(SignedStatement(b"", data, b""))
+    progress_in(SignedStatement(b"", data, b""))
 
 
 def observation(data):

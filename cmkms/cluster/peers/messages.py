@@ -44,7 +44,7 @@ from cmkms.core.guard.rpc import Accept, Answered, Outranked, Peek, Peeked
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.core.votes.hrs import HRS, MAX_ROUND, NEVER, Step
 from cmkms.monitoring.can_sign import NodeSeen, NodeState
-from cmkms.monitoring.events import MAX_TOLD, Maintenance, SignEvent, SignKind, SignResult
+from cmkms.monitoring.events import MAX_REPORTED, Maintenance, SignEvent, SignKind, SignResult
 from cmkms.privval.framing import MAX_REQUEST_BYTES
 from cmkms.privval.messages import MAX_UNIQUE_ID_BYTES, SignRawBytesRequest
 from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed
@@ -311,7 +311,7 @@ class Report(OwnMessage, frozen=True):
     """Every second, for display: requests of nodes since the last report, and the duration of a disk write."""
 
     sync_seconds: Seconds
-    events: Annotated[tuple[SignEvent, ...], Many("B", MAX_TOLD, EVENT)]
+    events: Annotated[tuple[SignEvent, ...], Many("B", MAX_REPORTED, EVENT)]
 
 
 class LatencyWarning(OwnMessage, frozen=True):

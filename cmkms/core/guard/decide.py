@@ -29,7 +29,7 @@ from cmkms.core.votes.hrs import HRS, end_of, place_of
 from cmkms.core.votes.names import chain_of
 from cmkms.core.votes.signbytes import differ_only_in_timestamp
 
-MOST_HEIGHTS_AT_ONCE: Final = 10_000_000
+MAX_HEIGHT_JUMP: Final = 10_000_000
 """Heights from one signature to the next: more than a chain makes in months. Otherwise one request of a broken or
 hostile node for height 2^63-1 would make the key useless on its chain, on every guard.
 """
@@ -117,7 +117,7 @@ def highest_allowed(record: GuardRecord) -> int | None:
     if not record.hrs.height:
         return None
     allowed = record.allowed_height or 0
-    return max(record.hrs.height + MOST_HEIGHTS_AT_ONCE, allowed if allowed < UNPROVEN else 0)
+    return max(record.hrs.height + MAX_HEIGHT_JUMP, allowed if allowed < UNPROVEN else 0)
 
 
 def decide(state: GuardRecord, request: AcceptRequest) -> Decision:
@@ -148,6 +148,6 @@ def refusal(state: GuardRecord, request: AcceptRequest) -> Refused | None:
     if not state.armed:
         return Refused(RefusedBecause.NOT_READY)
     height = request.hrs.height
-    if height > state.hrs.height + MOST_HEIGHTS_AT_ONCE and height > (highest_allowed(state) or height):
+    if height > state.hrs.height + MAX_HEIGHT_JUMP and height > (highest_allowed(state) or height):
         return Refused(RefusedBecause.CEILING, f"height {height} is too far ahead of {state.hrs.height}")
     return None

@@ -32,7 +32,7 @@ from cmkms.core.guard.expected_guard import (
 )
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind, joined, possible, unusable
 from cmkms.core.guard.liveness import LivenessMarker
-from cmkms.core.guard.record_file import GuardFile, GuardRottenError, LowersWatermarkError, readable_record
+from cmkms.core.guard.record_file import GuardCorruptError, GuardFile, LowersWatermarkError, readable_record
 from cmkms.core.guard.record_format import GONE, UNPROVEN, GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark, can_sign
 from cmkms.core.guard.roster_id import (
@@ -126,7 +126,7 @@ class Guard:
         if self._is_stopping:
             return Refused(RefusedBecause.NOT_READY, "the guard is closed: this process is stopping")
         try:
-            while isinstance(reported := self.doubts.settle(self._file.record, request), Watermark):
+            while isinstance(reported := self.doubts.check_vote(self._file.record, request), Watermark):
                 self.raise_to(reported.hrs, reported.sign_bytes)
         except DiskError as error:
             return Refused(RefusedBecause.FUSE, str(error))
@@ -391,7 +391,7 @@ class Guard:
         try:
             file.write(record)
         except DiskError as error:
-            self.disable(str(error), disk_failed=not isinstance(error, GuardRottenError))
+            self.disable(str(error), disk_failed=not isinstance(error, GuardCorruptError))
             raise
         if file.record != record:
             raise BrokenInvariantError(f"guard {self.path} wrote {record.hrs} and holds {file.record.hrs}")

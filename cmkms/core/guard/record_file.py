@@ -49,7 +49,7 @@ class GuardUnopenedError(UnavailableError):
     """The guard's file exists, but cannot be opened."""
 
 
-class GuardRottenError(DiskError):
+class GuardCorruptError(DiskError):
     """The content of the file cannot be trusted, so the guard must be disabled."""
 
 
@@ -132,7 +132,7 @@ class GuardFile:
     def open(cls, disk: Disk, path: Path) -> GuardFile:
         """Open, lock and judge the file, and write its highest record again, so that it is certainly on disk.
 
-        Raises GuardBusyError, GuardUnopenedError, GuardRottenError (content), DiskError (I/O), FileNotFoundError.
+        Raises GuardBusyError, GuardUnopenedError, GuardCorruptError (content), DiskError (I/O), FileNotFoundError.
         """
         try:
             file = disk.open_locked(path)
@@ -157,9 +157,9 @@ class GuardFile:
         try:
             found = survey(file.read(0, FILE_BYTES + 1))
         except OSError as error:
-            raise GuardRottenError(f"cannot read the guard file {path}: {error}") from error
+            raise GuardCorruptError(f"cannot read the guard file {path}: {error}") from error
         if found.rot or found.highest is None:
-            raise GuardRottenError(f"the guard file {path} cannot be trusted: {found.rot}")
+            raise GuardCorruptError(f"the guard file {path} cannot be trusted: {found.rot}")
         try:
             # A killed process may have left it only in the cache. It must be on disk before the next record overwrites
             # the older slot. Otherwise a power cut in between could leave two records that do not follow each other,
@@ -185,7 +185,7 @@ class GuardFile:
         self._usable = False
         try:
             if not self._file.still_named_by_its_path():
-                raise GuardRottenError(f"the guard file {self._path} was replaced or removed under the running signer")
+                raise GuardCorruptError(f"the guard file {self._path} was replaced or removed under the running signer")
             self._file.write(record.sequence % SLOTS * SLOT_BYTES, data)
             self._file.sync()
         except OSError as error:

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from cmkms.core.guard.decide import MOST_HEIGHTS_AT_ONCE
+from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
 from cmkms.core.guard.record_format import GONE, UNPROVEN
 from cmkms.core.guard.roster_id import NO_ROSTER, NONCE_BYTES, Member, RosterId
@@ -106,7 +106,7 @@ class GuardStatus(Struct, frozen=True):
         """Return whether this guard would not accept this vote, or not yet."""
         if self.hrs == hrs:
             return self.holds != digest_of(sign_bytes)
-        is_too_far = 0 < self.hrs.height < hrs.height - MOST_HEIGHTS_AT_ONCE
+        is_too_far = 0 < self.hrs.height < hrs.height - MAX_HEIGHT_JUMP
         return self.hrs > hrs or hrs.height <= self.skipped or is_too_far
 
     def answers_for(self, roster_id: RosterId) -> bool:

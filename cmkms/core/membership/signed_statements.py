@@ -138,7 +138,7 @@ class GuardProgress(Struct, frozen=True, tag="stands"):
 
 Body = Approval | JoinStatement | Promise | Agreement | MembershipVote | GuardProgress
 _Kind = TypeVar("_Kind", Approval, JoinStatement, Promise, Agreement, MembershipVote, GuardProgress)
-_Said = TypeVar("_Said", Agreement, MembershipVote)
+_Backing = TypeVar("_Backing", Agreement, MembershipVote)
 _BODY: Final = msgspec.msgpack.Decoder(Body)
 Sign = Callable[[Body], SignedStatement]
 
@@ -154,7 +154,7 @@ def signs(seed: bytes) -> Sign:
     return sign
 
 
-def stands_in(signed: SignedStatement) -> GuardProgress | None:
+def progress_in(signed: SignedStatement) -> GuardProgress | None:
     """Return the guard's progress in this statement, without checking the signature; None for another kind."""
     try:
         body = unpack(_BODY, signed.body)
@@ -213,14 +213,14 @@ def counted(
 
 
 def for_choice(
-    signed: Iterable[SignedStatement], kind: type[_Said], roster: Roster, choice: Choice
+    signed: Iterable[SignedStatement], kind: type[_Backing], roster: Roster, choice: Choice
 ) -> dict[str, SignedStatement]:
     """Return the agreements to this choice, or the votes for it, by member."""
     wanted = choice.ballot, choice.roster.id.hash
     return counted(signed, kind, roster, roster.members, lambda said: (said.ballot, said.next) == wanted)
 
 
-def are_enough(signed: Iterable[SignedStatement], kind: type[_Said], roster: Roster, choice: Choice) -> bool:
+def are_enough(signed: Iterable[SignedStatement], kind: type[_Backing], roster: Roster, choice: Choice) -> bool:
     """Return whether enough members of `roster` agreed to this choice; or voted for it, which puts it in force."""
     return roster.chooses(plan_of(choice.roster), {*for_choice(signed, kind, roster, choice)})
 

@@ -66,7 +66,7 @@ class VotingGuard(Guard):
         """Raise DiskError if there is no room for the files of a change."""
         check_room(self._files, self._disk)
 
-    def foresee(self, roster: Roster, ballot: int, approved: ApprovedPlan | None) -> PromiseRecord:
+    def next_promise(self, roster: Roster, ballot: int, approved: ApprovedPlan | None) -> PromiseRecord:
         """Return the promise that it would make. An open guard promises only for an approved plan."""
         closed = self.closed
         if closed is None or closed.left.id != roster.id:
@@ -83,7 +83,7 @@ class VotingGuard(Guard):
 
     def promise(self, roster: Roster, ballot: int, approved: ApprovedPlan | None, sign: Sign) -> SignedStatement:
         """Accept nothing more for `roster`, its own, and state its watermark."""
-        closed = self.foresee(roster, ballot, approved)
+        closed = self.next_promise(roster, ballot, approved)
         self._keep(closed)
         record = self._usable_record()
         stand = Watermark(record.hrs, record.sign_bytes)

@@ -37,7 +37,7 @@ PROBE_SECONDS: Final = 30.0
 
 
 class DeferredKey:
-    """A `SignsLater`. `connect` returns a function that signs; it is called again after each error."""
+    """A `AsyncKey`. `connect` returns a function that signs; it is called again after each error."""
 
     def __init__(self, pub_key: bytes, connect: Callable[[], Sign], log: KeyLog, sign: Sign | None = None) -> None:
         """`sign`: a result of `connect`."""

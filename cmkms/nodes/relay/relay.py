@@ -26,7 +26,7 @@ from cmkms.nodes.relay.reporting import RelayMonitor
 from cmkms.nodes.rpc import NodeRpc
 from cmkms.nodes.witness import Witness, pack
 from cmkms.privval.messages import Request, SignProposalRequest, SignVoteRequest
-from cmkms.signing.pending_votes import canonical
+from cmkms.signing.pending_votes import hrs_and_sign_bytes
 
 SILENT_SECONDS: Final = 4.0
 """A node sends a request within 3.4 s after it connected, if only a ping."""
@@ -117,7 +117,7 @@ class Relay:
     def _request_chain_state(self, request: Request) -> None:
         """A replica delays its answer: it may be in doubt whether the key has signed there."""
         if isinstance(request, SignVoteRequest | SignProposalRequest):
-            self._height = canonical(request)[0].height
+            self._height = hrs_and_sign_bytes(request)[0].height
             self._chain_state_wanted.set()
 
     async def _keep_observing_chain(self) -> None:

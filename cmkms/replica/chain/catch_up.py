@@ -37,14 +37,19 @@ class CatchUp:
     """Raises the guard of one chain at one replica."""
 
     def __init__(
-        self, files: GuardFiles, disk: Disk, signatures: Signatures, log: Log, most_know: Callable[[SignState], bool]
+        self,
+        files: GuardFiles,
+        disk: Disk,
+        signatures: Signatures,
+        log: Log,
+        majority_knows: Callable[[SignState], bool],
     ) -> None:
-        """`most_know`: whether a majority of the guards accepts nothing that conflicts with this state."""
+        """`majority_knows`: whether a majority of the guards accepts nothing that conflicts with this state."""
         self._files = files
         self._disk = disk
         self._signatures = signatures
         self._log = log
-        self._most_know = most_know
+        self._majority_knows = majority_knows
         self._logged = ""
 
     def raise_guard(self, guard: Guard) -> None:
@@ -101,7 +106,7 @@ class CatchUp:
             # The others apply it like any signature, and raise their guards. This guard may have been raised before, at
             # its start or when it was armed.
             self._signatures.learn(replace(state, roster_number=record.roster_id.number))
-        return self._most_know(state)
+        return self._majority_knows(state)
 
     def _warn(self, event: str, why: str) -> None:
         if why and why != self._logged:

@@ -27,7 +27,7 @@ from cmkms.core.membership.files import read_rosters, roster_of
 from cmkms.core.membership.signed_statements import MembershipProof, Sign
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.core.votes.names import chain_of
-from cmkms.keys.consensus import SignsLater, trouble_of
+from cmkms.keys.consensus import AsyncKey, trouble_of
 from cmkms.keys.guard_files import home_state
 from cmkms.keys.state_file import SignState, initial_watermark
 from cmkms.monitoring.can_sign import NOWHERE, ChainView, NodeSeen, Place, Verdict, judge
@@ -60,7 +60,7 @@ class ReplicaChain(ChainState):
         self,
         opened: OpenedChain,
         info: ReplicaInfo,
-        services: Environment,
+        environment: Environment,
         sign: Sign,
         others: OtherReplicas,
         first_rpc: int,
@@ -69,7 +69,7 @@ class ReplicaChain(ChainState):
         """`first_rpc` is random for each process. `sharing`: the shares of the key, where it is in shares."""
         super().__init__(info, opened, others, sharing)
         self._opened = opened
-        self._environment = services
+        self._environment = environment
         self._first_rpc = first_rpc
         self._rosters = 0
         self.has_changed = True
@@ -77,36 +77,36 @@ class ReplicaChain(ChainState):
         self.next_check = 0
         """The heartbeat at which it is checked at the latest."""
         self._checked: tuple[GuardRecord | None, SignState | None] = None, None
-        self.key_moves: Final = KeyHandover(self, services.seen, services.log)
-        self.on_chain: Final = OnChainSignatures(self, self.key_moves, services)
-        self.witnesses: Final = Witnesses(self, services)
+        self.key_handover: Final = KeyHandover(self, environment.seen, environment.log)
+        self.on_chain: Final = OnChainSignatures(self, self.key_handover, environment)
+        self.witnesses: Final = Witnesses(self, environment)
         self.guard.doubts.others = self
         self.service: Final = GuardService(
-            self.chain_id, self.guard, lambda: others.coordination.term, objection=self._objection
+            self.chain_id, self.guard, lambda: others.leadership.term, objection=self._objection
         )
-        self.guards: Final = Guards(self, info, services, self.service)
-        self.asked: Final = HighestRequest(services.clock)
-        ways = Routing(others, services.send, self.verify, self._is_barred)
+        self.guards: Final = Guards(self, info, environment, self.service)
+        self.asked: Final = HighestRequest(environment.clock)
+        routing = Routing(others, environment.send, self.verify, self._others_would_reject)
         self.signer = Signer(
             self.chain_id,
             self.guards.key,
             self.signatures,
-            services.timer,
-            ways,
+            environment.timer,
+            routing,
             refuse_after=REFUSE_AFTER_SECONDS if opened.config.on_outage is OnOutage.REFUSE else None,
             first_rpc=first_rpc,
         )
         self.signer.pause(self.guard.refused or "not activated yet")
         self.signer.on_repeat = self.witnesses.asked_again
         name = chain_of(self.chain_id)
-        self.signer.forwarder.on_result = lambda result: services.observer.forwarded(name, result)
+        self.signer.forwarder.on_result = lambda result: environment.observer.forwarded(name, result)
         waiting = self.guard.refused or "it starts"
-        self._activation = Activation(self, services.log, never_signed=opened.never_signed, waiting=waiting)
-        self.attendance: Final = Availability(self, services.log)
-        self.roster_change: Final = RosterChange(self, info, services, sign, self._read_rosters())
-        self.rivals: Final = RivalSigners(self, self.roster_change, self.key_moves)
-        self._catching_up = CatchUp(self.files, self.disk, self.signatures, services.log, self._most_know)
-        self._begin_with_what_is_known()
+        self._activation = Activation(self, environment.log, never_signed=opened.never_signed, waiting=waiting)
+        self.availability: Final = Availability(self, environment.log)
+        self.roster_change: Final = RosterChange(self, info, environment, sign, self._read_rosters())
+        self.rivals: Final = RivalSigners(self, self.roster_change, self.key_handover)
+        self._catching_up = CatchUp(self.files, self.disk, self.signatures, environment.log, self._majority_knows)
+        self._restore_roster()
         self.report()
 
     # -------------------------------------------------------------------------------------------------------- status
@@ -123,14 +123,14 @@ class ReplicaChain(ChainState):
             files.key_hash,
             initial=activation.initial,
             agrees=activation.agrees,
-            returned=self.key_moves.has_returned,
+            returned=self.key_handover.has_returned,
         )
         return reported if activation.beyond == UNKNOWN else replace(reported, beyond=activation.beyond)
 
     @property
-    def stands_at(self) -> HRS:
+    def highest_vote(self) -> HRS:
         """The highest vote that a guard of this key reports."""
-        return max(guard.claim.hrs for guard in self.everyone.values())
+        return max(guard.claim.hrs for guard in self.all_guards.values())
 
     @property
     def released(self) -> bytes | None:
@@ -145,16 +145,16 @@ class ReplicaChain(ChainState):
     @property
     def key_silent_since(self) -> float | None:
         """Since when the consensus key cannot sign here (Unix time); None if it can."""
-        return self.key.trouble_since if isinstance(self.key, SignsLater) and self.key.trouble else None
+        return self.key.trouble_since if isinstance(self.key, AsyncKey) and self.key.trouble else None
 
     @property
-    def activating(self) -> ActivationProgress | None:
+    def activation_progress(self) -> ActivationProgress | None:
         """Until the chain is active: whose guards start, and the height that a node requests."""
         if self.is_active:
             return None
         return ActivationProgress(self.chain_id, self._activation.members, self.asked_now)
 
-    def take_activating(self, reported: ActivationProgress) -> None:
+    def handle_activation_progress(self, reported: ActivationProgress) -> None:
         """Another replica reports its progress."""
         self._activation.begin_with(reported.members)
         self.asked.note(reported.asked.height)
@@ -171,14 +171,14 @@ class ReplicaChain(ChainState):
     @property
     def situation(self) -> ChainView:
         """Whether the replicas can sign for this chain, as far as this one knows. Ignores what nodes request."""
-        attendance, first = self.attendance, ""
+        availability, first = self.availability, ""
         if self.is_closed:
             first = f"who signs is being changed: {self.roster_change.why or 'in a moment'}"
         elif self.majority is None:
             first = self._activation.waiting
         elif self.files.alone and self.guard.disabled:
             first = f"this guard is disabled: {self.guard.disabled}"
-        elif self.key_moves.is_gone:
+        elif self.key_handover.is_gone:
             first = (
                 "this key has gone to another signer, or other replicas sign with it. If they never will again, run "
                 "`cmkms cluster begin`"
@@ -186,8 +186,8 @@ class ReplicaChain(ChainState):
         elif self.witnesses.waiting:
             first = self.witnesses.waiting
         now = ChainView(
-            attendance.shown,
-            attendance.needed,
+            availability.shown,
+            availability.needed,
             shared=self.sharing is not None,
             first=first,
             hears=self.others.hears,
@@ -207,7 +207,7 @@ class ReplicaChain(ChainState):
                 key = next((part.key for part in now.parts if part.replica == leader and not now.shared), "")
                 return replace(now, holder=leader, is_able=able, key=key)
             case NoLeader(why=why):
-                return replace(now, no_way=why)
+                return replace(now, why_no_leader=why)
 
     @property
     def nodes(self) -> dict[str, tuple[NodeSeen, ...]]:
@@ -219,7 +219,7 @@ class ReplicaChain(ChainState):
         """The highest vote that so many guards have passed that nothing can be signed there any more."""
         if self.roster is None:
             return NOWHERE
-        stand = sorted(guard.claim.hrs for guard in self.everyone.values() if guard.claim.answers_for(self.roster.id))
+        stand = sorted(guard.claim.hrs for guard in self.all_guards.values() if guard.claim.answers_for(self.roster.id))
         needed = self.roster.needed
         hrs = stand[needed - 1] if len(stand) >= needed else max(stand, default=NEVER)
         return Place(hrs.height, hrs.round, int(hrs.step))
@@ -239,7 +239,7 @@ class ReplicaChain(ChainState):
         """Whether this replica has a working key or share, and reaches enough guards."""
         if trouble_of(self.key) or (self.sharing is not None and self.sharing.current is None):
             return False
-        return self.majority is not None and self.attendance.suffices and not self.key_moves.is_gone
+        return self.majority is not None and self.availability.suffices and not self.key_handover.is_gone
 
     @property
     def can_sign(self) -> bool:
@@ -270,7 +270,7 @@ class ReplicaChain(ChainState):
 
     # ---------------------------------------------------------------------------------------------------- activation
 
-    def go_on_beginning(self) -> bool:
+    def continue_activation(self) -> bool:
         """Continue the activation as far as the reports of the others allow. Returns whether the own status changed."""
         return not self.is_active and self._activation.step()
 
@@ -280,11 +280,11 @@ class ReplicaChain(ChainState):
         if self.is_active or guard.record is None:
             raise BrokenInvariantError(f"the guards of {self.chain_id} are activated twice, or without this one")
         roster_id = guard.record.roster_id
-        self._ask_from_now_on(roster_of(self.files, ExpectedGuard(roster_id, NO_ROSTER.hash, guard.members), ()))
+        self._apply_roster(roster_of(self.files, ExpectedGuard(roster_id, NO_ROSTER.hash, guard.members), ()))
         # It may be armed above a new state file that the others do not have. They need to know.
         self._catching_up.raise_guard(guard)
 
-    def _begin_with_what_is_known(self) -> None:
+    def _restore_roster(self) -> None:
         """Decide which guards to ask, by the files of this home.
 
         The first that applies counts:
@@ -304,7 +304,7 @@ class ReplicaChain(ChainState):
         if marker is not None:
             known = roster_of(self.files, marker, proofs)
             # The marker has the last member list of the own guard. The others may have a later one without it.
-            self._ask_from_now_on(known if newest is None or newest.number < known.number else newest)
+            self._apply_roster(known if newest is None or newest.number < known.number else newest)
             if record is not None and record.armed:
                 # Others may not be armed in this activation yet, and would start below the height of this guard.
                 with suppress(OperatorError):
@@ -314,7 +314,7 @@ class ReplicaChain(ChainState):
                 self.signer.pause("who signs is being changed")
         elif guard.joins:
             if newest is not None:
-                self._ask_from_now_on(newest)
+                self._apply_roster(newest)
             why = (
                 f"this guard is new, and no member yet: run `cmkms cluster renew-guard {self._info.me}` here, or "
                 "`cmkms cluster add LINE` on a replica that signs. If none does any more, make a new cluster, and "
@@ -365,20 +365,22 @@ class ReplicaChain(ChainState):
         if self.is_active and not self.guard.refused and not self.is_closed:
             self._catching_up.raise_guard(self.guard)
             self.on_chain.recheck()
-            self.guard.check_for_doubt(is_served=self.key_moves.is_served)
-            self.key_moves.follow()
+            self.guard.check_for_doubt(is_served=self.key_handover.is_served)
+            self.key_handover.follow()
             self.rivals.check_for_rivals()
 
-    def _most_know(self, state: SignState) -> bool:
+    def _majority_knows(self, state: SignState) -> bool:
         if self.roster is None:
             return False
         roster_id, members = self.roster.id, self.roster.members
         there = [
-            guard for guard in self.everyone.values() if guard.member in members and guard.claim.answers_for(roster_id)
+            guard
+            for guard in self.all_guards.values()
+            if guard.member in members and guard.claim.answers_for(roster_id)
         ]
         return sum(guard.claim.knows(state.hrs, state.sign_bytes) for guard in there) >= majority(len(members))
 
-    def _is_barred(self, hrs: HRS, sign_bytes: bytes, leader: str) -> bool:
+    def _others_would_reject(self, hrs: HRS, sign_bytes: bytes, leader: str) -> bool:
         """Whether others than the refusing leader also object to this vote.
 
         That is a later signature, the own guard, most guards including the leader's, or so many guards that skip this
@@ -389,7 +391,7 @@ class ReplicaChain(ChainState):
             return True
         if self.healthy and record is not None and (self.claim.would_reject(hrs, sign_bytes)):
             return True
-        others = {member: guard.claim for member, guard in self.heard.items()}
+        others = {member: guard.claim for member, guard in self.peer_guards.items()}
         barred = {member: claim for member, claim in others.items() if claim.would_reject(hrs, sign_bytes)}
         too_few = 1 + len(others) - len(barred) < self.roster.needed
         is_skipped = too_few and any(hrs.height <= claim.skipped for claim in barred.values())
@@ -402,8 +404,8 @@ class ReplicaChain(ChainState):
         needed = self.sharing.needed_at_first(tuple(member.id for member in roster.members))
         return replace(roster, needed=needed, epoch=IN_SHARES)
 
-    def _ask_from_now_on(self, roster: Roster) -> None:
-        services = self._environment
+    def _apply_roster(self, roster: Roster) -> None:
+        environment = self._environment
         self.roster = roster = self._completed(roster)
         if self.sharing is not None:
             self.sharing.serve(roster)
@@ -414,18 +416,18 @@ class ReplicaChain(ChainState):
             self._info.me,
             roster,
             self.guards.ask,
-            services.timer,
+            environment.timer,
             first_rpc=self._first_rpc + self._rosters * _RPC_RANGE,
-            clock=services.clock,
+            clock=environment.clock,
         )
         name = chain_of(self.chain_id)
-        self.majority.on_granted = lambda seconds: services.observer.quorum(name, seconds)
+        self.majority.on_granted = lambda seconds: environment.observer.quorum(name, seconds)
         self.majority.on_blocked = self.signer.prefer_conflicting
         self.signer.majority = self.majority
         self.signatures.follow(roster.number)
         for other in self.others:
             self.majority.peer_up(other.member)
-        if (term := self.others.coordination.led_term) is not None:
+        if (term := self.others.leadership.led_term) is not None:
             self.majority.lead(term)
         self.signer.restart_pending()
 
@@ -443,7 +445,7 @@ class ReplicaChain(ChainState):
     def follow(self, roster: Roster) -> None:
         """Ask the members of this list from now on."""
         self._activation.cancel()
-        self._ask_from_now_on(roster)
+        self._apply_roster(roster)
 
     def _objection(self, _asked: AcceptRequest) -> str:
         return self.rivals.why_stopped or (_CONFIRMING if self.on_chain.is_confirming else "")

@@ -20,11 +20,11 @@ from cmkms.signing.shares.signing import SharedKey
 class Guards:
     """The guards of the own replica and of the others. `ChainState.majority` counts their answers."""
 
-    def __init__(self, chain: ChainState, info: ReplicaInfo, services: Environment, own: GuardService) -> None:
+    def __init__(self, chain: ChainState, info: ReplicaInfo, environment: Environment, own: GuardService) -> None:
         self._chain = chain
         self._info = info
-        self._environment = services
-        self._own_turns = 0
+        self._environment = environment
+        self._queued_for_own_guard = 0
         self._shared = None if chain.sharing is None else self._key_in_shares(chain.sharing)
         self.key: SigningKey = self._shared or UnsharedKey(chain.key)
         """Makes the signature after a majority of the guards has accepted."""
@@ -33,7 +33,9 @@ class Guards:
         self._cosigning: CosigningGuard | None = None
         if chain.sharing is not None:
             objection = self.raw_bytes.objection
-            self._cosigning = CosigningGuard(own, chain.sharing, chain.verify, services.timer, objection, chain.guard)
+            self._cosigning = CosigningGuard(
+                own, chain.sharing, chain.verify, environment.timer, objection, chain.guard
+            )
 
     def _key_in_shares(self, sharing: Sharing) -> SharedKey:
         chain, log = self._chain, self._environment.log
@@ -57,10 +59,10 @@ class Guards:
         slowest part.
         """
         if member == self._info.me:
-            self._own_turns += 1
+            self._queued_for_own_guard += 1
             self._environment.call_soon(lambda: self._ask_own_guard(question))
             return True
-        if not self._own_turns:
+        if not self._queued_for_own_guard:
             return self._environment.send(member, question)
 
         def send() -> None:
@@ -70,7 +72,7 @@ class Guards:
         return True
 
     def _ask_own_guard(self, question: Accept | Peek | Cosign) -> None:
-        self._own_turns -= 1
+        self._queued_for_own_guard -= 1
         answer = self.answer(self._info.me, question)
         if answer is not None:
             self.answered(self._info.me, self._info.identity, answer)

@@ -56,7 +56,7 @@ class KeyHandover:
     @property
     def _claims(self) -> list[GuardStatus]:
         roster = self._chain.roster
-        claims = [guard.claim for guard in self._chain.heard.values()]
+        claims = [guard.claim for guard in self._chain.peer_guards.values()]
         return [claim for claim in claims if roster is not None and claim.answers_for(roster.id)]
 
     def give_away(self) -> str:

@@ -39,11 +39,11 @@ HEIGHTS: Final = 2
 class OnChainSignatures:
     """The signatures of this key on the chain, as one replica sees them."""
 
-    def __init__(self, chain: ChainState, key_moves: KeyHandover, services: Environment) -> None:
+    def __init__(self, chain: ChainState, key_handover: KeyHandover, environment: Environment) -> None:
         self._chain = chain
-        self._key_moves = key_moves
+        self._key_handover = key_handover
         self._others = chain.others
-        self._environment = services
+        self._environment = environment
         self._reports: dict[str, OnChain] = {}
         self._newest: tuple[HRS, bytes, float] = (NEVER, b"", 0.0)
         """The newest precommit of this key in a block, and when it was seen."""
@@ -106,7 +106,7 @@ class OnChainSignatures:
         chain, roster = self._chain, self._chain.roster
         if hrs == NEVER or roster is None or self._others.clock() < seen_at + SETTLED_SECONDS:
             return
-        claims = [guard.claim for guard in chain.everyone.values() if guard.claim.answers_for(roster.id)]
+        claims = [guard.claim for guard in chain.all_guards.values() if guard.claim.answers_for(roster.id)]
         sure, needed = [claim for claim in claims if claim.is_sure], majority(len(roster.members))
         # If so many guards have not accepted it, the others are too few. With key shares one of them may lie.
         denying = len(roster.members) - roster.needed + (2 if chain.sharing is not None else 1)
@@ -136,7 +136,7 @@ class OnChainSignatures:
         self._seen_at = now
         if sum(height > self._stopped_at for height in self._elsewhere) >= HEIGHTS:
             self._stopped_at, self._confirming_until = max(self._elsewhere), 0.0
-            self._key_moves.give_away()
+            self._key_handover.give_away()
 
     @property
     def is_confirming(self) -> bool:

@@ -21,11 +21,11 @@ PATIENCE_SECONDS: Final = 3.0
 class RivalSigners:
     """The replicas of other clusters that are connected to this one."""
 
-    def __init__(self, chain: ChainState, change: RosterChange, key_moves: KeyHandover) -> None:
+    def __init__(self, chain: ChainState, change: RosterChange, key_handover: KeyHandover) -> None:
         self._chain = chain
         self._others = chain.others
         self._change = change
-        self._key_moves = key_moves
+        self._key_handover = key_handover
         self._since: float | None = None
         self.names = ""
         """Their ids, as text; empty if there are none."""
@@ -48,11 +48,13 @@ class RivalSigners:
             return
         self.names = " and ".join(heard)
         if self.why_stopped:
-            self._key_moves.give_away()
+            self._key_handover.give_away()
 
     @property
     def _heard(self) -> list[str]:
-        return sorted(member for member, guard in self._chain.heard.items() if self._is_foreign(member, guard.claim))
+        return sorted(
+            member for member, guard in self._chain.peer_guards.items() if self._is_foreign(member, guard.claim)
+        )
 
     def _is_foreign(self, member: str, claim: GuardStatus) -> bool:
         roster, change = self._chain.roster, self._change

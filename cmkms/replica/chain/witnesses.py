@@ -19,10 +19,10 @@ STANDING_SECONDS: Final = 15.0
 class Witnesses:
     """An operator's statements that nothing was signed at a height, and whether one is needed."""
 
-    def __init__(self, chain: ChainState, services: Environment) -> None:
+    def __init__(self, chain: ChainState, environment: Environment) -> None:
         self._chain = chain
         self._others = chain.others
-        self._environment = services
+        self._environment = environment
         self._doubts = chain.guard.doubts
         self._standing: tuple[int, float] = (0, 0.0)
         self._reported: dict[str, UnsignedHeight] = {}
@@ -36,7 +36,7 @@ class Witnesses:
 
     def asked_again(self, height: int) -> None:
         """A node repeats its last request, which is signed, at this height."""
-        if not all(guard.claim.is_sure for guard in self._chain.everyone.values()):
+        if not all(guard.claim.is_sure for guard in self._chain.all_guards.values()):
             self._report(UnsignedHeight(self._chain.chain_id, height + 1))
 
     def _report(self, unsigned: UnsignedHeight) -> None:
@@ -70,11 +70,11 @@ class Witnesses:
     @property
     def last(self) -> int:
         """The last height that a member's guard skips and could still sign, or at which a vote waits; 0 for none."""
-        skipped = (0 if guard.claim.is_gone else guard.claim.skipped for guard in self._chain.everyone.values())
+        skipped = (0 if guard.claim.is_gone else guard.claim.skipped for guard in self._chain.all_guards.values())
         return max(self._doubts.waits_at, *skipped)
 
     @property
-    def stands_at(self) -> int:
+    def blocking_height(self) -> int:
         """The skipped height, if the chain seems to wait there; else 0."""
         last, now = self.last, self._others.clock()
         if last != self._standing[0]:

@@ -80,7 +80,7 @@ class ChainNodes:
         """See `ConnectionObserver.connection`. A node that was away for a moment may have used another signer."""
         self._journal.connection(event)
         for served in self.served if event.state == "dialling" else ():
-            served.chain.guard.check_for_doubt(is_served=served.chain.key_moves.is_served)
+            served.chain.guard.check_for_doubt(is_served=served.chain.key_handover.is_served)
 
     @property
     def why_former(self) -> str:

@@ -18,7 +18,7 @@ from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.errors import CmkmsError, CredentialError, OperatorError, RefusedError, UnavailableError
 from cmkms.core.guard.guard import Guard
 from cmkms.core.votes.names import chain_of, number_of
-from cmkms.keys.consensus import ConsensusKey, KeyInShares, SignsLater, trouble_of
+from cmkms.keys.consensus import AsyncKey, ConsensusKey, KeyInShares, trouble_of
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.logs import ChainsLog, Log
 from cmkms.monitoring.metrics import Metrics
@@ -189,7 +189,7 @@ class ServedChains:
     def in_use(self) -> tuple[ServedChain, ...]:
         """Return one key of each chain: the one that signed last."""
         keys = {chain_of(name): self.keys_of(name) for name in self.served}
-        return tuple(max(served, key=lambda one: one.chain.stands_at) for served in keys.values())
+        return tuple(max(served, key=lambda one: one.chain.highest_vote) for served in keys.values())
 
     def key_name(self, chain_id: object) -> object:
         """Return the name of the key that a command for this chain means; None for the only chain."""
@@ -209,7 +209,7 @@ class ServedChains:
         elif newer is not None:
             rotation = new_key_note(newer.chain)
         elif served is not keys[0]:
-            since = keys[keys.index(served) - 1].chain.stands_at.height + 1
+            since = keys[keys.index(served) - 1].chain.highest_vote.height + 1
             rotation = f"a new key signs since height {since}. The old one is retired after some blocks"
         else:
             rotation = retired_key_note(self._config.home, served.name)
@@ -343,7 +343,7 @@ class ServedChains:
                 self._metrics.begin_at_zero(chain_of(chain_id))
                 self._recent.begin_chain(chain_of(chain_id))
             opened.guard.doubts.is_unused = is_new
-            if isinstance(opened.key, SignsLater):
+            if isinstance(opened.key, AsyncKey):
                 opened.key.begin()
             self._take(self._replica.add_chain(opened))
             self._connect(self.served[chain_id])
@@ -381,7 +381,7 @@ class ServedChains:
         self.nodes[served.name].use(keys)
         self._replica.remove_chain(chain_id)
         served.close(self._log)
-        if isinstance(served.chain.key, SignsLater) and served.chain.key is not next_key:
+        if isinstance(served.chain.key, AsyncKey) and served.chain.key is not next_key:
             served.chain.key.end()
 
 

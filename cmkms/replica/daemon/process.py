@@ -457,9 +457,9 @@ class _Replica:
         while True:
             await asyncio.sleep(REMINDER_SECONDS)
             for served in self._chains.in_use:
-                said = served.verdict
-                if why := said.waiting_for:
-                    self._log.warning("still waiting", chain=served.name, code=said.code, waiting_for=why)
+                verdict = served.verdict
+                if why := verdict.waiting_for:
+                    self._log.warning("still waiting", chain=served.name, code=verdict.code, waiting_for=why)
             if why := self._runner.network.trouble:
                 self._log.warning("the other replicas cannot connect to this one", reason=why)
             for chain in tuple(self._chains.refused.values()):
@@ -580,14 +580,14 @@ class _Replica:
         )
         if len(config.peers) == 1:
             return alone
-        coordination, lease, too_far = runner.replica.coordination, runner.lease, runner.replica.too_far
+        leadership, lease, too_far = runner.replica.leadership, runner.lease, runner.replica.too_far
         holder = lease.holder if lease is not None else ""
         return replace(
             alone,
-            is_leader=coordination.leads,
+            is_leader=leadership.leads,
             leader_id=holder,
             leader_addr=next((str(peer.addr) for peer in config.peers if peer.id == holder), ""),
-            term=coordination.term,
+            term=leadership.term,
             lease=lease,
             peers=tuple(map(self._chains.as_chains, runner.peers())),
             advice=too_short(config.default_ttl_seconds, too_far) if too_far else "",

@@ -24,7 +24,7 @@ from cmkms.cluster.terms import FileTermStore
 from cmkms.cluster.timing import Timing
 from cmkms.config.model import NodeConfig
 from cmkms.core.membership.signed_statements import signs
-from cmkms.keys.consensus import SignsLater
+from cmkms.keys.consensus import AsyncKey
 from cmkms.keys.derived_identities import authority_of
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.can_sign import NodeSeen
@@ -81,7 +81,7 @@ class ReplicaRunner:
         opened: tuple[OpenedChain, ...],
         observer: Metrics,
         fatal: Callable[[BaseException], None],
-        sight: ProcessView,
+        process: ProcessView,
         recent: RecentRequests,
     ) -> None:
         """`fatal` ends the process."""
@@ -111,9 +111,9 @@ class ReplicaRunner:
             random=random.SystemRandom(),
             log=log,
             observer=observer,
-            nodes=sight.count_nodes,
-            seen=sight.seen,
-            node_info=sight.node_info,
+            nodes=process.count_nodes,
+            seen=process.seen,
+            node_info=process.node_info,
             report=lambda member, reported: recent.heard(member, reported.sync_seconds, reported.events),
             lost=recent.lost,
             # Not immediately, because it may close the connection that brought the news.
@@ -122,7 +122,7 @@ class ReplicaRunner:
         keys = {chain.files.chain_id: chain.key for chain in opened}
         sharings = (self._sharing(chain_id, store, log) for chain_id, store in open_shares(config, keys, log).items())
         for key in keys.values():
-            if isinstance(key, SignsLater):
+            if isinstance(key, AsyncKey):
                 key.begin()
         self.replica: Final = Replica(info, ports, signs(identity.seed), opened, tuple(sharings))
         authorities = (authority_of(chain.key) for chain in opened)
@@ -173,7 +173,7 @@ class ReplicaRunner:
         leader, term = self.replica.others.leader()
         if not leader:
             return None
-        known = self.replica.coordination.lease
+        known = self.replica.leadership.lease
         remaining = known.until - boottime() if known is not None and known.holder == leader else 0.0
         return LeaseStatus(leader, term, round(max(0.0, remaining), 3))
 
@@ -191,7 +191,7 @@ class ReplicaRunner:
             if chain.roster is not None
         }
         troubles = {
-            chain_id: {part.replica: part.guard for part in chain.attendance.parts if part.guard}
+            chain_id: {part.replica: part.guard for part in chain.availability.parts if part.guard}
             for chain_id, chain in self.replica.chains.items()
         }
         return {

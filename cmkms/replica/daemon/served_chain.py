@@ -162,7 +162,12 @@ class ServedChain:
         """The chain's id, which people see whichever key signs."""
         self.opened = chain.opened
         self.signing: Final = SigningContext(
-            self, chain.key, chain.signer, chain.guards.raw_bytes, self._observe_chain, lambda: chain.stands_at > NEVER
+            self,
+            chain.key,
+            chain.signer,
+            chain.guards.raw_bytes,
+            self._observe_chain,
+            lambda: chain.highest_vote > NEVER,
         )
         self._journal = journal
         self.raw_bytes = journal.raw_bytes
@@ -188,7 +193,7 @@ class ServedChain:
                 node.ask(height)
 
         self.chain.on_chain.ask_nodes = ask_about
-        self.chain.guard.doubts.be_shown(ask_about, [node.name for node in self._asked])
+        self.chain.guard.doubts.use_nodes(ask_about, [node.name for node in self._asked])
 
     def close(self, log: Log) -> None:
         """Write the last signature, and close the guard."""
@@ -232,14 +237,14 @@ class ServedChain:
         refused = self._recent.refused(self.name)
         asked = None if refused is None else Refused(refused.chain_id, refused.height, refused.reason, refused.round)
         chain, on_chain = self.chain, self.chain.on_chain.newest_report
-        said = judge(
+        verdict = judge(
             replace(
                 chain.situation,
                 nodes=chain.nodes,
                 on_chain=on_chain and on_chain.newest_signed,
                 signed_elsewhere=chain.on_chain.signed_elsewhere,
                 rivals=chain.rivals.names,
-                skipped=chain.witnesses.stands_at,
+                skipped=chain.witnesses.blocking_height,
                 refused=asked,
                 in_vain=self._recent.in_vain(self.name),
                 nil_heights=self._recent.votes[self.name].nil_heights,
@@ -247,9 +252,9 @@ class ServedChain:
                 quiet=self._recent.quiet(self.name),
             )
         )
-        if said.can_sign != self._can_sign:
-            self._can_sign, self._since = said.can_sign, time.time()
-        return replace(said, since=rfc3339(self._since))
+        if verdict.can_sign != self._can_sign:
+            self._can_sign, self._since = verdict.can_sign, time.time()
+        return replace(verdict, since=rfc3339(self._since))
 
     def status(self) -> ChainStatus:
         chain, released, last = self.chain, self.chain.signatures.last, None
@@ -302,7 +307,7 @@ class PolledNode:
 
     def _start(self) -> None:
         self._wanted = threading.Event()
-        self._thread = threading.Thread(target=self._ask_on, name="rpc", daemon=True)
+        self._thread = threading.Thread(target=self._poll, name="rpc", daemon=True)
         self._thread.start()
 
     def ask(self, height: int) -> None:
@@ -317,13 +322,13 @@ class PolledNode:
         self._is_over = True
         self.ask(0)
 
-    def _ask_on(self) -> None:
+    def _poll(self) -> None:
         with suppress(RuntimeError):  # The loop is closed: the replica has stopped.
             while not self._is_over:
                 if self._height:
                     self._show(self._height)  # A vote waits for it.
                 reported = self._node.chain_status(self._chain.chain_id, self._chain.key.address)
-                self._hand_on(self._chain.on_chain.observe_node, self._node.name, reported, self._node.votes)
+                self._deliver(self._chain.on_chain.observe_node, self._node.name, reported, self._node.votes)
                 until = time.monotonic() + (RPC_SECONDS if self._chain.is_active else RPC_SECONDS / 10)
                 while self._wanted.wait(max(0.0, until - time.monotonic())):
                     self._wanted.clear()
@@ -334,8 +339,8 @@ class PolledNode:
 
     def _show(self, height: int) -> None:
         for shown in self._witness.show(height):
-            self._hand_on(self._chain.guard.doubts.nodes.__setitem__, self.name, shown)
+            self._deliver(self._chain.guard.doubts.nodes.__setitem__, self.name, shown)
 
-    def _hand_on(self, hear: Callable[..., object], *reported: object) -> None:
+    def _deliver(self, hear: Callable[..., object], *reported: object) -> None:
         if not self._is_over:
             self._loop.call_soon_threadsafe(hear, *reported)

@@ -148,7 +148,7 @@ class Activation:
 
     def _next_step(self, guard: Guard) -> NextStep:
         chain_id = self._chain.chain_id
-        others, missing = self._chain.heard, absent(self._others, chain_id)
+        others, missing = self._chain.peer_guards, absent(self._others, chain_id)
         if guard.members:
             self.members = tuple(member.id for member in guard.members)
         return next_step(chain_id, self.members, self._chain.own_guard, others, known=guard.members, absent=missing)
@@ -168,7 +168,7 @@ class Activation:
                     self.report(why, progress=True)
                     return True
                 case Arm(members=members, above=above):
-                    guard.activate(members, [other.claim for other in self._chain.everyone.values()])
+                    guard.activate(members, [other.claim for other in self._chain.all_guards.values()])
                     # A guard that is armed later may not receive it from the replica that found it.
                     self.beyond = joined((self.beyond, above))
                     hrs, replicas = self._chain.own_guard.claim.hrs, ", ".join(self.members)

@@ -112,12 +112,12 @@ class _Claims:
         others: Mapping[str, ObservedGuard],
         absent: Mapping[str, str],
     ) -> None:
-        everyone = {**others, mine.member_id: mine}
+        all_guards = {**others, mine.member_id: mine}
         self._chain_id = chain_id
         self._mine = mine
         self._others = others
-        self._present = {member: everyone[member] for member in members if member in everyone}
-        self._missing = {member: absent.get(member, "not connected") for member in members if member not in everyone}
+        self._present = {member: all_guards[member] for member in members if member in all_guards}
+        self._missing = {member: absent.get(member, "not connected") for member in members if member not in all_guards}
         self._members = tuple(guard.member for _, guard in sorted(self._present.items()))
         self._roster_id = self._roster_of(self._members)
 

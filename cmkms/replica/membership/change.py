@@ -63,18 +63,18 @@ class RosterChange:
         self,
         chain: ChainState,
         info: ReplicaInfo,
-        services: Environment,
+        environment: Environment,
         sign: Sign,
         proofs: tuple[MembershipProof, ...],
     ) -> None:
         self._chain = chain
         self._info = info
-        self._environment = services
+        self._environment = environment
         self._sign = sign
-        self._log = services.log
+        self._log = environment.log
         self.proofs = proofs
         """All member lists that were in force, oldest first, with their proofs."""
-        self.approvals: Final = Approvals(chain, info, services, sign)
+        self.approvals: Final = Approvals(chain, info, environment, sign)
         self._rejected_rosters: Final = RepeatFilter()
         self._peer_rosters: dict[str, Roster | None] = {}
         """The member list that each connected replica reports. An older release reports none."""
@@ -161,9 +161,9 @@ class RosterChange:
 
     def _election(self, roster: Roster) -> Election:
         if isinstance(self._state, str):
-            services = self._environment
+            environment = self._environment
             self._state = Election(
-                roster, self._chain, self._info, services, self.approvals, self._send, self.step, services.clock()
+                roster, self._chain, self._info, environment, self.approvals, self._send, self.step, environment.clock()
             )
         return self._state
 
@@ -237,7 +237,7 @@ class RosterChange:
         try:
             match message:
                 case Prepare(ballot=ballot):
-                    guard.foresee(roster, ballot, self._may_close(member, message, roster))
+                    guard.next_promise(roster, ballot, self._may_close(member, message, roster))
                     guard.check_room()
                     return Ready(ballot, self.approvals.is_recent(message.approved, roster))
                 case AskToClose(ballot=ballot):

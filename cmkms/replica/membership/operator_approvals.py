@@ -216,7 +216,7 @@ class Approvals:
         return joins.member
 
     def guard_of(self, member: str) -> ObservedGuard | None:
-        return self._chain.own_guard if member == self._info.me else self._chain.heard.get(member)
+        return self._chain.own_guard if member == self._info.me else self._chain.peer_guards.get(member)
 
     def _too_few(self, roster: Roster, plan: Plan) -> str:
         """Return which members are missing to start; empty if enough are connected."""

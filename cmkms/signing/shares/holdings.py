@@ -25,7 +25,7 @@ from cmkms.core.guard.roster import IN_SHARES, Roster
 from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.store import ShareStore
 
-MOST_TOLD: Final = 4
+MAX_ANNOUNCED: Final = 4
 """Epochs in an announcement; older releases accept no more."""
 
 
@@ -213,7 +213,7 @@ class Holdings:
     def to_announce(self, current: Epoch | None) -> tuple[StoredEpoch, ...]:
         others = [epoch for epoch in self._store.epochs if epoch is not current]
         used = () if current is None else (current,)
-        return self._held((*others[len(used) - MOST_TOLD :], *used))
+        return self._held((*others[len(used) - MAX_ANNOUNCED :], *used))
 
     def _held(self, epochs: Iterable[Epoch]) -> tuple[StoredEpoch, ...]:
         return tuple(StoredEpoch(epoch.id, epoch.number, not self.is_used(epoch)) for epoch in epochs)

@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from cmkms.common.binary import FLAG, U8, U64, Many, OneOf, Record, Rest, Sized, exactly, plain, sentence
 from cmkms.signing.shares.dealing_session import PLAN, DealingPlan
-from cmkms.signing.shares.holdings import MOST_TOLD, StoredEpoch
+from cmkms.signing.shares.holdings import MAX_ANNOUNCED, StoredEpoch
 
 _ID: Final = exactly(32)
 _Session = Annotated[bytes, _ID]
@@ -18,7 +18,9 @@ class State(Struct, frozen=True):
     """The sender's public key, empty if unknown, and its epochs."""
 
     key: Annotated[bytes, Sized[bytes]("B", 96)]
-    held: Annotated[tuple[StoredEpoch, ...], Many("B", MOST_TOLD, Record(StoredEpoch, id=_ID, number=U64, staged=FLAG))]
+    held: Annotated[
+        tuple[StoredEpoch, ...], Many("B", MAX_ANNOUNCED, Record(StoredEpoch, id=_ID, number=U64, staged=FLAG))
+    ]
 
 
 class Open(Struct, frozen=True):

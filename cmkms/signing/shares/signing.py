@@ -18,7 +18,7 @@ from cmkms.common.timer import Handle, Timer
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.decide import Accepted
 from cmkms.core.guard.rpc import Accept, Answered, Peek, Peeked
-from cmkms.core.key import Granted, Take
+from cmkms.core.key import Granted, OnSignature
 from cmkms.core.votes.hrs import HRS, NEVER, place_of
 from cmkms.privval.messages import SignRawBytesRequest, SignVoteRequest, raw_sign_bytes
 from cmkms.signing.keys import SigningKey, SignRequest, wants_extension
@@ -62,7 +62,7 @@ class _SigningSession:
     timer: Handle | None = None
     """Timer for asking others."""
     signatures: tuple[bytes, ...] = ()
-    takes: list[Take] = field(default_factory=list)
+    takes: list[OnSignature] = field(default_factory=list)
 
 
 class SharedKey(SigningKey):
@@ -102,13 +102,13 @@ class SharedKey(SigningKey):
         if isinstance(request, SignVoteRequest) and wants_extension(request):
             self._expected[hrs] = request.vote.extension
 
-    def sign(self, granted: Granted, take: Take) -> None:
+    def sign(self, granted: Granted, take: OnSignature) -> None:
         # The session began when the guards were asked, and ends with the vote.
         if (session := self._sessions.get(granted.sign_bytes)) is not None:
             session.takes.append(take)
             self._finish(session)
 
-    def extend(self, request: SignVoteRequest, granted: bytes, signature: bytes, take: Take) -> None:
+    def sign_extension(self, request: SignVoteRequest, granted: bytes, signature: bytes, take: OnSignature) -> None:
         extension = request.vote.extension
         message = extension_of(granted, extension)
         if message is None:
@@ -124,7 +124,7 @@ class SharedKey(SigningKey):
         session.takes.append(take)
         self._request_shares(session)
 
-    def sign_raw_bytes(self, request: SignRawBytesRequest, take: Take) -> None:
+    def sign_raw_bytes(self, request: SignRawBytesRequest, take: OnSignature) -> None:
         """See `SigningKey.sign_raw_bytes`. This replica asks the others itself, even if it does not lead."""
         message = raw_sign_bytes(request)
         session = self._sessions.get(message) or self._begin(_SigningSession(NEVER, request, None, (message,)))

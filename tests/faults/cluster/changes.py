@@ -25,8 +25,8 @@ def change(cluster, member, *arguments):
 def all_connected(cluster):
     """Whether every replica runs, and is connected to all others."""
     statuses = cluster.statuses().values()
-    everyone = len(statuses) == len(cluster.members)
-    return everyone and all(peer.connected for status in statuses for peer in status.peers)
+    all_guards = len(statuses) == len(cluster.members)
+    return all_guards and all(peer.connected for status in statuses for peer in status.peers)
 
 
 def all_armed(cluster):

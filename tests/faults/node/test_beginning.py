@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from cmkms.keys.state_file import SignState, render_state
-from cmkms.signing.pending_votes import canonical
+from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from judge.signer_process import SignerProcessError
 from judge.values import MessageType
 from tests.faults.node.process import CHAIN, KEY, PATIENCE, signs, vote
@@ -35,7 +35,7 @@ async def begin(replica, *words):
 
 
 def signed_state(folder, height):
-    hrs, sign_bytes = canonical(messages.precommit(height))
+    hrs, sign_bytes = hrs_and_sign_bytes(messages.precommit(height))
     (folder / "state.json").write_bytes(render_state(SignState(hrs, sign_bytes, KEY.sign(sign_bytes))))
     return str(folder / "state.json")
 

@@ -103,7 +103,7 @@ class Watch:
             lately = now - asked.answered_at + TOLD_SECONDS
             is_lonelier = any(
                 others.get(other.member) is None and others.clock() - other.heard < lately
-                for other in asked.of.chain.attendance._seen.values()
+                for other in asked.of.chain.availability._seen.values()
             )
             if asked.signed and not says and not asked.answer.replayed and not is_lonelier:
                 judge.condemn(f"{name} signs, and says that it cannot: {verdict.waiting_for}")

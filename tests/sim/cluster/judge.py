@@ -228,10 +228,10 @@ class Judge:
         """The places that this key has signed, also by other signers, as the product's type."""
         return [product.HRS(hrs.height, hrs.round, product.Step(hrs.step)) for hrs in self._signed]
 
-    def signed_elsewhere(self, sign_bytes, *, is_told=True):
+    def signed_elsewhere(self, sign_bytes, *, is_known=True):
         """Another signer has signed up to here. The replicas that know it sign nothing below."""
         said = read_signed(sign_bytes)
-        if is_told:
+        if is_known:
             self._elsewhere = said.hrs
         self._asked.add(sign_bytes)
         self._signed[said.hrs] = sign_bytes

@@ -175,7 +175,7 @@ class Process:
 
     @property
     def holds(self):
-        return self.replica.coordination.leads
+        return self.replica.leadership.leads
 
     # ----------------------------------------------------------------------------------------------- what befalls it
 

@@ -13,7 +13,7 @@ from cmkms.keys.guard_files import home_state
 from cmkms.keys.state_file import SignState, initial_watermark, render_state
 from cmkms.replica.guard_recovery import import_state
 from cmkms.replica.operator_commands import operate
-from cmkms.signing.pending_votes import canonical
+from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.guard.disk import Medium
 from tests.unit.signing.messages import BLOCK_A, CHAIN, KEY, precommit
 
@@ -85,7 +85,7 @@ def empty_home(host):
 
 def copy_state(host, height, block=BLOCK_A):
     """Copy the state file of another signer with its last signature at this height. Returns the sign-bytes in it."""
-    _, sign_bytes = canonical(precommit(height, block=block))
+    _, sign_bytes = hrs_and_sign_bytes(precommit(height, block=block))
     state = SignState(HRS(height, 0, Step.PRECOMMIT), sign_bytes, KEY.sign(sign_bytes), 0)
     host.files.state_file.write_bytes(render_state(state))
     return sign_bytes

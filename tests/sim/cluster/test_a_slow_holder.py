@@ -37,6 +37,6 @@ def test_if_all_are_slow_the_leader_stays(tmp_path):
     cluster, _ = _slowed(tmp_path, SLOW[0])
     ways = [way for pair in cluster.links.all_pairs() for way in cluster.links.ways(*pair)]
     cluster.links.slow.update(dict.fromkeys(ways, SLOW[0]))
-    before = cluster.process("node-0").replica.coordination.term
+    before = cluster.process("node-0").replica.leadership.term
     cluster.run(50)
-    assert cluster.process("node-0").replica.coordination.term <= before + 9
+    assert cluster.process("node-0").replica.leadership.term <= before + 9

@@ -5,7 +5,7 @@ Their seeds are useless, because each change of the simulator changes all lives.
 
 import pytest
 
-from cmkms.cluster.leadership import Coordination
+from cmkms.cluster.leadership import Leadership
 from cmkms.core.guard.status import GuardPhase
 from cmkms.replica.chain.chain import ReplicaChain
 from cmkms.signing.answers import Rejected
@@ -70,7 +70,7 @@ def test_a_late_node_is_refused_even_if_one_guard_accepted_its_vote(tmp_path):
 
 def test_a_chain_that_is_activated_while_a_lease_expires_is_signed(tmp_path, monkeypatch):
     """Nothing reports that, so three replicas could wait forever."""
-    whole, activated, lapsed = Coordination.leads, ReplicaChain._ask_from_now_on, []
+    whole, activated, lapsed = Leadership.leads, ReplicaChain._apply_roster, []
 
     def be_activated(*args):
         lapsed.append(True)
@@ -79,8 +79,8 @@ def test_a_chain_that_is_activated_while_a_lease_expires_is_signed(tmp_path, mon
         finally:
             lapsed.clear()
 
-    monkeypatch.setattr(Coordination, "leads", property(lambda coordination: not lapsed and whole.fget(coordination)))
-    monkeypatch.setattr(ReplicaChain, "_ask_from_now_on", be_activated)
+    monkeypatch.setattr(Leadership, "leads", property(lambda leadership: not lapsed and whole.fget(leadership)))
+    monkeypatch.setattr(ReplicaChain, "_apply_roster", be_activated)
     cluster = Cluster(tmp_path)
     cluster.start()
     cluster.run(3.0)

@@ -37,7 +37,7 @@ def test_the_others_sign_while_a_new_machine_leads(replaced):
     """A vote must not wait for its guard while every replica reports that it can sign."""
     cluster = replaced.cluster
     if cluster.holder != "node-2":
-        assert cluster.process(cluster.holder).replica.coordination.hand_over("node-2")
+        assert cluster.process(cluster.holder).replica.leadership.hand_over("node-2")
     assert cluster.run(1, until=lambda: cluster.holder == "node-2")
     assert cluster.ask(prevote(102)).signed
     assert replaced.change("node-0", THREE)["ok"]
@@ -104,7 +104,7 @@ class TestAskedToGiveItsGuardUp:
 
 def test_members_stay_while_another_signer_has_the_key(machines):
     """A new one would not know the last signature, and sign."""
-    moves, pair = machines.cluster.process("node-0").chain.key_moves, ("node-0", "node-1")
+    moves, pair = machines.cluster.process("node-0").chain.key_handover, ("node-0", "node-1")
     moves.give_away()
     machines.cluster.run(1)
     assert "another signer has the key" in machines.change("node-1", pair)["why"]

@@ -36,10 +36,10 @@ def test_the_leader_does_not_alternate_between_two_nodes(cluster):
         node.pace = 0.3
         node.begin()
     cluster.run(1.5)
-    holder, term = cluster.holder, cluster.process(cluster.holder).replica.coordination.term
+    holder, term = cluster.holder, cluster.process(cluster.holder).replica.leadership.term
     assert holder in {node.connected for node in cluster.sentries}
     cluster.run(12.0)
-    assert (cluster.holder, cluster.process(holder).replica.coordination.term) == (holder, term)
+    assert (cluster.holder, cluster.process(holder).replica.leadership.term) == (holder, term)
 
 
 def test_a_leader_chosen_by_an_operator_stays_though_the_node_is_elsewhere(cluster):
@@ -79,9 +79,9 @@ def test_a_stopping_replica_does_not_get_the_leadership_back(cluster):
     serve_a_node(cluster, left, pace=0.05)
     cluster.process(left).replica.resign()
     assert cluster.run(0.1, until=lambda: cluster.holder not in {"", left})
-    holder, term = cluster.holder, cluster.process(cluster.holder).replica.coordination.term
+    holder, term = cluster.holder, cluster.process(cluster.holder).replica.leadership.term
     cluster.run(2.0)
-    assert (cluster.holder, cluster.process(holder).replica.coordination.term) == (holder, term)
+    assert (cluster.holder, cluster.process(holder).replica.leadership.term) == (holder, term)
 
 
 def hand_over(cluster, name, to=""):

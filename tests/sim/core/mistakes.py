@@ -93,7 +93,7 @@ def answer_before_it_is_written(product):
 
 @mistake
 def sign_for_whoever_asks(product):
-    product.setattr(Granted, "is_shown", lambda _granted, _key: True)
+    product.setattr(Granted, "has_quorum", lambda _granted, _key: True)
 
 
 @mistake
@@ -113,13 +113,13 @@ def count_one_guard_twice(product):
         same = [answer for answer in reported if answer.digest == key.digest_of(granted.sign_bytes)]
         return granted.roster is not None and len(same) >= granted.roster.needed
 
-    product.setattr(Granted, "is_shown", counts)
+    product.setattr(Granted, "has_quorum", counts)
 
 
 @mistake
 def believe_how_many_are_needed(product):
     product.setattr(Roster, "is_sound", True)
-    key._files.cache_clear()
+    key._guard_nonces.cache_clear()
 
 
 @mistake

@@ -60,12 +60,12 @@ def search(seconds, jobs, first=0):
 def made(name):
     """Make one mistake in the core."""
     with pytest.MonkeyPatch.context() as product:
-        key._files.cache_clear()
+        key._guard_nonces.cache_clear()
         MISTAKES[name](product)
         try:
             yield
         finally:
-            key._files.cache_clear()
+            key._guard_nonces.cache_clear()
 
 
 def hunt(name, seconds):

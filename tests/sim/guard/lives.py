@@ -59,7 +59,7 @@ class Lives:
             return Guard(FILES, None, fuse, CLOCKS)
         assert file.record.hrs >= self.highest, "the watermark went back over a restart"
         guard = Guard(FILES, file, fuse, CLOCKS)
-        guard.doubts.settle = lambda *_: None  # the doubt has its own tests
+        guard.doubts.check_vote = lambda *_: None  # the doubt has its own tests
         return guard
 
     def ask(self, sign_bytes):

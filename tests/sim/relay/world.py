@@ -34,7 +34,7 @@ from cmkms.nodes.reply import encode_answer
 from cmkms.privval.messages import PubKeyRequest, encode_pub_key_response
 from cmkms.signing.answers import Signed
 from cmkms.signing.keys import wants_extension
-from cmkms.signing.pending_votes import canonical
+from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from judge.chain import block_id
 from judge.observation import Observation
 from judge.oracle import Oracle
@@ -68,7 +68,7 @@ def sign(request, key=KEY):
     """Answer as a replica does."""
     if isinstance(request, PubKeyRequest):
         return encode_pub_key_response(key.type_name, key.pub_key)
-    _, asked = canonical(request)
+    _, asked = hrs_and_sign_bytes(request)
     extension = b""
     if wants_extension(request):
         vote = request.vote

@@ -149,8 +149,8 @@ def test_all_dealers_know_who_ordered_a_session_and_for_which_machines(tmp_path)
     cluster.run(0.2)
     cluster.until(lambda: cluster.live["b"].deal_to_list() == "")
     text = "a, b, x get new shares of the key of testnet-1, 2 of 3 sign: asked for by b, "
-    why = "by `cmkms cluster change`"
-    assert reported == {"a": [f'{text}"{why}"'], "b": [text + why], "c": [], "x": []}
+    quoted, own = "\"by 'cmkms cluster change'\"", "by `cmkms cluster change`"
+    assert reported == {"a": [text + quoted], "b": [text + own], "c": [], "x": []}
 
 
 def test_a_relayed_order_names_its_origin(tmp_path):

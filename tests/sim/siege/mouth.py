@@ -48,7 +48,7 @@ from cmkms.keys.state_file import SignState
 from cmkms.replica.membership import messages as roster_messages
 from cmkms.signing.answers import Rejected, RejectedBecause, Signed
 from cmkms.signing.messages import Forward, Forwarded, NotLeader
-from cmkms.signing.pending_votes import canonical
+from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from cmkms.signing.shares.cosigning import Cosign, Cosigned
 from cmkms.signing.shares.frost import Signatory, draw_nonces
 from tests.sim.cluster.effects import kinds_of
@@ -205,7 +205,7 @@ class Mouth:
 
     def _term(self):
         process = self._cluster.hosts[self._name].process
-        known = process.replica.coordination.term if process is not None else 0
+        known = process.replica.leadership.term if process is not None else 0
         return max(0, known + self._random.choice((-1, 0, 0, 1, 1, 2, 1000)))
 
     def _place(self, record):
@@ -217,7 +217,7 @@ class Mouth:
         block = hashlib.sha256(bytes([self._random.randrange(3)])).digest()
         request = prevote(place.height, place.round)
         changed = replace(request.vote, block_id=replace(request.vote.block_id, hash=block))
-        data = canonical(replace(request, vote=changed))[1]
+        data = hrs_and_sign_bytes(replace(request, vote=changed))[1]
         # A thief of a replica can let anything be signed there once, like a node.
         self._cluster.judge.allow(data)
         return data

@@ -4,12 +4,12 @@ import pytest
 from msgspec import msgpack
 
 from cmkms.cluster.peers.messages import RosterMessage
-from cmkms.core.guard.decide import MOST_HEIGHTS_AT_ONCE
+from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.rpc import Accept
 from cmkms.replica.membership import messages as roster_messages
 from cmkms.signing.answers import Rejected, RejectedBecause
 from cmkms.signing.messages import Forward, Forwarded
-from cmkms.signing.pending_votes import canonical
+from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import CHANGE_SECONDS, begin_change, change, lower, try_to_change
 from tests.sim.siege.__main__ import live
@@ -69,15 +69,15 @@ def test_used_up_heights_need_the_approval_of_all_operators(tmp_path):
     process = cluster.process(LIAR)
     record, height = process.chain.guard.record, 1000
     for number in range(30):
-        height += MOST_HEIGHTS_AT_ONCE
+        height += MAX_HEIGHT_JUMP
         # The first of two is skipped.
-        for data in (canonical(prevote(at_height))[1] for at_height in (height - 1, height)):
+        for data in (hrs_and_sign_bytes(prevote(at_height))[1] for at_height in (height - 1, height)):
             cluster.judge.allow(data)
             asked = Accept(number, 10**6, CHAIN, record.key_hash, record.roster_id, data)
             for name in HONEST:
                 cluster.links.send(process, name, asked)
             cluster.run(0.01)
-    assert cluster.hosts["node-0"].watermark[0].height == 1000 + 30 * MOST_HEIGHTS_AT_ONCE
+    assert cluster.hosts["node-0"].watermark[0].height == 1000 + 30 * MAX_HEIGHT_JUMP
     change(cluster, "node-0", *HONEST)
     cluster.kill(LIAR)
     assert not cluster.ask(prevote(1001)).signed

@@ -43,8 +43,11 @@ def test_it_reports_what_it_waits_for(operator, served):
 MISSING = [
     (peer("c", connected=False, detail="connection refused"), "c: not connected: connection refused"),
     (peer("c", connected=False), "c: not connected"),
-    (peer("c", guards=()), "c: its guard of testnet-1 is not known"),
-    (peer("c", guards=(PeerGuardStatus("testnet-1", "unborn", 0, 0, 0, 0, 0),)), "c: its guard of testnet-1 is unborn"),
+    (peer("c", guards=()), "c: its guard of testnet-1: not known"),
+    (
+        peer("c", guards=(PeerGuardStatus("testnet-1", "unborn", 0, 0, 0, 0, 0),)),
+        "c: its guard of testnet-1: not activated",
+    ),
 ]
 
 

@@ -3,7 +3,7 @@
 from random import Random
 
 from cmkms.cluster.codec import decode
-from cmkms.cluster.leadership import Coordination
+from cmkms.cluster.leadership import Leadership
 from cmkms.cluster.replicated_state import View
 from cmkms.cluster.terms import TermVote
 from cmkms.cluster.timing import Timing
@@ -24,7 +24,7 @@ class MemoryTermStore:
         self._kept = vote
 
 
-class Alone(Coordination):
+class Alone(Leadership):
     """node-0 of `count`. `now` is its clock, `sent_messages` what it has sent."""
 
     def __init__(self, count, vote=TermVote(0, None)):  # noqa: B008 - as above

@@ -46,10 +46,10 @@ def test_a_majority_that_lost_its_logs_still_replicates(tmp_path, monkeypatch):
     for height in range(1, 50):
         assert cluster.ask(prevote(height)).signed
         cluster.run(0.1)
-    assert cluster.process(cluster.holder).replica.coordination._raft._first_index > 1
+    assert cluster.process(cluster.holder).replica.leadership._raft._first_index > 1
     cluster.start(away)
     cluster.run(1)
-    assert cluster.process(cluster.holder).replica.coordination.hand_over()
+    assert cluster.process(cluster.holder).replica.leadership.hand_over()
     cluster.run(1)
     for name in cluster.others:
         cluster.kill(name)
@@ -58,5 +58,5 @@ def test_a_majority_that_lost_its_logs_still_replicates(tmp_path, monkeypatch):
     assert cluster.ask(prevote(1000)).signed
     cluster.run(1)
     assert heights(cluster) == [1000, 1000, 1000]
-    logs = [process.replica.coordination._raft for process in cluster.running]
+    logs = [process.replica.leadership._raft for process in cluster.running]
     assert len({(log.end, log.raftLastApplied) for log in logs}) == 1

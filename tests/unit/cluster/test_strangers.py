@@ -9,8 +9,8 @@ from tests.unit.cluster.alone import NAMES, Alone
 from tests.unit.signing.messages import CHAIN, prevote
 
 
-def coordination(cluster, name):
-    return cluster.process(name).replica.coordination
+def leadership(cluster, name):
+    return cluster.process(name).replica.leadership
 
 
 def test_the_vote_of_a_replica_that_is_no_voter_does_not_count():
@@ -23,7 +23,7 @@ def test_the_vote_of_a_replica_that_is_no_voter_does_not_count():
 def test_garbage_is_refused_and_changes_nothing(cluster):
     holder = cluster.holder
     with pytest.raises(PeerError):
-        coordination(cluster, holder).received(cluster.others[0], b"garbage")
+        leadership(cluster, holder).received(cluster.others[0], b"garbage")
     cluster.run(1)
     assert cluster.holder == holder
 
@@ -56,19 +56,19 @@ def test_an_acknowledgement_of_another_term_neither_renews_the_lease_nor_commits
 
 def test_a_vote_request_does_not_depose_a_leader(cluster):
     holder, (liar, other) = cluster.holder, cluster.others
-    term = coordination(cluster, holder).term
+    term = leadership(cluster, holder).term
     for name in (holder, other):
-        coordination(cluster, name).received(liar, encode(RequestVote(term + 8, LogEnd(9, 99), transfer=False)))
+        leadership(cluster, name).received(liar, encode(RequestVote(term + 8, LogEnd(9, 99), transfer=False)))
     cluster.run(1)
     assert cluster.holder == holder
-    assert {coordination(cluster, name).term for name in cluster.hosts} == {term}
+    assert {leadership(cluster, name).term for name in cluster.hosts} == {term}
 
 
 def test_a_late_message_of_an_old_leader_cuts_nothing_off_the_view(cluster):
     """pysyncobj drops applied entries then (audit S4). The view keeps their content."""
     assert cluster.ask(prevote(5)).signed
     cluster.run(0.5)
-    holder, follower = cluster.holder, coordination(cluster, cluster.others[0])
+    holder, follower = cluster.holder, leadership(cluster, cluster.others[0])
     end = follower._raft.end
     follower.received(holder, encode(AppendEntries(follower.term, 1.0, end.index, 1, 0, ())))
     assert follower._raft.end.index == 1

@@ -32,10 +32,10 @@ def test_it_can_sign(view, spare, prospects):
 TOO_FEW = "2 of 3 replicas must sign together; b: not connected; c: not connected"
 UNSIGNED = [
     ("it has yet to begin", ChainView(parts, 2, first="run `cluster begin`", is_able=False), "run `cluster begin`"),
-    ("it is alone, and has yet to begin", ChainView((A,), 1, first="begin", no_way="an election"), "begin"),
+    ("it is alone, and has yet to begin", ChainView((A,), 1, first="begin", why_no_leader="an election"), "begin"),
     ("two are gone", ChainView(BOTH_GONE, 2, is_able=False), TOO_FEW),
-    ("two are gone, nobody leads", ChainView(BOTH_GONE, 2, no_way="x"), TOO_FEW),
-    ("an election", ChainView(parts, 2, no_way="an election is on its way"), "an election is on its way"),
+    ("two are gone, nobody leads", ChainView(BOTH_GONE, 2, why_no_leader="x"), TOO_FEW),
+    ("an election", ChainView(parts, 2, why_no_leader="an election is on its way"), "an election is on its way"),
     ("its key is out of reach", ChainView(parts, 2, is_able=False, key="the HSM is gone"), "the HSM is gone"),
     (
         "the holder reaches fewer than we do",

@@ -7,7 +7,7 @@ from cmkms.privval.messages import encode_request
 from cmkms.signing.answers import Rejected, RejectedBecause, Signed
 from cmkms.signing.forwarder import MAX_SERVED
 from cmkms.signing.messages import NotLeader
-from cmkms.signing.pending_votes import canonical
+from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from cmkms.signing.routing import LocalLeader
 from tests.unit.signing.messages import KEY, NIL, precommit, prevote, proposal
 from tests.unit.signing.routed_signer import FAR, RoutedSigner, answer_to, forward_of
@@ -52,7 +52,7 @@ class TestRepeats:
     @staticmethod
     def knowing(request):
         routed = RoutedSigner(FAR)
-        hrs, sign_bytes = canonical(request)
+        hrs, sign_bytes = hrs_and_sign_bytes(request)
         routed.signatures.learn(SignState(hrs, sign_bytes, KEY.sign(sign_bytes)))
         return routed
 
@@ -80,9 +80,9 @@ class TestRepeats:
     def test_a_signature_that_arrives_while_the_guards_decide_overrules_their_refusal(self, request_):
         routed = RoutedSigner(LocalLeader())
         asked = routed.ask(request_)
-        hrs, sign_bytes = canonical(request_)
+        hrs, sign_bytes = hrs_and_sign_bytes(request_)
         routed.signatures.learn(SignState(hrs, sign_bytes, KEY.sign(sign_bytes)))
-        routed.quorum.accept(canonical(prevote(hrs.height + 1))[1])
+        routed.quorum.accept(hrs_and_sign_bytes(prevote(hrs.height + 1))[1])
         routed.quorum.decide()
         assert asked.answer.replayed
 

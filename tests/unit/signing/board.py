@@ -53,7 +53,7 @@ def roster_of(size):
 
 def granted(outcomes):
     """Return the granted sign-bytes, after a check of each majority."""
-    assert all(outcome.is_shown(KEY_HASH) for outcome in outcomes)
+    assert all(outcome.has_quorum(KEY_HASH) for outcome in outcomes)
     return [outcome.sign_bytes for outcome in outcomes]
 
 

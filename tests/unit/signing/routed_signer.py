@@ -9,7 +9,7 @@ from cmkms.privval.messages import SignProposalRequest, SignVoteRequest, decode_
 from cmkms.signing.answers import Signed
 from cmkms.signing.keys import UnsharedKey
 from cmkms.signing.messages import Forward, Forwarded
-from cmkms.signing.pending_votes import canonical
+from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from cmkms.signing.released_signatures import Signatures
 from cmkms.signing.routing import LocalLeader, NoLeader, Route, Routing, ViaPeer
 from cmkms.signing.signer import Signer
@@ -105,7 +105,7 @@ class RoutedSigner:
 
 def answer_to(request, *, asked=None, replayed=False):
     """Return an honest leader's signature of `request`, whose timestamp may differ from `asked`."""
-    _, sign_bytes = canonical(request)
+    _, sign_bytes = hrs_and_sign_bytes(request)
     extension_signature = b""
     wanted = asked or request
     if not isinstance(wanted, SignProposalRequest) and wanted.vote.extension:

@@ -12,14 +12,14 @@ from tests.sim.mutations.bug import seeds
 @seeds("a late result is never sent on another request or connection")
 def answer_on_another_connection(product):
     """The reply for one waiter goes to another."""
-    conclude = Signer._conclude
+    conclude = Signer._respond
 
     def to_the_first(signer, pending, answer):
         first = next(iter(signer._pending), pending)
         pending.answer, first.answer = first.answer, pending.answer
         conclude(signer, pending, answer)
 
-    product.setattr(Signer, "_conclude", to_the_first)
+    product.setattr(Signer, "_respond", to_the_first)
 
 
 @seeds("vote extensions only after the non-nil precommit was released")
@@ -36,12 +36,12 @@ def sign_an_extension_for_nil(product):
 @seeds("sign the requester's own extension")
 def share_an_extension(product):
     """Whoever shares a vote gets the first one's extension signature."""
-    extend, made = UnsharedKey.extend, {}
+    extend, made = UnsharedKey.sign_extension, {}
 
     def shared(key, request, granted, signature, take):
         extend(key, request, granted, signature, lambda own: take(made.setdefault(granted, own)))
 
-    product.setattr(UnsharedKey, "extend", shared)
+    product.setattr(UnsharedKey, "sign_extension", shared)
 
 
 @seeds("HELD: answer with the stored timestamp")
@@ -81,6 +81,6 @@ def tell_a_node_of_an_outage(product):
     def refuse(signer, pending):
         place(signer, pending)
         if pending in signer._pending and pending.vote is None and pending.route is None:
-            signer._conclude(pending, Rejected(RejectedBecause.OUTAGE, "no majority answers"))
+            signer._respond(pending, Rejected(RejectedBecause.OUTAGE, "no majority answers"))
 
     product.setattr(Signer, "_route_request", refuse)

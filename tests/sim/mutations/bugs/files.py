@@ -63,7 +63,7 @@ def trust_the_page_cache(product):
     def judged(path, opened):
         found = record_file.survey(opened.read(0, record_file.FILE_BYTES + 1))
         if found.rot or found.highest is None:
-            raise record_file.GuardRottenError(f"the guard file {path} cannot be trusted: {found.rot}")
+            raise record_file.GuardCorruptError(f"the guard file {path} cannot be trusted: {found.rot}")
         return GuardFile(path, opened, found.highest, found.damage)
 
     product.setattr(GuardFile, "_judged", staticmethod(judged))

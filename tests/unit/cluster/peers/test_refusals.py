@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from cmkms.cluster.peers.link_status import LinkState
 from cmkms.cluster.peers.messages import Declined
+from cmkms.common.binary import quoted
 from tests.patience import eventually
 from tests.ports import free_port
 from tests.unit.cluster.peers.caller import Caller
@@ -54,7 +55,8 @@ async def declined(hello, one, two):
         await caller.wait_closed()
         assert isinstance(answer, Declined)
         assert (two.hellos, two.messages) == ([], [])
-        assert ("node-0", LinkState.REFUSED, answer.reason.strip('"')) in two.connections
+        logged = [(member, state, quoted(why)) for member, state, why in two.connections]
+        assert ("node-0", LinkState.REFUSED, answer.reason) in logged
         return answer.reason
 
 
@@ -68,7 +70,7 @@ async def test_other_fingerprints_are_refused():
     one, two = cluster()
     theirs = tuple(replace(member, pin="ab" * 32) for member in one.hello().members)
     why = await declined(replace(one.hello(), members=theirs), one, two)
-    assert f"the fingerprints of node-0 differ: node-0 has {'ab' * 32}, node-1 has {one.pin}; `cmkms identity" in why
+    assert f"the fingerprints of node-0 differ: node-0 has {'ab' * 32}, node-1 has {one.pin}; 'cmkms identity" in why
 
 
 async def test_a_newer_release_that_still_speaks_our_version_connects():

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.core.guard.decide import (
-    MOST_HEIGHTS_AT_ONCE,
+    MAX_HEIGHT_JUMP,
     Accepted,
     AcceptRequest,
     Conflict,
@@ -102,7 +102,7 @@ class TestRefusals:
         assert verdict.because is because
 
     def test_an_impossible_leap_needs_the_operators_permission(self):
-        far = 5 + MOST_HEIGHTS_AT_ONCE
+        far = 5 + MAX_HEIGHT_JUMP
         assert decide(STORED, request(precommit(far))) == Accepted(advances=True)
         refused = decide(STORED, request(proposal(far + 1)))
         assert isinstance(refused, Refused)

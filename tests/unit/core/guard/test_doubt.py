@@ -115,12 +115,12 @@ def test_a_new_block_proves_nothing_while_another_signer_may_be_active():
 def test_a_sentry_is_waited_for_again_after_its_answer_was_dropped():
     now = [1000.0]
     doubts, held = Doubts(GuardClocks(wall=lambda: now[0], monotonic=lambda: now[0])), record(GAP)
-    doubts.be_shown(lambda _height: None, ["sentry"])
+    doubts.use_nodes(lambda _height: None, ["sentry"])
     doubts.check_for_doubt(held, is_served=True)
     for _ in range(3):
-        assert isinstance(doubts.settle(held, request(prevote(8))), Refused), "it waits"
+        assert isinstance(doubts.check_vote(held, request(prevote(8))), Refused), "it waits"
         now[0] += 2 * PATIENCE_SECONDS
-        assert not isinstance(doubts.settle(held, request(prevote(8))), Refused), "it is skipped"
+        assert not isinstance(doubts.check_vote(held, request(prevote(8))), Refused), "it is skipped"
         doubts.check_for_doubt(held, is_served=False)
         doubts.check_for_doubt(held, is_served=True)
 
@@ -130,9 +130,9 @@ def test_the_first_vote_of_a_key_that_was_made_a_moment_ago_waits_for_nobody():
     now = [SINCE]
     doubts = Doubts(GuardClocks(wall=lambda: now[0], monotonic=lambda: now[0]))
     doubts.start_new()
-    doubts.be_shown(lambda _height: None, ["sentry"])
+    doubts.use_nodes(lambda _height: None, ["sentry"])
     doubts.is_unused = True
-    assert doubts.settle(record(NEVER), request(prevote(8))) is None
+    assert doubts.check_vote(record(NEVER), request(prevote(8))) is None
     doubts.check_for_doubt(record(GAP), is_served=True)
     doubts.check_for_doubt(record(GAP), is_served=False)
-    assert isinstance(doubts.settle(record(GAP), request(prevote(8))), Refused)
+    assert isinstance(doubts.check_vote(record(GAP), request(prevote(8))), Refused)

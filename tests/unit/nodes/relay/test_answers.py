@@ -19,7 +19,7 @@ from cmkms.privval.messages import (
 )
 from cmkms.signing.answers import Signed
 from cmkms.signing.keys import wants_extension
-from cmkms.signing.pending_votes import canonical
+from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.unit.signing.messages import CHAIN, at, precommit, prevote, proposal
 
 KEYS = [Ed25519Key(bytes(range(32))), Secp256k1Key(bytes(range(1, 33)))]
@@ -40,8 +40,8 @@ def key(request):
 
 def sign(key, request, *, over=None, extension=None):
     """Return a replica's answer, perhaps with a signature `over` another request, or a wrong `extension`."""
-    _, asked = canonical(request)
-    _, signed = canonical(over or request)
+    _, asked = hrs_and_sign_bytes(request)
+    _, signed = hrs_and_sign_bytes(over or request)
     if extension is None:
         extension = b""
         if wants_extension(request):
