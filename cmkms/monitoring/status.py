@@ -247,6 +247,8 @@ class ChainStatus(Verdict, frozen=True):
     roster: RosterStatus | None = None
     rotation: str = ""
     """The next key of the validator, or the one before; empty without either."""
+    awaits_block: bool = False
+    """Whether the guard has just started. A vote that needs it waits for a sentry, until a new block is made."""
 
     @property
     def foreign_nodes(self) -> tuple[str, ...]:
@@ -428,6 +430,9 @@ class NodeStatus(Struct, frozen=True):
                 for state, chains in group_by_text((state, chain_id) for chain_id, state in states.items()).items()
                 if state != "armed"
             ]
+        starting = [chain.chain_id for chain in self.chains if chain.awaits_block]
+        if starting:
+            unarmed.append(f"{self.id}: its guard of {name_some(starting)} waits for the first block since its start")
         return offline + unarmed + self.left_to_do()
 
     def unserved(self) -> list[str]:

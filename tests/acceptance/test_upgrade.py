@@ -2,7 +2,6 @@
 
 import asyncio
 import subprocess
-import sys
 
 import pytest
 
@@ -13,20 +12,12 @@ from judge.signer_process import SignerProcessError, free_port, run_cmkms
 from judge.values import MessageType, Time, Vote
 from tests.patience import within
 from tests.realnode.relay import Relay
-from tests.releases import unpack
+from tests.releases import NOW, command_of
 
 RELEASED = "6bf9bd4"
 CHAIN = "testnet-1"
-NOW = (sys.executable, "-m", "cmkms")
 STOP_SECONDS = within(5.0)
 READY_SECONDS = str(within(15.0))
-
-
-def command_of(commit, source):
-    """The command of another version, run from its own source in this folder."""
-    unpack(commit, source)
-    run = "import sys; sys.path.insert(0, sys.argv.pop(1)); from cmkms.__main__ import main; main()"
-    return sys.executable, "-c", run, str(source)
 
 
 @pytest.fixture(scope="module")

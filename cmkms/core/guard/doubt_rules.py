@@ -60,7 +60,7 @@ class Doubt(Struct, frozen=True):
     `since`: blocks made later are new. `forgot`: the guard may not know its last votes; otherwise its node was only
     away for a while. `elsewhere`: another signer had the key, or the starting height has no proof. `first`: the lowest
     requested height. `repeated`: the height of the watermark, after the node requested it again. `skipped`: a height
-    that was skipped because of this doubt. `seen`: the last height at which the chain showed an unknown vote.
+    that was skipped because of this doubt. `seen`: the last vote above the watermark that the chain showed.
     `is_impatient`: a vote waited for a sentry in vain. Later heights do not wait for it, until it shows a vote.
     """
 
@@ -70,7 +70,7 @@ class Doubt(Struct, frozen=True):
     first: int = 0
     repeated: int = 0
     skipped: int = 0
-    seen: int = 0
+    seen: HRS = NEVER
     is_impatient: bool = False
 
 
@@ -110,14 +110,16 @@ def judge(
     was signed there.
     """
     reported = [node for node in nodes if node is not None]
-    seen = max([doubt.seen, *(node.voted.height for node in reported if node.voted > known.mark)])
+    seen = max([doubt.seen, *(node.voted for node in reported if node.voted > known.mark)])
     is_impatient = doubt.is_impatient and seen == doubt.seen
     first = min(doubt.first or asked.height, asked.height)
     doubt = replace(doubt, first=first, seen=seen, is_impatient=is_impatient)
     if any(node.voted >= asked for node in reported):
         return Verdict.SKIPPED, doubt
-    # After the chain showed an unknown vote, another signer may be active. Then new blocks prove nothing.
-    if asked.height > seen + 1 and any(node.made > doubt.since for node in reported):
+    # After an unknown vote, another signer may be active, and new blocks prove nothing. A vote of the other replicas is
+    # known once they have raised this guard to it.
+    is_suspect = asked.height <= seen.height + 1 and (doubt.forgot or seen > known.mark)
+    if not is_suspect and any(node.made > doubt.since for node in reported):
         return Verdict.ACCEPTED, doubt
     if any(node.newest >= asked.height for node in reported):
         return Verdict.SKIPPED, doubt

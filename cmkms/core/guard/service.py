@@ -7,6 +7,7 @@ and safety does not need it. Pure: the guard is passed in.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol
 
 from cmkms.core.guard.decide import AcceptRequest, Decision, Refused, RefusedBecause
@@ -82,19 +83,8 @@ class GuardService:
         """Return the durable watermark, and remember the term of the leader that asked."""
         self._term = max(self._term, request.term)
         record = self._guard.record
+        answer = partial(Peeked, request.rpc, request.term, self._chain_id)
         if record is None:
-            return Peeked(
-                request.rpc, request.term, self._chain_id, NO_ROSTER, NO_NONCE, 0, usable=False, hrs=NEVER,
-                sign_bytes=None,
-            )  # fmt: skip
-        return Peeked(
-            request.rpc,
-            request.term,
-            self._chain_id,
-            record.roster_id,
-            record.nonce,
-            record.sequence,
-            usable=record.armed and not self._guard.disabled,
-            hrs=record.hrs,
-            sign_bytes=record.sign_bytes,
-        )
+            return answer(NO_ROSTER, NO_NONCE, 0, usable=False, hrs=NEVER, sign_bytes=None)
+        usable = record.armed and not self._guard.disabled
+        return answer(record.roster_id, record.nonce, record.sequence, usable, record.hrs, record.sign_bytes)

@@ -389,7 +389,8 @@ class ReplicaChain(ChainState):
         record = self.guard.record
         if self.roster is None or self.signatures.is_past(hrs):
             return True
-        if self.healthy and record is not None and (self.claim.would_reject(hrs, sign_bytes)):
+        is_refused_here = hrs.height == self.guard.doubts.refused_at or self.claim.would_reject(hrs, sign_bytes)
+        if self.healthy and record is not None and is_refused_here:
             return True
         others = {member: guard.claim for member, guard in self.peer_guards.items()}
         barred = {member: claim for member, claim in others.items() if claim.would_reject(hrs, sign_bytes)}

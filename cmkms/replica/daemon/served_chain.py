@@ -49,6 +49,8 @@ from cmkms.replica.guard_opening import open_guard, recovery_hint, refused_guard
 from cmkms.replica.membership.history import roster_status
 from cmkms.replica.status_report import guard_status
 
+_FIRST_BLOCK_SECONDS: Final = 20.0
+"""How long `cmkms cluster wait --all` waits for the first block after a start. The chain may stand still."""
 _MORE_TIME: Final = "EXTEND_TIMEOUT_USEC=30000000"
 """Asks systemd for 30 s more, once for each chain: a silent key store may take 20 s."""
 NOT_OPENED: Final = (OperatorError, DiskError, UnavailableError)
@@ -178,6 +180,7 @@ class ServedChain:
         self._asked: list[PolledNode] = []
         self._can_sign = False
         self._since = time.time()
+        self._opened_at = time.monotonic()
         self._unwritten = RepeatFilter()
         """Limits the log: a disk stays full for hours, and the log may lie on it."""
 
@@ -256,6 +259,13 @@ class ServedChain:
             self._can_sign, self._since = verdict.can_sign, time.time()
         return replace(verdict, since=rfc3339(self._since))
 
+    @property
+    def _awaits_block(self) -> bool:
+        """Whether the guard was opened a moment ago, and would first wait for a sentry if a vote needed it."""
+        chain = self.chain
+        is_new = time.monotonic() < self._opened_at + _FIRST_BLOCK_SECONDS and chain.phase is GuardPhase.ARMED
+        return is_new and bool(chain.config.rpc) and not chain.guard.doubts.is_over and chain.key_handover.is_served
+
     def status(self) -> ChainStatus:
         chain, released, last = self.chain, self.chain.signatures.last, None
         if released is not None and released.sign_bytes is not None and released.signature is not None:
@@ -275,6 +285,7 @@ class ServedChain:
             heights_counted=votes.heights,
             nil_heights=votes.nil_heights,
             on_chain=chain.on_chain.newest_report,
+            awaits_block=self._awaits_block,
             key_notice=chain.key_notice,
             key_silent_since="" if chain.key_silent_since is None else rfc3339(chain.key_silent_since),
             roster=None if chain.roster is None else roster_status(chain.roster, chain.roster_change.proofs[-1:]),

@@ -50,6 +50,15 @@ def test_the_observations_of_nodes_decide(nodes, expected, mark):
     assert verdict(nodes, mark) is expected
 
 
+@pytest.mark.parametrize(
+    ("mark", "forgot", "expected"), [(LAST, False, ACCEPTED), (GAP, False, WAITS), (LAST, True, WAITS)]
+)
+def test_a_vote_of_the_other_replicas_is_no_sign_of_another_signer(mark, forgot, expected):
+    """A restarted guard sees their vote on the chain before they raise it. The next height must not wait for that."""
+    doubt = Doubt(SINCE, forgot=forgot, seen=LAST)
+    assert verdict([node(made=SINCE + 1)], mark, doubt, waited=0.0) is expected
+
+
 @pytest.mark.parametrize("silent", [None, node(), node(0)])
 def test_a_silent_or_late_sentry_is_waited_for(silent):
     nodes = [OWN, NONE, silent]
@@ -107,9 +116,9 @@ def test_a_node_restored_with_the_guard_has_to_catch_up_first(first, rested, ski
 
 def test_a_new_block_proves_nothing_while_another_signer_may_be_active():
     new = [node(made=SINCE + 1, newest=8)]
-    assert verdict(new, doubt=Doubt(SINCE, seen=7)) is SKIPPED
-    assert verdict(new, doubt=Doubt(SINCE, seen=6)) is ACCEPTED
-    assert judge(Doubt(SINCE), known(GAP), ASKED, [VOTE], 0.0, opened=False)[1].seen == 8
+    assert verdict(new, doubt=Doubt(SINCE, seen=LAST)) is SKIPPED
+    assert verdict(new, doubt=Doubt(SINCE, seen=HRS(6, 0, Step.PRECOMMIT))) is ACCEPTED
+    assert judge(Doubt(SINCE), known(GAP), ASKED, [VOTE], 0.0, opened=False)[1].seen == ASKED
 
 
 def test_a_sentry_is_waited_for_again_after_its_answer_was_dropped():

@@ -1,0 +1,72 @@
+"""One of four validators upgrades its replicas and its relay, in either order, from a release with other messages.
+
+Then it restarts the replicas twice more. It waits only as long as the manual says.
+The guards of that release wait for the reports of other replicas before they sign after a restart.
+"""
+
+import subprocess
+
+import pytest
+
+from judge.signer_process import environment
+from tests.patience import wait_until
+from tests.ports import free_port
+from tests.realnode.commits import Flag
+from tests.realnode.networks import four_validators
+from tests.realnode.process import Child
+from tests.realnode.relay import Relay
+from tests.releases import NOW, command_of
+
+pytestmark = [pytest.mark.realnode, pytest.mark.timeout(600)]
+
+RELEASED = "b6824f0b"
+CHAIN = "upgraded-1"
+REPLICAS = ("node-0", "node-1", "node-2")
+SECONDS = 90.0
+
+
+@pytest.mark.parametrize(
+    ("order", "has_sentry"),
+    [(("relay", *REPLICAS), True), ((*reversed(REPLICAS), "relay"), False)],
+    ids=["the relay first, with a sentry", "the relay last, without a sentry"],
+)
+def test_no_vote_is_refused(make_node, ended, tmp_path, figure, order, has_sentry):
+    own, other, *_ = nodes = four_validators(make_node, CHAIN)
+    released, homes = command_of(RELEASED, tmp_path), {name: tmp_path / "homes" / name for name in REPLICAS}
+    relay, running = Relay(tmp_path / "relay", own.laddr), {}
+    settings = ["--chain-id", CHAIN, "--validator-addr", relay.address, "--key", own.key_file]
+    settings += [f"--node={name}=127.0.0.1:{free_port()}" for name in REPLICAS] + ["--rpc", other.rpc] * has_sentry
+    subprocess.run([*released, "cluster", "init", *settings, "--out", tmp_path / "homes"], check=True)
+    relay.initialise(homes)
+
+    def start(name, program, *options):
+        if name == "relay":
+            arguments = ("relay", "--home", tmp_path / "relay" / "home", "--node-rpc", own.rpc)
+        else:
+            arguments = ("start", "--home", homes[name], "--http-addr", f"127.0.0.1:{free_port()}", *options)
+        running[name] = Child([*program, *arguments], tmp_path / f"{name}.log", environment())
+        ended.callback(running[name].kill_9)
+        running[name].start()
+
+    def logs():
+        return "\n".join(child.tail() for child in running.values())
+
+    for name in order:
+        start(name, released, "--never-signed", CHAIN)
+    subprocess.run([*released, "cluster", "wait", "--all", "--home", homes["node-0"]], check=True)
+    for node in nodes:
+        node.start()
+    wait_until(own.everybody_voted, SECONDS, "every validator votes", logs)
+    first, logged = other.height() + 1, len(running["relay"].log.read_text())
+    for name in (*order, *REPLICAS, *REPLICAS):
+        running[name].stop()
+        start(name, NOW)
+        subprocess.run([*NOW, "cluster", "wait", "--all", "--home", homes.get(name, homes["node-0"])], check=True)
+    other.wait_for_height(other.height() + 4, SECONDS)
+    wait_until(own.everybody_voted, SECONDS, "the validator votes", logs)
+
+    # On a busy machine a vote may be too late for its block, so the missed blocks are only shown.
+    commits = other.check_commits(first, other.height() - 1)
+    missed = [commit.height for commit in commits if commit.flags[own.validator_address()] is not Flag.COMMIT]
+    figure(f"{len(commits)} blocks, missed: {missed}")
+    assert "no signature for the node" not in running["relay"].log.read_text()[logged:], logs()
