@@ -249,7 +249,7 @@ def taken_over(tmp_path, image, ended):
     names = ("tmkms", "tmkms-2", "tmkms-3")
     replicas = [sekin.up(BESIDE, name, host) for name, host in zip(names, hosts, strict=False)]
     (sekin.tmkms / "secrets").rename(tmp_path / "tmkms-secrets")
-    assert f"begins     after precommit at {last}/0" in sekin.run("begin", "--yes")
+    assert f"begins     after precommit at {last}/0" in sekin.run("begin", "--yes", "--confirm", CHAIN)
     node.wait_for_height(last + 3, _SECONDS)
     return TakenOver(sekin, node, hosts, replicas)
 

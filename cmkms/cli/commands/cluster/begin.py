@@ -48,6 +48,7 @@ from cmkms.keys.state_file import render_state
 from cmkms.keys.types import address_of
 from cmkms.monitoring.status import group_by_text, name_some, summarise_troubles
 from cmkms.nodes.rpc import NodeRpc
+from cmkms.nodes.witness import Witness
 
 _ABSENT_HINT: Final = (
     "start it. If it does not serve the chain, run `cmkms chain add` there. To activate the cluster without it, add "
@@ -229,8 +230,8 @@ def _starting_point(given: _Options, history: KeyHistory) -> StartingPoint:
         return point
     halts = f"The chain makes no block without this validator, and waits for it at height {asked}"
     if asked > hrs.height:
-        if history.rpc or chain.rpc:
-            return point  # The guards see there that the chain waits, and skip nothing.
+        if _sentries_are_there(chain, history):
+            return point  # They show the guards that nothing was signed there.
         why = f"{halts}, so signing starts there. If another signer has signed there, the validator double-signs"
         others = {doubt: text for doubt, text in point.doubts.items() if doubt is not Doubt.TOO_LOW}
         return replace(point, doubts={**others, Doubt.NEEDED: why})
@@ -262,6 +263,16 @@ def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool:
                 powers = node.powers(_NODE_RPC_SECONDS)
                 return 3 * powers.get(address_of(bytes.fromhex(history.pub_key)), 0) >= sum(powers.values())
     return False
+
+
+def _sentries_are_there(chain: ChainConfig, history: KeyHistory) -> bool:
+    """Whether `rpc` has sentries, and all show the votes of the requested height. The validator's own node is none."""
+    address = address_of(bytes.fromhex(history.pub_key))
+    answers = [[*Witness(NodeRpc(url), history.chain, address).show(history.asked)] for url in chain.rpc]
+    sentries = [observed for observed in answers if not (observed and observed[0].is_own)]
+    return bool(sentries) and all(
+        len(observed) > 1 and observed[1].newest == history.asked - 1 for observed in sentries
+    )
 
 
 # -------------------------------------------------------------------------------------------- what the operator decides

@@ -1,0 +1,46 @@
+"""A validator moves to three replicas while its chain makes no block without it. The chain must go on."""
+
+import json
+
+import pytest
+
+from judge.signer_process import SignerProcessError, run_cmkms
+from tests.patience import within
+from tests.realnode.binaries import COMETBFT_0_38, REFERENCE_SIGNER
+from tests.realnode.networks import AT_THE_USUAL_PACE, validators
+from tests.realnode.test_other_signers import CHAIN, PrivValServer, Replicas
+
+pytestmark = [pytest.mark.realnode, pytest.mark.timeout(600)]
+
+PROGRAMS = (COMETBFT_0_38, REFERENCE_SIGNER)
+
+_SECONDS = within(30.0)
+_LONG_PAUSES = AT_THE_USUAL_PACE | {"timeout_commit": "5s"}
+"""The old signer is stopped between two blocks, because only it could repeat a vote that it has signed."""
+
+
+@pytest.mark.parametrize("rpc", ["own", "sentry"])
+def test_the_operator_confirms_the_next_height_unless_a_sentry_shows_it(make_node, tmp_path, ended, rpc):
+    node, other = validators(make_node, CHAIN, (10, 10), _LONG_PAUSES)
+    old = PrivValServer(tmp_path, node)
+    ended.callback(old.stop)
+    node.start()
+    old.start()
+    other.start()
+    node.wait_for_height(2, _SECONDS)
+    old.stop()
+    last = json.loads(old.state.read_text())
+    assert (int(last["height"]), last["step"]) == (node.height(), 3)
+    replicas = Replicas(tmp_path, node.key_file, node)
+    ended.callback(replicas.stop)
+    for config in (tmp_path / "homes").glob("*/config.toml"):
+        config.write_text(f'rpc = "{node.rpc if rpc == "own" else other.rpc}"\n{config.read_text()}')
+    replicas.start()
+
+    begin = ("cluster", "begin", "--home", replicas.home, "--from", str(old.state), "--yes")
+    if rpc == "own":
+        with pytest.raises(SignerProcessError, match="The chain makes no block without this validator"):
+            run_cmkms(*begin)
+        begin += ("--confirm", CHAIN)
+    run_cmkms(*begin)
+    node.wait_for_height(int(last["height"]) + 2, _SECONDS)
