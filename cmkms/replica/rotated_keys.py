@@ -95,8 +95,8 @@ def retired_addresses(home: Home, chain_id: str) -> set[str]:
 def danger_of(key: RotatedKey) -> str:
     """Return until when a thief of a retired key can harm the validator."""
     until = (
-        f"until {rfc3339(key.evidence_until)[:10]} and height {key.evidence_height}"
+        f"until both {rfc3339(key.evidence_until)[:10]} and height {key.evidence_height} have passed"
         if key.evidence_until
         else "until its evidence has expired, after the unbonding period"
     )
-    return f"{until}, two votes by it cost the stake"
+    return f"{until}, a thief who double-signs with it costs the validator its stake"

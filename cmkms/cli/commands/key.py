@@ -30,7 +30,7 @@ from cmkms.config.value_sources import Flags, read_config_text
 from cmkms.config.writing import with_values, write_setting
 from cmkms.core.errors import OperatorError, UnavailableError, needs_operator
 from cmkms.core.files import make_private_dir, remove_durably
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import chain_of, next_name
 from cmkms.keys.bech32 import bech32
 from cmkms.keys.consensus import ConsensusKey, KeyInShares
 from cmkms.keys.derived_identities import identity_for_nodes
@@ -103,7 +103,9 @@ def show(
         print_json(found[0] if len(ids) == 1 else found)
         return
     for one, forms in zip(ids, found, strict=True):
-        typer.echo(printable(f"\nchain {one}\n") * (len(ids) > 1 or chain_of(one) != one) + _format_forms(forms))
+        is_old = next_name(one) in ids
+        age = " (the old key)" if is_old else " (the new key)" if chain_of(one) != one else ""
+        typer.echo(printable(f"\nchain {one}{age}\n") * (len(ids) > 1 or bool(age)) + _format_forms(forms))
 
 
 def _look_up(home: str | None, chain_id: str, prefix: str) -> _Forms:

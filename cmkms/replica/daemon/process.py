@@ -519,6 +519,7 @@ class _Replica:
                 self._log.error("the new key cannot be stored here", chain=name, reason=str(error))
             else:
                 self._log.info(event, chain=name)
+                self._history.note("note", f"{name}: {event}")
                 self._removed.add(name)  # Without this, a key that is no longer listed would stay served.
                 self._config_wanted.set()
             self._storing.pop(name)

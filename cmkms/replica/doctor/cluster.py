@@ -78,7 +78,7 @@ def diagnose_validators(rpc: str, chains: list[LoadedChain]) -> Iterator[Finding
 
 def diagnose_witnesses(chain: LoadedChain) -> Finding:
     """Ask each sentry what a guard in doubt will ask it: which votes of this key it shows."""
-    sentry, problems, name = "", [], chain_of(chain.config.id)
+    sentries, problems, name = [], [], chain_of(chain.config.id)
     former = retired_addresses(chain.files.home, name)
     for url in chain.config.rpc:
         node = NodeRpc(url)
@@ -90,13 +90,14 @@ def diagnose_witnesses(chain: LoadedChain) -> Finding:
             case [observed] if not observed.is_own:
                 problems.append(f"{node.name} does not show votes (/dump_consensus_state)")
             case [_, _]:
-                sentry = node.name
+                sentries.append(node.name)
     if problems:
-        text = f"{'; '.join(problems)}: after a restart votes of {chain.config.id} may wait for it"
+        text = f"{'; '.join(problems)}: after a restart votes of {name} may wait for it"
         return Finding("doubt", "rpc", f"{text}. Repair it, or remove it from rpc in config.toml")
-    if sentry:
-        return Finding("good", "rpc", f"{sentry} shows what the key of {chain.config.id} has signed")
-    text = f"no node can show what the key of {chain.config.id} has signed"
+    if sentries:
+        shows = f"{' and '.join(sentries)} show{'s' * (len(sentries) == 1)}"
+        return Finding("good", "rpc", f"{shows} what the key of {name} has signed")
+    text = f"no node can show what the key of {name} has signed"
     return Finding("doubt", "rpc", f"{text}: after a restore it may sign twice. Add a sentry to rpc in config.toml")
 
 
@@ -104,6 +105,7 @@ def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedChain]) -> Finding:
     powers = node.powers()
     chain = next((chain for chain in keys if chain.key.address.upper() in powers), keys[0])
     address, power = chain.key.address, powers.get(chain.key.address.upper())
+    name = chain_of(chain.config.id)
     if power is None:
-        return Finding("bad", "validator", f"{chain.config.id}: {NO_VALIDATOR}")
-    return Finding("good", "validator", f"{address} is in the set of {chain.config.id}, with voting power {power}")
+        return Finding("bad", "validator", f"{name}: {NO_VALIDATOR}")
+    return Finding("good", "validator", f"{address} is in the set of {name}, with voting power {power} at {node.name}")

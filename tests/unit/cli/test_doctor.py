@@ -124,7 +124,7 @@ def test_it_looks_for_the_key_in_the_validator_set(ready):
     with rpc(CHAIN, "00" * 20, address) as url:
         assert findings(ready, "--rpc", url)[1]["validator"] == (
             "good",
-            f"{address} is in the set of {CHAIN}, with voting power 7",
+            f"{address} is in the set of {CHAIN}, with voting power 7 at {url}",
         )
     with rpc(CHAIN, "00" * 20, "11" * 20) as url:
         assert findings(ready, "--rpc", url)[1]["validator"][0] == "bad"

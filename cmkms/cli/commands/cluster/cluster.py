@@ -185,7 +185,8 @@ def _print_next_steps(homes: HomeSet, *, new_key: bool) -> None:
         if new_key:
             once = "Confirm on one replica that the key is new. Signing then starts:"
             return f"{once}\n{command_for_home(home, f'cluster begin {chain} --never-signed')}"
-        return begin_step(f"{command_for_home(home, f'cluster begin {chain}')} {FROM_STATE}")
+        command = command_for_home(home, f"cluster begin {chain}")
+        return begin_step(command if homes.flags.rpc else f"{command} {FROM_STATE}")
 
     print_next(homes, before, begin)
 
