@@ -7,6 +7,7 @@ server.
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import hashlib
 import json
@@ -169,4 +170,6 @@ def main(count: int) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(int(sys.argv[1]) if len(sys.argv) > 1 else 1000))
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("applications", type=int, nargs="?", default=1000)
+    sys.exit(main(parser.parse_args().applications))
