@@ -42,6 +42,12 @@ TURNS = 6
 """After this many CI runs, every long test has run once."""
 
 
+@pytest.fixture(autouse=True)
+def usual_umask():
+    """Commands that handle keys make new files private, also if a test runs them in this process."""
+    os.umask(0o022)
+
+
 def pytest_addoption(parser):
     parser.addoption("--turn", type=int, help=f"of the chosen tests run every {TURNS}th, from this number on")
 

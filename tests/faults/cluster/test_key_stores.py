@@ -56,7 +56,7 @@ async def test_every_replica_reports_a_dead_device_and_none_with_one_leads(clust
     for name, value in make_token(tmp_path, SECRET).items():
         monkeypatch.setenv(name, value)
     await signed(node, vote(1))
-    holder = cluster.holder()
+    holder = await asyncio.to_thread(cluster.wait_holder, READY)
     dead = next(member for member in cluster.members if member != holder)
     config = cluster.replica(dead).home / "config.toml"
     table = f'[pkcs11]\nmodule = "{SOFTHSM}"\ntoken = "cmkms"\npin = "{SECRET}"\n'
