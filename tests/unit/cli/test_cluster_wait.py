@@ -40,6 +40,12 @@ def test_it_reports_what_it_waits_for(operator, served):
     assert ran.err.splitlines() == [why, f"cmkms: gave up after 1.5 s: {why}"]
 
 
+def test_all_includes_the_first_block_of_a_restarted_guard(operator, served):
+    served.status = replace(STATUS, chains=(replace(CHAIN, awaits_block=True),))
+    assert wait(operator, served).code == 0
+    assert "waits for the first block since its start" in wait(operator, served, "--all", "--timeout", "0.5").err
+
+
 MISSING = [
     (peer("c", connected=False, detail="connection refused"), "c: not connected: connection refused"),
     (peer("c", connected=False), "c: not connected"),
