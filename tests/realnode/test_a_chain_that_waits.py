@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.realnode, pytest.mark.timeout(600)]
 PROGRAMS = (COMETBFT_0_38, REFERENCE_SIGNER)
 
 _SECONDS = within(30.0)
-_LONG_PAUSES = AT_THE_USUAL_PACE | {"timeout_commit": "5s"}
+_LONG_PAUSES = AT_THE_USUAL_PACE | {"timeout_commit": "4s"}
 """The old signer is stopped between two blocks, because only it could repeat a vote that it has signed."""
 
 

@@ -209,7 +209,14 @@ def _why_no_request_yet(given: _Options, deadline: float, history: KeyHistory) -
     if history.asks and (is_late or not history.elsewhere):
         return ""
     needs_it = given.chain_waits or given.above == NOW
-    return "" if not needs_it and (is_late or not is_there) else why_other_signer(history) or why_silent(history)
+    waits = needs_it or (not is_late and (is_there or _may_halt(given, history)))
+    return (why_other_signer(history) or why_silent(history)) if waits else ""
+
+
+def _may_halt(given: _Options, history: KeyHistory) -> bool:
+    """Whether the chain needs this validator, and no sentry shows its next height. Then the node's request decides."""
+    chain = None if given.never_signed else _chain_config(given.home, history.chain)
+    return chain is not None and _is_needed(chain, history) and not _sentries_are_there(chain, history)
 
 
 # ------------------------------------------------------------------------------------------------- where signing starts
@@ -268,11 +275,10 @@ def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool:
 def _sentries_are_there(chain: ChainConfig, history: KeyHistory) -> bool:
     """Whether `rpc` has sentries, and all show the votes of the requested height. The validator's own node is none."""
     address = address_of(bytes.fromhex(history.pub_key))
-    answers = [[*Witness(NodeRpc(url), history.chain, address).show(history.asked)] for url in chain.rpc]
+    height = max(history.asked, history.newest + 1)
+    answers = [[*Witness(NodeRpc(url), history.chain, address).show(height)] for url in chain.rpc]
     sentries = [observed for observed in answers if not (observed and observed[0].is_own)]
-    return bool(sentries) and all(
-        len(observed) > 1 and observed[1].newest == history.asked - 1 for observed in sentries
-    )
+    return bool(sentries) and all(len(observed) > 1 and observed[1].newest == height - 1 for observed in sentries)
 
 
 # -------------------------------------------------------------------------------------------- what the operator decides
