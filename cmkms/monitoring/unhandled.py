@@ -84,7 +84,7 @@ def log_unraisable(logger: Log) -> None:
 def _is_ours(trace: TracebackType | None) -> bool:
     """Return whether an error came through code of cmkms.
 
-    The HTTP server does not count, because it extends classes of a library, and clients can break that.
+    The HTTP server does not count, because it passes client input on to a library, which may raise on it.
     """
     modules = [f"{frame.f_globals.get('__name__')}." for frame, _ in walk_tb(trace)]
     return any(name.startswith("cmkms.") and not name.startswith("cmkms.monitoring.http.") for name in modules)

@@ -102,7 +102,7 @@ async def test_stopping_is_fast_with_idle_and_slow_clients(served):
     await asyncio.sleep(0.3)
     started = time.monotonic()
     await served.server.stop()
-    assert time.monotonic() - started < within(0.7)  # 0.5 by its own limits
+    assert time.monotonic() - started < within(0.7)  # STOP_GRACE_SECONDS, with a margin
     await asyncio.sleep(0)
     assert served.open_connections() == 0
     unread.close()
@@ -148,3 +148,13 @@ async def test_a_disconnected_client_gets_no_page(served):
             writer.transport.abort()
     assert (await served.client.get("/status")).status_code == 200
     assert len(made) < 5 * MAX_CONNECTIONS
+
+
+async def test_every_response_has_date_and_security_headers(served):
+    for path in ("/healthz", "/missing"):
+        headers = (await served.client.get(path)).headers
+        assert headers["cache-control"] == "no-store"
+        assert headers["x-content-type-options"] == "nosniff"
+        assert headers["connection"] == "close"
+        assert headers["date"].endswith(" GMT")
+        assert "server" not in headers

@@ -1,126 +1,165 @@
-"""Runs an application with uvicorn on the event loop that signs.
+"""Serve an ASGI application on the event loop that signs.
 
-It handles no signals and never ends the process. Each connection has one request, and clients can only hold a limited
-number of connections for some seconds.
+`uvicorn.Server` does not fit a signer: it always installs signal handlers, cannot limit a connection's lifetime, and
+answers `/healthz` with 503 once its connection limit is reached. We therefore accept connections with asyncio and hand
+each one to uvicorn's HTTP/1.1 protocol, which we drive only through the standard `asyncio.Protocol` and ASGI
+interfaces. That protocol's constructor is undocumented, so pyproject.toml puts an upper bound on uvicorn.
+
+Each connection carries one request. `request.state.since` is the `time.monotonic()` at which it was accepted.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import socket
 import time
-from collections.abc import Generator
 from email.utils import formatdate
 from typing import Final, cast
 
 import uvicorn
-from starlette.types import ASGIApp
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
+from uvicorn.server import ServerState
 
 from cmkms.config.model import HostPort
 
 MAX_CONNECTIONS: Final = 32
-"""Enough for Prometheus, a load balancer and a few people. A new connection closes the oldest, so that idle connections
-cannot use up the file descriptors, or make `/healthz` fail and cause a restart. uvicorn's own limit would answer
-`/healthz` with 503."""
+"""Enough for Prometheus, a load balancer and a few people. A new connection evicts the oldest, so that idle clients can
+neither exhaust the file descriptors nor make `/healthz` fail and trigger a restart."""
 
 EXCHANGE_SECONDS: Final = 10.0
-"""The longest life of a connection. Prometheus also waits 10 s."""
+"""Maximum lifetime of a connection. It matches Prometheus's default scrape timeout."""
 
 MAX_HEADER_BYTES: Final = 16 * 1024
-"""Request line and headers. A browser with many cookies sends about 8 KiB."""
+"""Limit for the request line and headers. A browser with many cookies sends about 8 KiB."""
 
 STOP_GRACE_SECONDS: Final = 0.4
-"""uvicorn pauses for 0.1 s while it stops. Answers that a client has not read by then are lost."""
+"""How long `stop` waits for open connections before it aborts them."""
 
-_HEADERS: Final = [("cache-control", "no-store"), ("x-content-type-options", "nosniff"), ("connection", "close")]
+_BACKLOG: Final = 2048
+"""Pending connections that the kernel queues. A key server sees bursts of a thousand clients."""
+
+_HEADERS: Final = ((b"cache-control", b"no-store"), (b"x-content-type-options", b"nosniff"), (b"connection", b"close"))
 
 
 class HttpServer:
-    """Serves an application on a listening socket, from `start` to `stop`."""
+    """Serves an application on a listening socket, from `start` to `stop`. It never handles signals."""
 
     def __init__(
         self, app: ASGIApp, max_connections: int = MAX_CONNECTIONS, exchange_seconds: float | None = None
     ) -> None:
-        """`exchange_seconds`: the longest life of a connection."""
-        # uvicorn logs a warning for each connection of a port scanner. Only errors in answers matter.
+        """`exchange_seconds` overrides the maximum lifetime of a connection."""
+        # uvicorn logs a warning for every malformed request, so a port scanner could flood the log.
         logging.getLogger("uvicorn").setLevel(logging.ERROR)
-        limits = {"max_connections": max_connections, "seconds": exchange_seconds or EXCHANGE_SECONDS}
-        self._server = _Server(
-            uvicorn.Config(
-                app,
-                http=type("_Connection", (_Connection,), limits),
-                ws="none",
-                lifespan="off",
-                log_config=None,
-                access_log=False,
-                server_header=False,
-                proxy_headers=False,
-                headers=_HEADERS,
-                h11_max_incomplete_event_size=MAX_HEADER_BYTES,
-            )
+        self._app = app
+        self._config = uvicorn.Config(
+            self._handle_request,
+            interface="asgi3",
+            http="h11",
+            ws="none",
+            lifespan="off",
+            log_config=None,
+            access_log=False,
+            proxy_headers=False,
+            h11_max_incomplete_event_size=MAX_HEADER_BYTES,
         )
-        self._task: asyncio.Task[None] | None = None
+        self._uvicorn_state = ServerState()
+        self._connections = _Connections(max_connections, exchange_seconds or EXCHANGE_SECONDS)
+        self._listener: asyncio.Server | None = None
 
     async def start(self, sock: socket.socket) -> HostPort:
-        """Serve on a listening socket (`tcp.listen`), and return its address. The server closes the socket."""
+        """Take ownership of a listening socket (see `tcp.listen`), serve on it, and return its address."""
         host, port = sock.getsockname()[:2]
-        self._task = asyncio.create_task(self._server.serve(sockets=[sock]), name="http")
+        self._listener = await asyncio.get_running_loop().create_server(self._accept, sock=sock, backlog=_BACKLOG)
         return HostPort(host, port)
 
     async def stop(self) -> None:
-        """Stop listening, and close every connection within 0.6 s."""
-        if self._task is None:
-            return
-        self._server.stopping.set()
-        await asyncio.wait({self._task}, timeout=STOP_GRACE_SECONDS)
-        self._server.force_exit = True
-        for connection in list(self._server.server_state.connections):
-            connection.transport.abort()
-        await asyncio.wait({self._task})
+        """Stop listening, and close every connection within `STOP_GRACE_SECONDS`."""
+        if self._listener is not None:
+            self._listener.close()
+            await self._connections.close()
+
+    def _accept(self) -> _Connection:
+        # uvicorn copies this dictionary into the scope of each request, as `scope["state"]`.
+        state: dict[str, object] = {"since": time.monotonic()}
+        http = H11Protocol(config=self._config, server_state=self._uvicorn_state, app_state=state)
+        state["connection"] = connection = _Connection(http, self._connections)
+        return connection
+
+    async def _handle_request(self, scope: Scope, receive: Receive, send: Send) -> None:
+        connection: _Connection = scope["state"]["connection"]
+
+        async def respond(message: Message) -> None:
+            if connection.transport.is_closing():
+                # After rejecting a malformed body with 400, uvicorn logs a second response as an error. Once it knows
+                # that the connection is lost, it discards the response silently.
+                await asyncio.wait({connection.lost})
+            if message["type"] == "http.response.start":
+                date = (b"date", formatdate(usegmt=True).encode())
+                message = {**message, "headers": [date, *_HEADERS, *message.get("headers", ())]}
+            await send(message)
+
+        await self._app(scope, receive, respond)
 
 
-class _Server(uvicorn.Server):
-    def __init__(self, config: uvicorn.Config) -> None:
-        super().__init__(config)
-        self.stopping = asyncio.Event()
+class _Connections:
+    """The open connections of one server, bounded in number and lifetime."""
 
-    async def main_loop(self) -> None:
-        """Wait until `stop`. uvicorn's loop wakes ten times a second for a clock that is not used here."""
-        await self.stopping.wait()
+    def __init__(self, limit: int, lifetime_seconds: float) -> None:
+        self._limit = limit
+        self._lifetime_seconds = lifetime_seconds
+        self._deadlines: dict[_Connection, asyncio.TimerHandle] = {}
+        """In order of arrival."""
 
-    @contextlib.contextmanager
-    def capture_signals(self) -> Generator[None]:
-        # The replica handles SIGTERM, because it hands over first.
-        yield
-
-
-class _Connection(H11Protocol):
-    """A connection with a limited life. A new connection can close it."""
-
-    max_connections: int
-    seconds: float
-
-    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override] # as H11Protocol does
-        super().connection_made(transport)
-        date = formatdate(usegmt=True).encode()
-        self.server_state.default_headers = [(b"date", date), *self.config.encoded_headers]
-        self.deadline = self.loop.call_later(self.seconds, transport.abort)
-        self.app_state = {"since": time.monotonic()}  # `request.state.since`, to refuse old requests under load
-        connections = cast("set[_Connection]", self.connections)
-        if len(connections) > self.max_connections:
-            oldest = min(connections, key=lambda connection: connection.deadline.when())
-            connections.discard(oldest)
+    def add(self, connection: _Connection) -> None:
+        loop = asyncio.get_running_loop()
+        self._deadlines[connection] = loop.call_later(self._lifetime_seconds, connection.transport.abort)
+        if len(self._deadlines) > self._limit:
+            oldest = next(iter(self._deadlines))
+            self.discard(oldest)
             oldest.transport.abort()
 
-    def connection_lost(self, exc: Exception | None) -> None:
-        self.deadline.cancel()
-        super().connection_lost(exc)
+    def discard(self, connection: _Connection) -> None:
+        if (deadline := self._deadlines.pop(connection, None)) is not None:
+            deadline.cancel()
 
-    def send_400_response(self, msg: str) -> None:
-        # Without this, the handler would try to answer, too, and fill the log with stack traces.
-        if self.cycle is not None:
-            self.cycle.disconnected = True
-        super().send_400_response(msg)
+    async def close(self) -> None:
+        """Give responses in flight a grace period, then abort the remaining connections."""
+        while self._deadlines:
+            await asyncio.wait({connection.lost for connection in self._deadlines}, timeout=STOP_GRACE_SECONDS)
+            for connection in tuple(self._deadlines):
+                connection.transport.abort()
+
+
+class _Connection(asyncio.Protocol):
+    """Registers a connection with `connections` while it is open, and passes its events on to `http`."""
+
+    transport: asyncio.Transport
+
+    def __init__(self, http: asyncio.Protocol, connections: _Connections) -> None:
+        self._http = http
+        self._connections = connections
+        self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast("asyncio.Transport", transport)
+        self._connections.add(self)
+        self._http.connection_made(transport)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._connections.discard(self)
+        self.lost.set_result(None)
+        self._http.connection_lost(exc)
+
+    def data_received(self, data: bytes) -> None:
+        self._http.data_received(data)
+
+    def eof_received(self) -> bool | None:
+        return self._http.eof_received()
+
+    def pause_writing(self) -> None:
+        self._http.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._http.resume_writing()
