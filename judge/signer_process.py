@@ -11,7 +11,6 @@ import base64
 import contextlib
 import json
 import os
-import select
 import signal
 import socket
 import subprocess
@@ -49,6 +48,7 @@ _STATUS_BYTES: Final = 1 << 20
 """A status is some kilobytes long; what is longer is none."""
 _LOG_TAIL_LINES: Final = 30
 _POLL_SECONDS: Final = 0.01
+_EXIT_POLL_SECONDS: Final = 0.002
 
 _HTTP: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 """Whatever proxy this machine has for the world, a replica on the loopback is asked directly."""
@@ -140,7 +140,7 @@ def run_cmkms(*arguments: str, **more: str) -> str:
     with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as errors:
         process = launch(CMKMS, arguments, out, errors, more)
         try:
-            _ended(process.pid, _COMMAND_SECONDS)
+            _ended(process, _COMMAND_SECONDS)
         finally:
             process.kill()
         code = process.wait()
@@ -319,19 +319,20 @@ class CmkmsProcess:
             return 0.0
         if process.poll() is None:
             process.send_signal(number)
-        if process.poll() is None and not _ended(process.pid, _STOP_SECONDS):
+        if not _ended(process, _STOP_SECONDS):
             process.kill()
         process.wait()
         return time.monotonic() - begun
 
 
-def _ended(pid: int, seconds: float) -> bool:
-    """Wait for the end of a process, to the millisecond: `Popen.wait` with a time-out looks every 50 ms only."""
-    try:
-        descriptor = os.pidfd_open(pid)
-    except ProcessLookupError:  # another one than its parent waits for it
-        return True
-    try:
-        return bool(select.select([descriptor], [], [], seconds)[0])
-    finally:
-        os.close(descriptor)
+def _ended(process: RunningProgram, seconds: float) -> bool:
+    """Wait up to `seconds` for a process to exit, and return whether it did.
+
+    We poll, because `Popen.wait` with a timeout is only accurate to 50 ms and some Pythons lack `os.pidfd_open`.
+    """
+    deadline = time.monotonic() + seconds
+    while process.poll() is None:
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(_EXIT_POLL_SECONDS)
+    return True

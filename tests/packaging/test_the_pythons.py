@@ -1,13 +1,26 @@
 """Which Pythons a release is for: each file that says so means the same, and the doctor looks ahead."""
 
 import re
+import sys
 from pathlib import Path
 
 import pytest
 
 from cmkms.replica.doctor import machine
+from tests.packaging.installation import check_cluster
 
 REPOSITORY = Path(__file__).resolve().parents[2]
+WITHOUT_OPTIONAL_CALLS = """
+import os, runpy
+for name in ("memfd_create", "MFD_CLOEXEC", "pidfd_open", "getrandom", "copy_file_range"):
+    vars(os).pop(name, None)
+runpy.run_module("cmkms", run_name="__main__")
+"""
+"""Runs cmkms without the calls that a Python built against an old glibc or kernel lacks, as conda-forge's does."""
+
+
+async def test_cluster_runs_on_python_without_memfd_create(tmp_path):
+    await check_cluster((sys.executable, "-c", WITHOUT_OPTIONAL_CALLS), tmp_path)
 
 
 def test_each_file_names_the_same_newest_python():

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import os
 import ssl
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import Final, Protocol, cast
 
 from cmkms.core.errors import PeerError
@@ -79,10 +80,22 @@ def proven_key(connection: object) -> bytes:
 
 
 def _load(context: ssl.SSLContext, pem: bytes) -> None:
-    # OpenSSL reads private keys only from files. This one is in memory.
-    descriptor = os.memfd_create("cmkms", os.MFD_CLOEXEC)
+    """Load a private key and its certificate chain without writing them to disk.
+
+    `ssl` accepts only paths, and some builds of Python lack `os.memfd_create`, so we pass pipes. A pipe can be read
+    only once, and OpenSSL reads the chain and the key separately.
+    """
+    with _pipe_containing(pem) as chain, _pipe_containing(pem) as key:
+        context.load_cert_chain(chain, key)
+
+
+@contextmanager
+def _pipe_containing(data: bytes) -> Iterator[str]:
+    """Yield the path of a pipe that holds `data`, which must fit the smallest pipe buffer (4 KiB)."""
+    read_end, write_end = os.pipe()
     try:
-        os.write(descriptor, pem)
-        context.load_cert_chain(f"/proc/self/fd/{descriptor}")
+        with os.fdopen(write_end, "wb") as writer:
+            writer.write(data)
+        yield f"/proc/self/fd/{read_end}"
     finally:
-        os.close(descriptor)
+        os.close(read_end)
