@@ -20,8 +20,7 @@ from typing import Final
 
 import httpx
 
-from cmkms.core.errors import CmkmsError
-from cmkms.secrets import KMSClient
+from cmkms.secrets import CmkmsError, KMSClient
 
 __all__ = ["main"]
 

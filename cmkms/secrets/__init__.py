@@ -5,6 +5,7 @@ They run in separate processes, and no signature needs them. This package needs 
 
 from __future__ import annotations
 
+from cmkms.core.errors import CmkmsError, OperatorError, PeerError, UnavailableError
 from cmkms.secrets.client import KMSClient, confidential_space
 
-__all__ = ["KMSClient", "confidential_space"]
+__all__ = ["CmkmsError", "KMSClient", "OperatorError", "PeerError", "UnavailableError", "confidential_space"]

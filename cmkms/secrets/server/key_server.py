@@ -295,7 +295,9 @@ class Server:
             self._log.warning(warning)
         if not is_first:
             changed = "; ".join(changes(last, self.service)) or "nothing"
-            self._log.info("the file has changed", key_servers=", ".join(self.service.operators), changes=changed)
+            # `operators` is the former name of `key_servers`, kept for existing log queries.
+            names = ", ".join(self.service.operators)
+            self._log.info("the file has changed", key_servers=names, operators=names, changes=changed)
 
     def releases(self, app_id: str) -> Sequence[Release]:
         """Return the releases of an application: those that its developer sent, else those of the file."""
@@ -416,7 +418,8 @@ class Server:
             else:
                 self._trouble("registry", "")
             if listed != self._listed:
-                self._log.info("the registry lists key servers", key_servers=", ".join(listed))
+                names = ", ".join(listed)
+                self._log.info("the registry lists key servers", key_servers=names, operators=names)
                 self._listed, self.service = listed, replace(self.service, operators=listed)
                 self._is_listed.set()
                 if self.id in listed and listed[self.id].public_key != bytes(self.key.verify_key):

@@ -1,0 +1,121 @@
+"""Everything that a release offered to programs is still there. See `interface.py` for what is compared."""
+
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+
+import cmkms.core.errors
+import cmkms.errors
+import cmkms.secrets
+from tests.compat.interface import COMPUTED_EVENTS, extract, load_released, log_events
+
+RELEASED = load_released()
+
+REWORDED_EVENTS = {
+    "%s; the others sufficed": "%s; the other key servers were enough",
+    "--never-signed has no effect: this guard is born": "--never-signed has no effect, because",
+    "--threshold-override is higher than the number of operators": "--threshold-override is higher",
+    "--threshold-override is lower than two thirds: so many": "--threshold-override is lower than two thirds",
+    "an operator wants a new guard in the place of the lost one": "the lost guard is replaced",
+    "another operator objects": "another key server refuses",
+    "chain 31337 is for trying out": "chain 31337 is for trials only",
+    "guard armed": "the guard is ready",
+    "no commands are taken": "commands do not work here",
+    "no status, no metrics": "no status page and no metrics",
+    "others sign without this replica, which serves no node": "the others sign without this replica",
+    "shares are dealt": "shares are renewed",
+    "the file is not taken": "the changed file is not taken",
+    "the key servers are others than in the file, which is to be": "the key servers are others than in the file",
+    "the lease is offered to a replica that is better placed": "a replica that is better placed is to lead",
+    "the peer list is not who signs;": "the peer list is not who signs",
+    "the registry has another public key for this operator": "the registry has another public key",
+    "the registry lists operators": "the registry lists key servers",
+    "this chain is not served": "nothing is signed for this chain here",
+    "this operator is not listed": "this key server is not in the file",
+    "this replica begins anew": "this replica is loading the new peer list",
+    "this replica's guard is not used": "this replica's guard cannot be used",
+    "who the operators are is not kept yet": "the list of key servers could not be written",
+}
+"""Old and new text, as prefixes. The fields must survive. Give a documented event `formerly=` instead of an entry."""
+
+OBSOLETE_EVENTS = (
+    "a change of generation",
+    "another replica asks to lower the watermark",
+    "no change of generation begins",
+    "this guard answers for",
+    "this guard left its generation",
+    "this guard was left behind",
+)
+"""Prefixes of events from the membership protocol that signed rosters replaced. Their conditions no longer occur."""
+
+
+@pytest.fixture(scope="module")
+def current():
+    return extract(Path(__file__).resolve().parents[2])
+
+
+def released(kind):
+    subjects = {subject: members for subject, members in RELEASED.items() if subject.startswith(f"{kind} ")}
+    assert subjects
+    return subjects
+
+
+def losses(expected, actual):
+    """Return a description of each subject or member of `expected` that `actual` lacks."""
+    subjects = [subject for subject in expected if subject not in actual]
+    members = [
+        f"{name}: {member}" for name in expected.keys() & actual.keys() for member in expected[name] - actual[name]
+    ]
+    return sorted(subjects + members)
+
+
+def current_subject(subject, current):
+    for old, new in REWORDED_EVENTS.items():
+        if subject.startswith(f"log {old}") and subject not in current:
+            return next((candidate for candidate in current if candidate.startswith(f"log {new}")), subject)
+    return subject
+
+
+@pytest.mark.parametrize("kind", ["command", "metric", "python", "routes", "settings"])
+def test_released_names_still_exist(current, kind):
+    assert losses(released(kind), current) == []
+
+
+def test_documented_imports_still_work(current):
+    for subject in {*released("import"), *(subject for subject in current if subject.startswith("import "))}:
+        module = import_module(subject.removeprefix("import "))
+        names = RELEASED.get(subject, set()) | current.get(subject, set())
+        assert [name for name in names if not hasattr(module, name)] == [], subject
+
+
+def test_log_events_keep_their_fields(current):
+    expected = {}
+    for subject, fields in released("log").items():
+        if not subject.removeprefix("log ").startswith(OBSOLETE_EVENTS):
+            expected.setdefault(current_subject(subject, current), set()).update(fields)
+    assert losses(expected, current) == []
+
+
+def test_log_events_with_computed_text_keep_their_fields(current):
+    calls = [set(fields.split()) for fields in current[COMPUTED_EVENTS]]
+    assert [fields for fields in RELEASED[COMPUTED_EVENTS] if not any(set(fields.split()) <= c for c in calls)] == []
+
+
+@pytest.mark.parametrize("name", ["CmkmsError", "OperatorError", "PeerError", "UnavailableError"])
+def test_client_errors_are_the_same_classes_under_every_import_path(name):
+    assert name in cmkms.secrets.__all__
+    assert getattr(cmkms.secrets, name) is getattr(cmkms.errors, name) is getattr(cmkms.core.errors, name)
+
+
+@pytest.mark.parametrize(
+    ("source", "lost"),
+    [
+        ('log.critical("rollback", reported=1)', ["log rollback: told"]),
+        ('log.critical("regression", told=1)', ["log rollback"]),
+        ('log.critical("regression", formerly="rollback", told=1)', []),
+        ('write, fields = log.critical, {"told": 1}\nwrite("rollback", **fields)', []),
+    ],
+)
+def test_scan_reports_renamed_events_and_fields(source, lost):
+    assert losses({"log rollback": {"told"}}, dict(log_events(source))) == lost
