@@ -310,7 +310,7 @@ def _run_checked(run: Any, name: str, **values: Any) -> Any:
 app = typer.Typer(
     name="cmkms",
     cls=_Commands,
-    help="A remote signer for CometBFT validators that never signs twice.",
+    help="A highly available remote signer for CometBFT validators, with double-sign protection.",
     epilog="Something is wrong? Run `cmkms status`, and `cmkms explain` with the message that you see.",
     no_args_is_help=True,
     # Plain help: loading what draws boxes takes longer than all the rest.

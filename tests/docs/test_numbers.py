@@ -93,11 +93,13 @@ def test_what_a_fault_costs_is_that_of_its_file():
 
 
 @pytest.mark.parametrize(
-    ("document", "name", "field"), [("README.md", "kills", "kills"), ("README.md", "power", "cuts")]
+    ("document", "name", "field", "noun"),
+    [("README.md", "kills", "kills", "process kills"), ("README.md", "power", "cuts", "simulated power")],
 )
-def test_a_number_said_elsewhere_is_that_of_its_file(document, name, field):
+def test_a_number_said_elsewhere_is_that_of_its_file(document, name, field, noun):
     text = " ".join((repository() / document).read_text().split())
-    assert missing(text, json.loads((PROOF / f"{name}.json").read_text()), (field,)) == []
+    count = json.loads((PROOF / f"{name}.json").read_text())[field]
+    assert f" {count:,} {noun} " in text
 
 
 def test_the_row_of_the_model_counts_its_results():

@@ -1,0 +1,58 @@
+"""Wherever the double-sign guarantee is advertised, it is no stronger than the one in SAFETY."""
+
+import re
+
+import pytest
+from typer.testing import CliRunner
+
+from cmkms.cli import app
+from tests.docs.markdown import repository
+
+EXCEPTIONS = (
+    ("another signer", "same time"),
+    ("restore", "sentry", "`rpc`"),
+    ("disk", "`fdatasync`"),
+    ("thief", "key"),
+)
+"""The terms that identify each exception, in the order in which both pages list them."""
+
+UNCONDITIONAL = re.compile(
+    r"(never|not|cannot) (double-signs?|signs? twice)|none is made twice|no risk of (a )?double", re.IGNORECASE
+)
+
+
+def numbered_items(page, heading):
+    section = (repository() / page).read_text().split(f"# {heading}\n")[1].split("\n#")[0]
+    return [" ".join(item.lower().split()) for item in re.findall(r"(?m)^\d+\. .*(?:\n +\S.*)*", section)]
+
+
+@pytest.mark.parametrize(
+    ("page", "heading"), [("docs/SAFETY.md", "For operators"), ("README.md", "Limits of the guarantee")]
+)
+def test_readme_and_safety_list_the_same_exceptions(page, heading):
+    items = numbered_items(page, heading)
+    assert len(items) == len(EXCEPTIONS)
+    for item, terms in zip(items, EXCEPTIONS, strict=True):
+        assert [term for term in terms if term not in item] == [], item
+
+
+def test_help_makes_no_unconditional_promise():
+    text = " ".join(CliRunner().invoke(app, ["--help"]).output.split())
+    assert "remote signer" in text
+    assert UNCONDITIONAL.search(text) is None
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "README.md",
+        "SECURITY.md",
+        "CHANGELOG.md",
+        "Dockerfile",
+        "pyproject.toml",
+        "cmkms/__init__.py",
+        "release/debian/control",
+    ],
+)
+def test_project_descriptions_make_no_unconditional_promise(path):
+    assert UNCONDITIONAL.search(" ".join((repository() / path).read_text().split())) is None
