@@ -14,7 +14,6 @@ import ssl
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import urlencode, urlsplit
@@ -175,9 +174,7 @@ class StoreClient:
     def _pool(self, url: str) -> urllib3.PoolManager | urllib3.HTTPConnectionPool:
         """Open a connection pool, through the proxy of the environment, if there is one."""
         if url.startswith(_SOCKET):
-            pool = urllib3.HTTPConnectionPool("localhost", retries=False)
-            pool.ConnectionCls = partial(_SocketConnection, url.removeprefix(_SOCKET))  # type: ignore[assignment]
-            return pool
+            return _SocketPool("localhost", retries=False, socket_path=url.removeprefix(_SOCKET))
         context = self._tls() if url.startswith("https:") else None
         proxy = "" if self._urls[url] else proxy_for(url)
         if not proxy:
@@ -235,19 +232,25 @@ def _explain(error: Exception) -> str:
 class _SocketConnection(HTTPConnection):
     """HTTP over a Unix socket."""
 
-    def __init__(self, path: str, /, **given: Any) -> None:
-        super().__init__(**given)
-        self._path = path
+    def __init__(self, *, socket_path: str, **options: Any) -> None:
+        super().__init__(**options)
+        self._socket_path = socket_path
 
-    def _new_conn(self) -> socket.socket:
+    def connect(self) -> None:
         sock = socket.socket(socket.AF_UNIX)
         try:
             sock.settimeout(self.timeout)
-            sock.connect(self._path)
+            sock.connect(self._socket_path)
         except BaseException:
             sock.close()
             raise
-        return sock
+        self.sock = sock
+
+
+class _SocketPool(urllib3.HTTPConnectionPool):
+    """A pool of connections to the Unix socket named by the keyword argument `socket_path`."""
+
+    ConnectionCls = _SocketConnection
 
 
 def _read(response: urllib3.BaseHTTPResponse) -> bytes:

@@ -7,6 +7,7 @@ RSA key.
 from __future__ import annotations
 
 import asyncio
+import base64
 import hashlib
 import time
 from collections.abc import Callable, Sequence
@@ -19,7 +20,6 @@ import jwt
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
-from jwt.utils import base64url_decode
 from msgspec import Struct
 
 from cmkms.config.files import normalise_utf8
@@ -213,7 +213,8 @@ def _usable(key_set: Any) -> _Keys:
 
 
 def _header(token: bytes) -> dict[str, Any]:
-    header = read_json(base64url_decode(token.partition(b".")[0]))
+    encoded = token.partition(b".")[0]
+    header = read_json(base64.urlsafe_b64decode(encoded + b"=" * (-len(encoded) % 4)))
     if not isinstance(header, dict):
         raise ValueError("is no token")  # noqa: TRY004 - it came from outside
     return header
