@@ -56,6 +56,10 @@ venv: $(DEV) ## install everything from the lock into $(VENV)
 test: $(DEV) ## the test suite: minutes, needs nothing but this machine
 	$(PYTEST) $(AT_ONCE)
 
+.PHONY: test-install
+test-install: $(DEV) ## run a cluster from the wheel with the newest and the lowest allowed dependencies (needs the package index)
+	$(PYTEST) -m install tests/packaging
+
 .PHONY: proof
 proof: $(DEV) ## every long test: faults, seeds, seeded bugs, real nodes; TURN=7: the part of them that CI runs after 7 commits
 	$(BIN)/python -m tests.sim.campaign --seeds 1-20 --seconds 8

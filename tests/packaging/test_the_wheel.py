@@ -5,24 +5,10 @@ import subprocess
 import sys
 import sysconfig
 import zipfile
-from pathlib import Path
-
-import pytest
 
 import cmkms
 
-REPOSITORY = Path(__file__).resolve().parents[2]
 COMMAND_LIMIT_SECONDS = 60
-
-
-@pytest.fixture(scope="module")
-def wheel(tmp_path_factory):
-    """The wheel as hatchling of the lock builds it; nothing is fetched."""
-    target = tmp_path_factory.mktemp("dist")
-    command = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", str(target)]
-    subprocess.run(command, cwd=REPOSITORY, check=True, capture_output=True, timeout=COMMAND_LIMIT_SECONDS)
-    [built] = target.iterdir()
-    return built
 
 
 def content(wheel):
