@@ -57,9 +57,10 @@ class OtherReplica(Struct):
         """Store what it reports about its keys and nodes. Returns the chains that it began or ceased to serve."""
         self.node_info, nodes = node_info, defaultdict[str, list[NodeSeen]](list)
         for node in node_info.nodes:
-            nodes[node.chain_id].append(node)
+            nodes[chain_of(node.chain_id)].append(node)  # Releases before key rotation keep a `#2` in the id.
         self.nodes = {chain_id: tuple(seen) for chain_id, seen in nodes.items()}
-        before, self.served = self.served, frozenset(n.chain_id for n in node_info.nodes if n.state == "served")
+        served = (chain_id for chain_id, seen in nodes.items() if any(node.state == "served" for node in seen))
+        before, self.served = self.served, frozenset(served)
         return before ^ self.served
 
 

@@ -413,8 +413,15 @@ def shared_by_chains(config: NodeConfig) -> list[str]:
         for name in _repeated(chain.id for chain in config.chains)
     ]
     owners: dict[str, str] = {}
+    first_keys: dict[str, ChainConfig] = {}
     for chain in {chain.id: chain for chain in config.chains}.values():
         name, chain_id = toml_string(chain.id), toml_string(chain_of(chain.id))
+        first = first_keys.setdefault(chain_of(chain.id), chain)
+        if {*first.validator_addrs} != {*chain.validator_addrs}:
+            message = (
+                f"{toml_string(first.id)} and {name} read as two keys of chain {chain_id}, but have different nodes"
+            )
+            faults.append(f"{message}; if they are separate chains, run a separate replica for each")
         # Two paths can lead to the same file.
         if (other := owners.setdefault(f"file {os.path.realpath(chain.state_file)}", name)) != name:
             message = f"chains {other} and {name} share the state file {chain.state_file}"

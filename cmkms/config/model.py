@@ -162,6 +162,8 @@ class ChainConfig(Struct, frozen=True):
     """Whether the operator named the state file. Then it must exist before the activation."""
     rpc: tuple[str, ...] = ()
     """The RPC addresses of nodes."""
+    is_rotated: bool = False
+    """Whether a rotation created this key. If so, the suffix of `id` is certainly not part of the chain id."""
 
     @property
     def warning(self) -> str:

@@ -47,7 +47,7 @@ def read_rotated_keys(home: Home) -> dict[str, RotatedKey]:
     except OperatorError as error:
         raise ConfigError(str(error)) from None
     except ValueError:
-        raise ConfigError(f"{path} is damaged. Copy it from another replica, where it is the same") from None
+        raise _damaged(home) from None
 
 
 def write_rotated_key(home: Home, name: str, key: RotatedKey) -> None:
@@ -68,5 +68,13 @@ def with_later_keys(home: Home, chains: tuple[ChainConfig, ...]) -> tuple[ChainC
 
 
 def _later_key(home: Home, chain: ChainConfig, name: str, reference: str) -> ChainConfig:
-    key = parse_key_reference(reference, home.path)
-    return structs.replace(chain, id=name, key=key, state_file=home.chain_state_file(name), names_state=False)
+    try:
+        key = parse_key_reference(reference, home.path)
+    except ValueError:
+        raise _damaged(home) from None
+    state_file = home.chain_state_file(name)
+    return structs.replace(chain, id=name, key=key, state_file=state_file, names_state=False, is_rotated=True)
+
+
+def _damaged(home: Home) -> ConfigError:
+    return ConfigError(f"{home.rotated_keys_file} is damaged. Copy it from another replica, where it is the same")

@@ -20,7 +20,7 @@ from cmkms.core.guard.record_format import MAX_SIGN_BYTES, RecordTooLargeError
 from cmkms.core.json_text import read_json
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import HRS, NEVER, Step, place_of
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 
 MAX_STATE_FILE_BYTES: Final = 64 * 1024
@@ -165,7 +165,7 @@ def _check_sign_bytes(sign_bytes: bytes, hrs: HRS, chain_id: str, source: str) -
         signed_on, signed = place_of(sign_bytes)
     except SignBytesError as error:
         _refuse(source, f"its signbytes are not those of a vote or proposal ({error})")
-    if signed_on != chain_of(chain_id):
+    if not signs_for(chain_id, signed_on):
         _refuse(source, f"it is of chain {_shown(signed_on)}, this is {chain_id!r}")
     if signed != hrs:
         _refuse(source, f"it says {hrs}, but its signbytes are of {signed}; {_COPY_AGAIN}")

@@ -15,6 +15,7 @@ from msgspec import Struct, field, json, to_builtins
 from msgspec.structs import replace
 
 from cmkms.core.errors import OperatorError
+from cmkms.core.votes.names import chain_of
 from cmkms.monitoring.can_sign import Verdict
 
 _EARLIEST = -62_135_596_800.0
@@ -355,7 +356,9 @@ class NodeStatus(Struct, frozen=True):
         """Return the status with only this chain; with all for None. Raises OperatorError for an unknown chain."""
         if chain_id is None:
             return self
-        if not any(chain.chain_id == chain_id for chain in self.chains):
+        if chain_id not in self.chain_ids and chain_of(chain_id) in self.chain_ids:
+            chain_id = chain_of(chain_id)
+        if chain_id not in self.chain_ids:
             raise OperatorError(f"no chain {chain_id!r} here; there are {', '.join(self.chain_ids) or 'none'}")
         peers = (
             replace(peer, guards=tuple(guard for guard in peer.guards if guard.chain_id == chain_id))

@@ -40,7 +40,7 @@ from cmkms.core.membership.rules import RosterError
 from cmkms.core.membership.signed_statements import MembershipProof
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import NEVER
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import chain_of, signs_for
 from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, knows_more, last_known_signature, load_released
 
 SYSTEM_CLOCKS: Final = GuardClocks(wall=time.time, monotonic=lambda: time.clock_gettime(time.CLOCK_BOOTTIME))
@@ -249,7 +249,7 @@ def _under_another_name(files: GuardFiles) -> str:
         record = readable_record(path)
         if record is None or record.key_hash != files.key_hash or record.chain_id == files.chain_id:
             continue
-        if chain_of(record.chain_id) == chain_of(files.chain_id):
+        if any(signs_for(record.chain_id, chain_id) for chain_id in (files.chain_id, chain_of(files.chain_id))):
             return (
                 f"{files.chain_id} has the key of {record.chain_id}, whose guard is {path}: one key has one guard. Use "
                 f"the name {record.chain_id}, or run `cmkms key rotate` for a new key"

@@ -17,7 +17,7 @@ from cmkms.cluster.peers.messages import NewKey
 from cmkms.core.errors import CmkmsError, DiskError
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
 from cmkms.core.guard.status import GuardPhase
-from cmkms.core.votes.hrs import NEVER
+from cmkms.core.votes.hrs import NEVER, place_of
 from cmkms.core.votes.names import chain_of, next_name, number_of
 from cmkms.keys.file import encode_key, generate_key, parse_key
 from cmkms.keys.types import KEY_TYPES, WholeKey
@@ -108,7 +108,10 @@ class KeyRotation:
 
     def _refusal(self, newest: ReplicaChain, *, shares: bool) -> str:
         """Return what an operator has to change before there can be a new key."""
-        chain_id = newest.chain_id
+        chain_id, record = newest.chain_id, newest.guard.record
+        signed = newest.released or (record.sign_bytes if record else None)
+        if signed and place_of(signed)[0] != chain_of(chain_id):
+            return f"cannot rotate the key of {chain_id}: its chain id ends in the suffix that numbers rotated keys"
         if not newest.config.rpc:
             return (
                 f"rpc is missing for chain {chain_id}: the replicas read there which key votes. Add the RPC of a node "

@@ -14,7 +14,7 @@ from cmkms.cluster.replicated_state import View
 from cmkms.core.guard.roster_id import FIRST_ROSTER
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import place_of
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import signs_for
 from cmkms.keys.state_file import SignState
 from cmkms.replica.chain.chain import ReplicaChain
 
@@ -48,10 +48,14 @@ class SignatureExchange:
         if state is chain.signatures.last:
             return state  # It was made here, or verified before.
         try:
-            place = place_of(state.sign_bytes)
+            signed_on, hrs = place_of(state.sign_bytes)
         except SignBytesError:
             return None
-        if place != (chain_of(chain_id), state.hrs) or not chain.verify(state.sign_bytes, state.signature):
+        if (
+            hrs != state.hrs
+            or not signs_for(chain_id, signed_on)
+            or not chain.verify(state.sign_bytes, state.signature)
+        ):
             return None
         # A signature does not contain the member list. With a future one it would take precedence over all later
         # signatures.

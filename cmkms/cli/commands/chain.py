@@ -24,6 +24,7 @@ from cmkms.config.value_sources import Flags, given_outside_file, read_config_te
 from cmkms.config.writing import with_chain, without_chain, write_config
 from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
 from cmkms.core.files import make_private_dir
+from cmkms.core.votes.names import chain_of
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.keys.types import ED25519, WholeKey
 from cmkms.monitoring.status import ChainStatus
@@ -175,11 +176,14 @@ def _reload(home: str | None, chain: str, *, is_served: bool) -> None:
         typer.echo("done. The replica is not running: it uses the new settings from its next start")
         return
 
+    def shown(chains: dict[str, ChainStatus]) -> ChainStatus | None:
+        return chains.get(chain) or chains.get(chain_of(chain))
+
     def pending(chains: dict[str, ChainStatus]) -> str:
-        return "" if (chain in chains) == is_served else "the replica has not read it yet"
+        return "" if (shown(chains) is not None) == is_served else "the replica has not read it yet"
 
     chains = wait_for(LOADING_SECONDS, lambda: {one.chain_id: one for one in ask_status(home).chains}, pending)
-    if not is_served:
+    if (status := shown(chains)) is None:
         typer.echo(f"done: this machine signs no more for {chain}. Its key and its guard stay")
         return
-    typer.echo(printable(f"{chain}: {_state(chains[chain])}"))
+    typer.echo(printable(f"{chain}: {_state(status)}"))

@@ -26,7 +26,7 @@ from msgspec import Struct
 from cmkms.core.guard.record_format import GONE, UNPROVEN, GuardRecord
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.votes.hrs import HRS, end_of, place_of
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import number_of, signs_for
 from cmkms.core.votes.signbytes import differ_only_in_timestamp
 
 MAX_HEIGHT_JUMP: Final = 10_000_000
@@ -139,7 +139,9 @@ def decide(state: GuardRecord, request: AcceptRequest) -> Decision:
 
 def refusal(state: GuardRecord, request: AcceptRequest) -> Refused | None:
     """Return why a guard does not decide about a request; None if it does."""
-    if request.chain_id != chain_of(state.chain_id):
+    if not signs_for(state.chain_id, request.chain_id):
+        return Refused(RefusedBecause.CHAIN)
+    if number_of(state.chain_id) > 1 and state.sign_bytes and place_of(state.sign_bytes)[0] != request.chain_id:
         return Refused(RefusedBecause.CHAIN)
     if request.key_hash != state.key_hash:
         return Refused(RefusedBecause.KEY)

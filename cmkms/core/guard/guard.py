@@ -382,7 +382,8 @@ class Guard:
         file = self._file
         if file is None:
             raise BrokenInvariantError(f"guard {self.path} has no file to write to")
-        if record.sign_bytes is not None and place_of(record.sign_bytes) != (chain_of(record.chain_id), record.hrs):
+        places = ((record.chain_id, record.hrs), (chain_of(record.chain_id), record.hrs))  # See `signs_for`.
+        if record.sign_bytes is not None and place_of(record.sign_bytes) not in places:
             raise BrokenInvariantError(f"guard {self.path} is to keep a vote of another place at {record.hrs}")
         step = _phase_of(file.record), _phase_of(record)
         if step[0] is not step[1] and step not in LIFE:

@@ -16,7 +16,7 @@ from cmkms.core.guard.record_format import MAX_SIGN_BYTES
 from cmkms.core.guard.roster import Watermark
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import HRS, NEVER, place_of
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 
 _MAX_ACCEPTED_AT: Final = 2**63 - 1
@@ -80,7 +80,7 @@ def unusable(reported: InitialWatermark, chain_id: str) -> str:
         return f"its sign-bytes are not those of a vote or proposal ({error})"
     return (
         ""
-        if (signed_on, point) == (chain_of(chain_id), reported.hrs)
+        if point == reported.hrs and signs_for(chain_id, signed_on)
         else f"its sign-bytes are of {point} on {signed_on!r}"
     )
 

@@ -2,6 +2,9 @@
 
 To the replicas each key is a chain of its own, with its own guards. The first has the name of its chain, and the next
 ones have `#2`, `#3` and so on behind it.
+
+A chain's own id may end in such a suffix too, so the name `net#2` is either the second key of `net` or the first key of
+`net#2`. Use `signs_for` to compare a name with a chain id.
 """
 
 from __future__ import annotations
@@ -17,9 +20,18 @@ _remembered: Final = lru_cache(maxsize=1024)
 
 @_remembered
 def chain_of(name: str) -> str:
-    """Return the chain id in what this key signs."""
+    """Return the name without its key number."""
     later = _LATER.fullmatch(name)
     return name if later is None else later[1]
+
+
+def signs_for(name: str, chain_id: str) -> bool:
+    """Return whether the key with this name may sign for this chain.
+
+    Both readings of an ambiguous name share one watermark, so admitting both cannot cause a double-sign. Once a guard
+    holds a vote, it refuses the other reading.
+    """
+    return chain_id in {name, chain_of(name)}
 
 
 @_remembered

@@ -19,7 +19,7 @@ from cmkms.core.errors import DiskError
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import HRS, NEVER, place_of
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.monitoring.status import OnChain
 from cmkms.replica.chain.handover_to_other_signer import KeyHandover
@@ -77,7 +77,7 @@ class OnChainSignatures:
             chain_id, hrs = place_of(sign_bytes)
         except SignBytesError:
             return
-        if chain_id != chain_of(self._chain.chain_id) or not self._chain.verify(sign_bytes, signature):
+        if not signs_for(self._chain.chain_id, chain_id) or not self._chain.verify(sign_bytes, signature):
             return
         ours = self._chain.signatures.precommits.get(hrs)
         if self._is_from_before(hrs) or self._was_reset(sign_bytes):

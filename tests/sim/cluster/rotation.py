@@ -51,15 +51,14 @@ class Rotation:
         assert name == NEXT
         if process.host.name not in self.stored:
             self.stored[process.host.name] = NewKey(key.expose_secret()[:32])
-            process.later(0.01, partial(self._serve, process, is_new=True, never_signed=is_made))
+            process.later(0.01, partial(self._serve, process, never_signed=is_made))
 
-    def _serve(self, process, *, is_new=False, never_signed=False):
+    def _serve(self, process, *, never_signed=False):
         host, key = process.host, self.stored[process.host.name]
         files = replace(host.files, chain_id=NEXT, pub_key=key.pub_key, state_file=host.home.priv_dir / "next.json")
         clocks = GuardClocks(wall=host.wall, monotonic=host.clock)
         guard = open_guard(files, host.disk, clocks=clocks)
         guard.load_liveness(partial(Note, host))
-        guard.doubts.is_unused = is_new
         config = replace(process.chain.config, id=NEXT)
         marker = read_expected_guard(files.marker_file)
         opened = OpenedChain(config, key, files, guard=guard, disk=host.disk, marker=marker, never_signed=never_signed)

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.core.guard.decide import Refused
+from cmkms.core.guard.decide import Refused, Sealed
 from cmkms.core.guard.doubt_rules import PATIENCE_SECONDS, ChainObservation, Doubt, Known, Verdict, judge
 from cmkms.core.guard.doubts import Doubts, GuardClocks
 from cmkms.core.votes.hrs import HRS, NEVER, Step
@@ -134,14 +134,13 @@ def test_a_sentry_is_waited_for_again_after_its_answer_was_dropped():
         doubts.check_for_doubt(held, is_served=True)
 
 
-def test_the_first_vote_of_a_key_that_was_made_a_moment_ago_waits_for_nobody():
-    """Its second one does, if its node was away: another signer may have the key by then."""
-    now = [SINCE]
-    doubts = Doubts(GuardClocks(wall=lambda: now[0], monotonic=lambda: now[0]))
+@pytest.mark.parametrize("watermark", [NEVER, GAP], ids=["a new key", "a key that has signed"])
+def test_first_vote_is_verified_against_the_sentry_even_if_the_process_created_the_guard(watermark):
+    """A snapshot that includes memory restores the process too, so nothing that it remembers proves a key unused."""
+    doubts = Doubts(GuardClocks(wall=lambda: SINCE, monotonic=lambda: SINCE))
     doubts.start_new()
     doubts.use_nodes(lambda _height: None, ["sentry"])
-    doubts.is_unused = True
-    assert doubts.check_vote(record(NEVER), request(prevote(8))) is None
-    doubts.check_for_doubt(record(GAP), is_served=True)
-    doubts.check_for_doubt(record(GAP), is_served=False)
-    assert isinstance(doubts.check_vote(record(GAP), request(prevote(8))), Refused)
+    held, asked = record(watermark), request(prevote(8))
+    assert isinstance(doubts.check_vote(held, asked), Refused), "it waits for the sentry"
+    doubts.nodes["sentry"] = ChainObservation(held.chain_id, 8, 7, round=0, voted=HRS(8, 0, Step.PRECOMMIT))
+    assert isinstance(doubts.check_vote(held, asked), Sealed)
