@@ -19,7 +19,14 @@ from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.rpc import Answered, digest_of
 from cmkms.core.votes.signbytes import is_vote
 
-OnSignature = Callable[[bytes], None]
+
+class Unsignable(Struct, frozen=True):
+    """The key's store works, but will never sign this particular message, usually because of its size."""
+
+    reason: str
+
+
+OnSignature = Callable[[bytes | Unsignable], None]
 """Receives a signature, perhaps before the call that requested it returns."""
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Protocol, runtime_checkable
 
 from cmkms.core.errors import BrokenInvariantError
+from cmkms.core.key import OnSignature
 from cmkms.keys.types import address_of
 
 
@@ -41,14 +42,18 @@ class AsyncKey(ConsensusKey, Protocol):
     def trouble_since(self) -> float:
         """Unix time when trouble began or ended."""
 
+    @property
+    def rejection(self) -> str:
+        """The store's last rejection of a message, if it is recent. The key still signs other messages."""
+
     def begin(self) -> None:
         """Prepare for `sign_soon` in this event loop. A second call changes nothing."""
 
     def end(self) -> None:
         """Stop trying: the chain is closed, or has another key."""
 
-    def sign_soon(self, sign_bytes: bytes, done: Callable[[bytes], None]) -> None:
-        """Sign as soon as possible, then call `done` with the signature."""
+    def sign_soon(self, sign_bytes: bytes, done: OnSignature) -> None:
+        """Sign as soon as possible, then call `done` with the signature or with the store's rejection."""
 
 
 def trouble_of(key: ConsensusKey) -> str:
@@ -57,7 +62,7 @@ def trouble_of(key: ConsensusKey) -> str:
     return getattr(key, "trouble", "")
 
 
-def signs_of(key: ConsensusKey) -> Callable[[bytes, Callable[[bytes], None]], None]:
+def signs_of(key: ConsensusKey) -> Callable[[bytes, OnSignature], None]:
     """Return a function that signs with a key, at once or later, and passes the signature on."""
     return key.sign_soon if isinstance(key, AsyncKey) else lambda sign_bytes, done: done(key.sign(sign_bytes))
 

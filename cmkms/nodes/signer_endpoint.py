@@ -11,6 +11,7 @@ from msgspec import Struct
 from cmkms.config.model import ValidatorAddress
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.doubt_rules import ChainObservation
+from cmkms.core.key import Unsignable
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.monitoring.events import RawBytesEvent, RawBytesResult, SignEvent
 from cmkms.monitoring.unhandled import begin_job
@@ -31,7 +32,7 @@ from cmkms.privval.messages import (
     encode_pub_key_response,
     encode_signed_raw_bytes_response,
 )
-from cmkms.signing.answers import Answer, RejectedBecause
+from cmkms.signing.answers import UNSIGNABLE, Answer, RejectedBecause
 from cmkms.signing.pending_votes import PendingRequest
 from cmkms.signing.raw_bytes import RawBytes
 from cmkms.signing.signer import Signer
@@ -169,7 +170,7 @@ class SignerEndpoint(NodeConnection):
         return by_rpc or current
 
     def _handle_chain_state(self, packed: bytes) -> None:
-        if (reported := unpack(packed)) is not None and reported.chain_id == self._chain_id:
+        if (reported := unpack(packed)) is not None and reported.chain_id in self._signing.signer.chain_ids:
             for signing in self._keys.all:
                 signing.on_chain_state(self._name, reported)
 
@@ -187,8 +188,8 @@ class SignerEndpoint(NodeConnection):
 
     def _check_chain(self, chain_id: str) -> None:
         """Set `complaint`. Votes are checked, too, because a node that has the key already may not request it."""
-        ours = self._chain_id
-        self.complaint = "" if chain_id == ours else describe_wrong_chain(chain_id, ours)
+        is_ours = chain_id in self._signing.signer.chain_ids
+        self.complaint = "" if is_ours else describe_wrong_chain(chain_id, self._chain_id)
 
     def _send_pub_key(self, chain_id: str) -> None:
         self._check_chain(chain_id)
@@ -208,17 +209,23 @@ class SignerEndpoint(NodeConnection):
         self._handle_queued()
 
     def _sign_raw_bytes(self, request: SignRawBytesRequest) -> None:
-        def send(signature: bytes) -> None:
-            # The node may have hung up.
-            if self._pending is request:
+        def refuse(why: str) -> None:
+            self._answer_pending(encode_error_response(RequestKind.SIGN_RAW_BYTES, ERROR_CODE, why))
+            self._report_raw_bytes(request, "refused", why)
+
+        def send(signature: bytes | Unsignable) -> None:
+            if self._pending is not request:
+                return  # The node hung up.
+            if isinstance(signature, Unsignable):
+                refuse(UNSIGNABLE.description)
+            else:
                 self._answer_pending(encode_signed_raw_bytes_response(signature))
                 self._report_raw_bytes(request, "signed")
-                self._handle_queued()
+            self._handle_queued()
 
         self._pending = request
         if why := self._signing.raw_bytes.sign(request, send):
-            self._answer_pending(encode_error_response(RequestKind.SIGN_RAW_BYTES, ERROR_CODE, why))
-            self._report_raw_bytes(request, "refused", why)
+            refuse(why)
 
     def _report_raw_bytes(self, request: SignRawBytesRequest, result: RawBytesResult, detail: str = "") -> None:
         seconds = time.perf_counter() - self._received_at

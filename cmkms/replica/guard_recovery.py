@@ -28,9 +28,9 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.record_file import GuardBusyError, GuardFile, readable_record
 from cmkms.core.guard.record_format import UNPROVEN, GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
-from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, Member, majority
+from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, Member, key_hash, majority
 from cmkms.core.guard.status import GuardPhase
-from cmkms.core.key import granted_by
+from cmkms.core.key import GuardedKey, Unsignable, granted_by
 from cmkms.core.membership.files import keep_rosters, read_rosters, roster_of
 from cmkms.core.membership.rules import FIRST_BALLOT
 from cmkms.core.membership.signed_statements import MembershipProof, MembershipVote, Sign
@@ -46,7 +46,6 @@ from cmkms.replica.guard_opening import (
     reconstruct_marker,
     recovery_hint,
 )
-from cmkms.signing.keys import UnsharedKey
 
 _JOINS_NOTE: Final = b"""{
   "format": 1,
@@ -135,9 +134,14 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
     if record.sign_bytes is None or not files.alone or marker is None:
         return SignState(record.hrs)
     roster = roster_of(files, marker, proofs)
-    signature: list[bytes] = []
-    UnsharedKey(key).sign(granted_by(record, record.sign_bytes, roster), signature.append)
-    return SignState(record.hrs, record.sign_bytes, signature[0])
+    results: list[bytes | Unsignable] = []
+    # Commands have no event loop, so even a key in a device signs synchronously here.
+    guarded = GuardedKey(key_hash(key.type_name, key.pub_key), lambda message, done: done(key.sign(message)))
+    guarded.sign_vote(granted_by(record, record.sign_bytes, roster), results.append)
+    (signature,) = results
+    return (
+        SignState(record.hrs, record.sign_bytes, signature) if isinstance(signature, bytes) else SignState(record.hrs)
+    )
 
 
 def give_away(files: GuardFiles, disk: Disk) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum
+from typing import Final
 
 from msgspec import Struct
 
@@ -47,6 +48,9 @@ class Rejected(Struct, frozen=True):
 
 
 Answer = Signed | Rejected
+
+UNSIGNABLE: Final = Rejected(RejectedBecause.INTERNAL, "the signer's key store rejects this message")
+"""Nodes get no details, because those name the store. The status has them."""
 
 
 def is_answer_to(request: SignRequest, asked: bytes, signed: Signed, verify: Callable[[bytes, bytes], bool]) -> bool:

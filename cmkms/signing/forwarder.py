@@ -12,7 +12,7 @@ from typing import Final, Literal, NamedTuple
 from msgspec.structs import replace
 
 from cmkms.keys.state_file import SignState
-from cmkms.privval.messages import encode_request
+from cmkms.privval.messages import SignVoteRequest, encode_request
 from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed, is_answer_to
 from cmkms.signing.messages import Forward, Forwarded, NotLeader
 from cmkms.signing.pending_votes import PendingRequest
@@ -139,7 +139,11 @@ class Forwarder:
                 )
                 return ("refused", answer) if is_true else ("lost", None)
             case Signed() as signed:
-                if not is_answer_to(pending.request, pending.sign_bytes, signed, self._routing.verify):
+                request = pending.request
+                if isinstance(request, SignVoteRequest) and not signed.extension_signature:
+                    # The leader's key store may have rejected the extension. `Signer.answered` handles that.
+                    request = replace(request, skip_extension_signing=True)
+                if not is_answer_to(request, pending.sign_bytes, signed, self._routing.verify):
                     return "lost", None
                 if not signed.replayed:
                     # The roster of an old signature is unknown here; the replicated view has it.

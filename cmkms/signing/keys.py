@@ -6,7 +6,7 @@ shares (`signing/shares/signing.py`), the answers of the replicas together make 
 
 from __future__ import annotations
 
-from typing import Final
+from typing import ClassVar, Final
 
 from cmkms.core.guard.roster_id import key_hash
 from cmkms.core.key import Granted, GuardedKey, OnSignature
@@ -29,6 +29,9 @@ def wants_extension(request: SignRequest) -> bool:
 
 class SigningKey:
     """Signs for one chain."""
+
+    is_whole: ClassVar[bool] = False
+    """Whether this replica can sign without the others' key shares."""
 
     def sign(self, granted: Granted, on_signature: OnSignature) -> None:
         """Sign what a majority of the guards has accepted."""
@@ -53,6 +56,8 @@ class SigningKey:
 
 class UnsharedKey(SigningKey):
     """A key that this replica has as a whole."""
+
+    is_whole = True
 
     def __init__(self, key: ConsensusKey) -> None:
         self._key: Final = GuardedKey(key_hash(key.type_name, key.pub_key), signs_of(key))

@@ -1,6 +1,8 @@
 """A consensus key that is slow or temporarily unreachable: in a device, or in a store that did not answer.
 
-A running replica signs with it in a thread, which retries until it succeeds. The event loop never waits for it.
+A running replica signs with it in a thread, so the event loop never waits for it. The thread retries a message for as
+long as the store is failing. If the store fails on one message but signs others, that message is rejected instead, so
+that later votes do not queue behind it.
 """
 
 from __future__ import annotations
@@ -14,7 +16,8 @@ from collections.abc import Callable
 from typing import Final
 
 from cmkms.core.errors import CmkmsError, CredentialError, RefusedError, UnavailableError
-from cmkms.keys.stores.store import PROBE, KeyLog
+from cmkms.core.key import OnSignature, Unsignable
+from cmkms.keys.stores.store import PROBE, InputRejectedError, KeyLog
 from cmkms.keys.types import address_of, signed_by, type_of
 
 Sign = Callable[[bytes], bytes]
@@ -34,6 +37,12 @@ _END: Final = b""
 """The job that ends the thread."""
 PROBE_SECONDS: Final = 30.0
 """A key without a signature for so long is tested, because otherwise only the leader would notice a dead device."""
+_ORDINARY_BYTES: Final = 512
+"""Votes and proposals are shorter than this, and every store accepts them. Only extensions and raw bytes exceed it."""
+_UNEXPLAINED_FAILURES: Final = 3
+"""How often a large message must fail, with a successful probe after each failure, if the store gives no reason."""
+_REJECTION_SECONDS: Final = 3600.0
+"""How long the status shows a rejection: long enough for an alert to fire and for an operator to read the size."""
 
 
 class DeferredKey:
@@ -52,11 +61,17 @@ class DeferredKey:
         self._connected = sign
         self._log = log
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._pending: dict[bytes, list[Callable[[bytes], None]]] = {}
+        self._pending: dict[bytes, list[OnSignature]] = {}
         """Callbacks of pending signatures, by sign-bytes."""
         self._jobs: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self._has_signed = False
         """Since the last test."""
+        self._rejection = ""
+        self._rejected_at = 0.0
+
+    @property
+    def rejection(self) -> str:
+        return self._rejection if time.monotonic() < self._rejected_at + _REJECTION_SECONDS else ""
 
     def begin(self) -> None:
         if self._loop is (loop := asyncio.get_running_loop()):
@@ -74,7 +89,7 @@ class DeferredKey:
         former, self._jobs = self._jobs, queue.SimpleQueue()
         former.put(_END)
 
-    def sign_soon(self, sign_bytes: bytes, done: Callable[[bytes], None]) -> None:
+    def sign_soon(self, sign_bytes: bytes, done: OnSignature) -> None:
         waiting = self._pending.setdefault(sign_bytes, [])
         waiting.append(done)
         if len(waiting) == 1:
@@ -108,18 +123,35 @@ class DeferredKey:
                 self._connected = self._connect()
                 self._in_loop(self._set_trouble, "")
             else:
-                self._in_loop(self._deliver, job, self.sign(job))
+                self._in_loop(self._deliver, job, self._sign_or_reject(job))
         except CredentialError as error:
             self._in_loop(self._set_trouble, f"{error}. Restart this replica then")
             threading.Event().wait()
         except Exception as error:  # noqa: BLE001 - without this thread nothing would be signed here, or reported
             is_offline = isinstance(error, UnavailableError) and not isinstance(error, RefusedError)
-            unexpected = f"the consensus key's store failed: {type(error).__name__}"
-            why = str(error) if isinstance(error, CmkmsError) else unexpected
             hint = "" if is_offline else ". It is asked again ever more slowly, and at a restart of this replica"
-            self._in_loop(self._set_trouble, f"{why}{hint}")
+            self._in_loop(self._set_trouble, f"{_describe(error)}{hint}")
             return _OFFLINE_PAUSE_SECONDS if is_offline else _REFUSED_SECONDS
         return 0
+
+    def _sign_or_reject(self, message: bytes) -> bytes | Unsignable:
+        """Sign a message, or establish that the message is at fault. Raises as `Sign` if the store is.
+
+        An error alone does not tell the two apart: Vault answers 400 for a missing key version too, and proxies and
+        devices report an oversized message in many ways. So the store has to sign the probe right after the failure.
+        """
+        failures = 0
+        while True:
+            try:
+                return self.sign(message)
+            except Exception as error:
+                is_explicit = isinstance(error, InputRejectedError)
+                if isinstance(error, CredentialError) or not (is_explicit or len(message) > _ORDINARY_BYTES):
+                    raise
+                self.sign(PROBE)
+                failures += 1
+                if is_explicit or failures == _UNEXPLAINED_FAILURES:
+                    return Unsignable(f"the key store rejected a message of {len(message):,} bytes: {_describe(error)}")
 
     def _in_loop(self, callback: Callable[..., None], *arguments: object) -> None:
         if self._loop is not None:
@@ -133,9 +165,14 @@ class DeferredKey:
         self._has_signed = False
         asyncio.get_running_loop().call_later(PROBE_SECONDS, self._probe, jobs)
 
-    def _deliver(self, sign_bytes: bytes, signature: bytes) -> None:
+    def _deliver(self, sign_bytes: bytes, signature: bytes | Unsignable) -> None:
         self._set_trouble("")
         self._has_signed = True
+        if isinstance(signature, Unsignable):
+            self._rejected_at = time.monotonic()
+            self._rejection = (
+                f"{signature.reason}. Other messages are signed. If this recurs, use a store that accepts this size"
+            )
         for done in self._pending.pop(sign_bytes, ()):
             done(signature)
 
@@ -151,3 +188,8 @@ class DeferredKey:
         if bool(trouble) != bool(self.trouble):
             self.trouble_since = time.time()
         self.trouble = trouble
+
+
+def _describe(error: Exception) -> str:
+    """Describe an error without quoting a library, whose text might contain a secret."""
+    return str(error) if isinstance(error, CmkmsError) else f"the consensus key's store failed: {type(error).__name__}"

@@ -17,7 +17,7 @@ from urllib.parse import unquote_to_bytes
 from cmkms.core.errors import AlreadyThereError, ConfigError, CredentialError, OperatorError, UnavailableError
 from cmkms.keys.ed25519 import SEED_BYTES, Ed25519Key
 from cmkms.keys.stores.deferred import DeferredKey, Sign
-from cmkms.keys.stores.store import PROBE, KeyLog, SigningStore, StoreTable
+from cmkms.keys.stores.store import PROBE, InputRejectedError, KeyLog, SigningStore, StoreTable
 from cmkms.keys.types import WholeKey, signed_by
 
 try:
@@ -134,6 +134,9 @@ class Device(SigningStore):
             raise ConfigError(
                 f"{where}: several have this label; choose one by serial = {self._list_tokens('serial')}"
             ) from None
+        except (pkcs11.DataLenRange, pkcs11.DataInvalid) as error:
+            # The session is intact. Reinitializing the module would end the sessions of other chains too.
+            raise InputRejectedError(f"{where}: {type(error).__name__}") from None
         except pkcs11.PKCS11Error as error:
             self._session, self._has_failed = None, True
             why = f"{type(error).__name__} {error}".rstrip()

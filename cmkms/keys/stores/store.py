@@ -10,13 +10,17 @@ from typing import Final, Protocol
 
 from cmkms.config.secret_sources import read_source
 from cmkms.config.settings import KEY_STORES, Setting
-from cmkms.core.errors import ConfigError
+from cmkms.core.errors import ConfigError, UnavailableError
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.file import encode_key
 from cmkms.keys.types import WholeKey
 
 PROBE: Final = b"cmkms: does this key sign?"
 """It cannot be a vote or proposal: these begin with their length, and this is shorter than its first byte means."""
+
+
+class InputRejectedError(UnavailableError):
+    """A store blames the request for its failure to sign. That is final only if the store signs other messages."""
 
 
 class KeyLog(Protocol):

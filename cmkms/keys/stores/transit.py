@@ -23,12 +23,13 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cmkms.core.errors import AlreadyThereError, OperatorError, UnavailableError
 from cmkms.keys.ed25519 import SEED_BYTES, Ed25519Key
 from cmkms.keys.stores.deferred import DeferredKey, Sign
-from cmkms.keys.stores.store import KeyLog, SigningStore, StoreTable
+from cmkms.keys.stores.store import InputRejectedError, KeyLog, SigningStore, StoreTable
 from cmkms.keys.stores.vault import vault_client
 from cmkms.keys.types import WholeKey
 
 _RSA_KEYGEN_SECONDS: Final = 60.0
 """Seldom more than a few, on a machine with nothing else to do."""
+_BAD_INPUT: Final = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.REQUEST_ENTITY_TOO_LARGE})
 
 
 class Transit(SigningStore):
@@ -92,7 +93,8 @@ class Transit(SigningStore):
                 return b64decode(signature.rpartition(":")[2])
             case _:
                 self._find(name, pub_key)
-                raise UnavailableError(f"vault-transit:{name}: does not sign (status {status})")
+                kind = InputRejectedError if status in _BAD_INPUT else UnavailableError
+                raise kind(f"vault-transit:{name}: does not sign (status {status})")
 
     def create(self, name: str, key: WholeKey) -> None:
         if not isinstance(key, Ed25519Key):

@@ -95,6 +95,7 @@ class ReplicaChain(ChainState):
             routing,
             refuse_after=REFUSE_AFTER_SECONDS if opened.config.on_outage is OnOutage.REFUSE else None,
             first_rpc=first_rpc,
+            is_rotated=opened.config.is_rotated,
         )
         self.signer.pause(self.guard.refused or "not activated yet")
         self.signer.on_repeat = self.witnesses.asked_again
@@ -140,7 +141,8 @@ class ReplicaChain(ChainState):
     @property
     def key_notice(self) -> str:
         """The trouble with the consensus key, or a note about it; empty if there is none."""
-        return trouble_of(self.key) or self._opened.notice
+        rejection = self.key.rejection if isinstance(self.key, AsyncKey) else ""
+        return trouble_of(self.key) or rejection or self._opened.notice
 
     @property
     def key_silent_since(self) -> float | None:

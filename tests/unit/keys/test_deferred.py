@@ -6,10 +6,11 @@ import threading
 import pytest
 
 from cmkms.core.errors import UnavailableError
+from cmkms.core.key import Unsignable
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.stores import deferred
 from cmkms.keys.stores.deferred import DeferredKey
-from cmkms.keys.stores.store import SILENT
+from cmkms.keys.stores.store import SILENT, InputRejectedError
 from tests.patience import eventually
 
 KEY = Ed25519Key(bytes(range(32)))
@@ -52,6 +53,42 @@ async def test_an_error_in_the_devices_library_is_reported_and_retried(monkeypat
     await eventually(lambda: "the consensus key's store failed: RuntimeError. It is asked again" in key.trouble)
     fixed.set()
     assert await signed == KEY.sign(b"vote")
+
+
+@pytest.mark.parametrize("error", [InputRejectedError("400"), UnavailableError("500"), RuntimeError("a secret")])
+async def test_message_that_a_working_store_fails_on_is_rejected_and_the_next_one_is_signed(error):
+    def sign(sign_bytes):
+        if len(sign_bytes) > 2019:
+            raise error
+        return KEY.sign(sign_bytes)
+
+    key = DeferredKey(KEY.pub_key, lambda: sign, SILENT, sign)
+    large, vote = signature_of(key, bytes(2500)), signature_of(key, b"vote")
+    assert isinstance(await large, Unsignable)
+    assert await vote == KEY.sign(b"vote")
+    assert (key.trouble, "2,500 bytes" in key.rejection, "a secret" in key.rejection) == ("", True, False)
+
+
+@pytest.mark.parametrize(
+    ("message", "error", "failures"),
+    [
+        pytest.param(bytes(2500), InputRejectedError("400"), [True] * 4, id="the probe is rejected too"),
+        pytest.param(bytes(2500), UnavailableError("503"), [True, False] * 2, id="a large message fails twice"),
+        pytest.param(b"vote", UnavailableError("503"), [True] * 4, id="a vote fails repeatedly"),
+    ],
+)
+async def test_message_is_held_rather_than_rejected_while_the_store_is_at_fault(monkeypatch, message, error, failures):
+    monkeypatch.setattr(deferred, "_OFFLINE_PAUSE_SECONDS", 0.01)
+    outcomes = iter(failures)
+
+    def sign(sign_bytes):
+        if next(outcomes, False):
+            raise error
+        return KEY.sign(sign_bytes)
+
+    key = DeferredKey(KEY.pub_key, lambda: sign, SILENT, sign)
+    assert await signature_of(key, message) == KEY.sign(message)
+    assert key.rejection == ""
 
 
 async def test_a_hanging_device_is_reported_and_its_late_signature_counts():

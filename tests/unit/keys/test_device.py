@@ -7,7 +7,7 @@ from pkcs11 import Attribute, ObjectClass
 from cmkms.core.errors import OperatorError
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.stores import device
-from cmkms.keys.stores.store import SILENT, StoreTable
+from cmkms.keys.stores.store import SILENT, InputRejectedError, StoreTable
 
 KEY = Ed25519Key(bytes(range(32)))
 
@@ -15,6 +15,8 @@ KEY = Ed25519Key(bytes(range(32)))
 class Stored(dict):
     def sign(self, sign_bytes, mechanism):
         assert mechanism is pkcs11.Mechanism.EDDSA
+        if len(sign_bytes) > 2019:
+            raise pkcs11.DataLenRange
         return Ed25519Key(self[Attribute.VALUE]).sign(sign_bytes)
 
 
@@ -64,6 +66,15 @@ def test_a_key_that_two_replicas_wrote_at_the_same_time_signs(table):
     there = device.pkcs11.lib("")
     there.objects *= 2
     assert device.Device(table).load("validator", "", SILENT).sign(b"vote") == KEY.sign(b"vote")
+
+
+def test_oversized_message_is_rejected_without_reinitializing_the_module(table):
+    """The stand-in cannot be reinitialized, so an attempt would fail the second signature."""
+    (store := device.Device(table)).create("validator", KEY)
+    key = store.load("validator", "", SILENT)
+    with pytest.raises(InputRejectedError, match="DataLenRange"):
+        key.sign(bytes(2500))
+    assert key.sign(b"vote") == KEY.sign(b"vote")
 
 
 def test_a_key_half_with_another_label_is_found_by_its_id(table):

@@ -75,7 +75,7 @@ class TestVerification:
         ("a false signature", prevote(), replace(answer_to(prevote()), signature=bytes(64))),
         ("no signature", prevote(), replace(answer_to(prevote()), signature=b"")),
         ("garbage", prevote(), Signed(b"garbage", KEY.sign(b"garbage"), b"", replayed=False)),
-        ("no extension signature", precommit(extension=b"x"), answer_to(precommit())),
+        ("no extension signature, and another block", precommit(extension=b"x"), answer_to(precommit(block=BLOCK_B))),
         ("a false extension signature", precommit(extension=b"x"), answer_to(precommit(extension=b"y"))),
         ("an extension on nil", NIL_PRECOMMIT, replace(answer_to(NIL_PRECOMMIT), extension_signature=bytes(64))),
     )  # fmt: skip
@@ -91,6 +91,11 @@ class TestVerification:
         assert len(routed.forwards) == 2
         routed.answer(answer_to(asked_for))
         assert len(asked.answers) == 1
+
+    def test_follower_signs_the_extension_of_a_precommit_that_the_leader_returned_without_one(self, far):
+        asked = far.ask(precommit(extension=b"x"))
+        far.answer(answer_to(precommit()))
+        assert asked.answers == [answer_to(precommit(extension=b"x"))]
 
     def test_a_refusal_that_the_guards_do_not_confirm_is_ignored(self, far):
         """The node takes a refusal as final, and a sole validator would stop permanently."""
