@@ -181,6 +181,7 @@ RAW_BYTES: Final = Setting(
 RPC: Final = Setting(
     "rpc",
     "The RPC addresses of some of the chain's nodes. Name at least one that waits for no signer, such as a sentry. "
+    "Name each node directly, not through a load balancer. "
     "After a restart or an outage cmkms asks each of them what the key has signed, and a vote may wait for the answer. "
     "It also asks how many blocks this validator missed, and whether another signer uses the key. A node answers only "
     "on 127.0.0.1, unless `laddr` below `[rpc]` in its own config.toml names another address.",

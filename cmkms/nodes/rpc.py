@@ -15,13 +15,13 @@ from urllib.parse import quote, unquote, urlsplit
 from cmkms.core.errors import UnavailableError
 from cmkms.core.json_text import read_json
 from cmkms.core.votes.errors import WireFormatError
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import chain_of, signs_for
 from cmkms.core.votes.signbytes import CanonicalMessage, encode_sign_bytes
 from cmkms.core.votes.values import NIL_BLOCK, BlockID, PartSetHeader, SignedMsgType, Timestamp
 from cmkms.monitoring.status import OnChain, duration, unix
 from cmkms.privval.framing import read_fields
 
-_TIMEOUT_SECONDS: Final = 5.0
+TIMEOUT_SECONDS: Final = 5.0
 _MAX_BYTES: Final = 256 * 1024 * 1024
 """A node's consensus state contains the block three times, in base64, and a block may have 53 MiB."""
 _MAX_SHOWN: Final = 50
@@ -65,7 +65,7 @@ class NodeRpc:
         self.votes: tuple[tuple[bytes, bytes], ...] = ()
         """The last precommits of this validator that `chain_status` found: sign-bytes and signature, not verified."""
 
-    def ask(self, path: str, seconds: float = _TIMEOUT_SECONDS) -> Any:
+    def ask(self, path: str, seconds: float = TIMEOUT_SECONDS) -> Any:
         """Return the result of a call. Raises UnavailableError, and ValueError for an invalid answer."""
         kind = HTTPSConnection if self._tls else HTTPConnection
         target = self._path + path
@@ -87,17 +87,17 @@ class NodeRpc:
 
     def chain_status(self, chain_id: str, address: str) -> OnChain:
         """Return the chain's view of this validator. Never raises: `trouble` says why nothing is known."""
-        self.votes, chain_id = (), chain_of(chain_id)
+        self.votes = ()
         try:
             status = self.ask("/status")
             network = str(status["node_info"]["network"])
-            if network != chain_id:
-                return OnChain(trouble=f"{self.name} is a node of {network[:_MAX_SHOWN]}, not of {chain_id}")
+            if not signs_for(chain_id, network):
+                return OnChain(trouble=f"{self.name} is a node of {network[:_MAX_SHOWN]}, not of {chain_of(chain_id)}")
             height = int(status["sync_info"]["latest_block_height"])
             if (height or status["sync_info"].get("catching_up")) and (why := _why_behind(status["sync_info"])):
                 return OnChain(height=height, trouble=f"{self.name} shows nothing current: {why}", is_behind=True)
             newest = range(height, max(height - _COMMITS, 0), -1)
-            signed = max([block for block in newest if self._find_signature(chain_id, block, address)], default=0)
+            signed = max([block for block in newest if self._find_signature(network, block, address)], default=0)
             is_outside, missed, window, allowed = False, 0, 0, 0
             with suppress(UnavailableError, KeyError, TypeError):  # A proxy may let only some calls through.
                 is_outside = not signed and address.upper() not in self.powers()
@@ -109,7 +109,7 @@ class NodeRpc:
         except (KeyError, TypeError, ValueError, AttributeError, WireFormatError):
             return OnChain(trouble=f"{self.name}: what answers is not a node's RPC")
 
-    def powers(self, seconds: float = _TIMEOUT_SECONDS, height: int = 0) -> dict[str, int]:
+    def powers(self, seconds: float = TIMEOUT_SECONDS, height: int = 0) -> dict[str, int]:
         """Return the voting power of each validator by address, at a height; 0: at the one that is voted on.
 
         Raises the errors of `ask`; `seconds` is for each page.

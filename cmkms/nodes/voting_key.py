@@ -1,7 +1,7 @@
 """Finds which of a validator's keys votes at a height, while the chain replaces one by another.
 
 A node asks for the public key after each block, and votes with the key that it receives. A wrong answer costs the votes
-of that height, and no more: each key has its own guards, so neither signs twice, whatever a node's RPC shows.
+of that height, and no more: each key has its own guards, so a wrong RPC reply cannot cause a double-sign.
 """
 
 from __future__ import annotations

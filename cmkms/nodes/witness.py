@@ -1,7 +1,7 @@
 """Asks a node's RPC whether the key has signed at a height, for a guard in doubt. Blocks, and decides nothing.
 
 A node that waits for a signature answers `/status` and `/commit`, but not `/dump_consensus_state` (measured with
-CometBFT 0.37 to 0.40). So there are two results, the quick one first.
+CometBFT 0.37 to 0.40). So the result comes in stages, the quick one first.
 """
 
 from __future__ import annotations
@@ -19,12 +19,16 @@ from cmkms.core import json_text
 from cmkms.core.errors import UnavailableError
 from cmkms.core.guard.doubt_rules import ChainObservation
 from cmkms.core.votes.hrs import HRS, NEVER, Step
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import signs_for
 from cmkms.monitoring.status import unix
-from cmkms.nodes.rpc import ABSENT, NodeRpc
+from cmkms.nodes.backends import SAMPLES, Backends
+from cmkms.nodes.rpc import ABSENT, TIMEOUT_SECONDS, NodeRpc
 
 _SETTLED_SECONDS: Final = 0.3
 """A node that reaches a height gets older votes from its peers within 0.1 s."""
+_BALANCED_SECONDS: Final = 0.5
+"""The timeout for votes from a load balancer that may pick the validator's node, which will not reply. It leaves time
+to try another backend while the guard is still waiting (`PATIENCE_SECONDS`)."""
 _ADDRESS_DIGITS: Final = 12
 """Digits of a validator's address in a vote's text (types/vote.go, String)."""
 _HANGING: Final = {"0.34.28", "0.37.1"}
@@ -35,41 +39,65 @@ _REPORT: Final = Decoder(ChainObservation)
 
 
 class Witness:
-    """One node, asked about one chain and one validator address. An empty `chain_id` accepts any chain.
+    """One RPC address, queried about one chain and one validator address. An empty `chain_id` accepts any chain.
 
-    `others`: the addresses of the validator's other keys. A node shows the one that it had when it started.
+    `addresses`: those of all the validator's keys, if it has had several. A node reports the key that it started with.
     """
 
-    def __init__(self, node: NodeRpc, chain_id: str, address: str, others: Collection[str] = ()) -> None:
+    def __init__(self, node: NodeRpc, chain_id: str, address: str, addresses: Collection[str] = ()) -> None:
         self._node = node
-        self._chain_id = chain_of(chain_id)
+        self._chain_id = chain_id
         self._address = address
-        self._others = others
-        self._hangs = False
+        self.backends: Final = Backends(node, addresses or {address})
         self._powers: dict[str, int] = {}
         self._position: tuple[int, int] = (0, 0)
         self._since = 0.0
+        self._voted = NEVER
+        """The last vote that any backend has shown. Another backend's reply must not retract it."""
 
     def show(self, height: int) -> Iterator[ChainObservation]:
-        """Yield what the node knows about a vote at this height, in up to two results."""
+        """Yield what the address knows about a vote at this height. Each result supersedes the previous one.
+
+        The first has only the blocks. It is followed by the votes if the address is a sentry, or by a correction if
+        the address turns out to be the validator's own node.
+        """
         with suppress(UnavailableError, *_FAILURES):
             observed = self._observe_blocks(height)
             yield observed
-            is_sentry = self._chain_id in {"", observed.chain_id} and not observed.is_own
-            if is_sentry and not self._hangs and observed.newest < height:
-                yield self._add_votes(observed)
+            if observed.is_own or (self._chain_id and not signs_for(self._chain_id, observed.chain_id)):
+                return
+            self.backends.classify()
+            if self.backends.is_own_node:
+                yield replace(observed, is_own=True)
+            elif observed.newest < height and not self.backends.versions & _HANGING:
+                # Each request may reach another backend.
+                for _ in self.backends.ids[:SAMPLES]:
+                    with suppress(UnavailableError, *_FAILURES):
+                        yield self._add_votes(observed)
+
+    def show_own_node(self, height: int) -> ChainObservation | None:
+        """Return the blocks of a node that is known to be the validator's, such as a relay's; None if it is silent."""
+        with suppress(UnavailableError, *_FAILURES):
+            return replace(self._observe_blocks(height), is_own=True)
+        return None
+
+    def survey(self) -> Iterator[None]:
+        """Sample the address to discover all its backends. Yields before each request, so the caller can pace it."""
+        with suppress(UnavailableError, *_FAILURES):
+            for _ in range(SAMPLES):
+                yield
+                self.backends.sample()
 
     def _observe_blocks(self, height: int) -> ChainObservation:
-        status = self._node.ask("/status")
+        status = self.backends.sample()
         network = str(status["node_info"]["network"])
-        self._hangs = status["node_info"].get("version") in _HANGING
         newest, made = int(status["sync_info"]["latest_block_height"]), 0.0
         if 0 < height - 1 <= newest:
             made = _commit_time(self._node.ask(f"/commit?height={height - 1}")["signed_header"]["commit"])
-        # A node that signs with one of these keys waits for the same signer.
-        node_key = str(status.get("validator_info", {}).get("address", "")).upper()
-        is_own = any(node_key == address.upper() for address in (self._address, *self._others))
-        return ChainObservation(network, height, newest, made, is_own=is_own, needs_key=self._needs_key())
+        if self._voted.height != height:
+            self._voted = NEVER
+        is_own = self.backends.is_own_node
+        return ChainObservation(network, height, newest, made, is_own, voted=self._voted, needs_key=self._needs_key())
 
     def _needs_key(self) -> bool:
         """Whether this validator has a third of the voting power. That changes slowly, so it is asked once."""
@@ -80,7 +108,9 @@ class Witness:
 
     def _add_votes(self, observed: ChainObservation) -> ChainObservation:
         """Add this key's votes at that height, if the node has reached it and has the votes of its peers."""
-        dump = self._node.ask("/dump_consensus_state")
+        dump = self._node.ask(
+            "/dump_consensus_state", _BALANCED_SECONDS if self.backends.has_own_node else TIMEOUT_SECONDS
+        )
         state = dump["round_state"]
         position = int(state["height"]), max(int(state["round"]), 0)
         peers = [int(peer["peer_state"]["round_state"]["height"]) for peer in dump["peers"]]
@@ -89,9 +119,9 @@ class Witness:
         if self._position != position or position[0] not in peers or median(peers) > position[0]:
             self._position, self._since = position, now
         is_settled = position[0] == observed.height and now >= self._since + _SETTLED_SECONDS
-        voted = max((vote for vote in self._own_votes(state) if vote.height == observed.height), default=NEVER)
+        self._voted = max([self._voted, *(vote for vote in self._own_votes(state) if vote.height == observed.height)])
         newest = max(observed.newest, position[0] - 1)
-        return replace(observed, newest=newest, round=position[1] if is_settled else -1, voted=voted)
+        return replace(observed, newest=newest, round=position[1] if is_settled else -1, voted=self._voted)
 
     def _own_votes(self, state: dict[str, Any]) -> Iterator[HRS]:
         """Yield each vote or proposal of this key at the node's height."""

@@ -118,7 +118,8 @@ def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:
         yield from diagnose_cluster(running)
         disabled = {chain.chain_id for chain in running.chains if chain.guard.fuse and not running.peers}
         yield from (diagnose_guard(chain) for chain in chains if chain.config.id in disabled)
-    yield from map(diagnose_witnesses, chains)
+    for chain in chains:
+        yield from diagnose_witnesses(chain)
     given = [url for chain in config.chains for url in chain.rpc]
     for url in given if rpc is None else filter(None, [parse_given("--rpc", rpc, parse_rpc)]):
         yield from diagnose_validators(url, chains)

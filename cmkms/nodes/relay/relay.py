@@ -123,8 +123,7 @@ class Relay:
     async def _keep_observing_chain(self) -> None:
         """Send the state of the chain to the replicas: when a vote needs it, and regularly."""
         while self._witness is not None:
-            # `show` is a generator, so its calls run in the thread.
-            for observed in await asyncio.to_thread(list, self._witness.show(self._height)):
+            if observed := await asyncio.to_thread(self._witness.show_own_node, self._height):
                 self._dispatcher.announce(pack(observed))
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._chain_state_wanted.wait(), OBSERVE_SECONDS)

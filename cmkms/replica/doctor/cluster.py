@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
+from typing import Final
 
 from cmkms.core.errors import UnavailableError
 from cmkms.core.votes.hrs import MAX_HEIGHT
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import chain_of, signs_for
 from cmkms.monitoring.can_sign import NO_VALIDATOR
 from cmkms.monitoring.headline import headline, table
 from cmkms.monitoring.status import NodeStatus, PeerStatus
@@ -17,6 +19,9 @@ from cmkms.replica.doctor import Finding
 from cmkms.replica.guard_opening import inspect_guard, recovery_hint
 from cmkms.replica.guard_recovery import may_have_answered
 from cmkms.replica.rotated_keys import retired_addresses
+
+_SURVEY_SECONDS: Final = 3.0
+"""How long a slow address is sampled for further backends."""
 
 
 def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
@@ -63,7 +68,7 @@ def diagnose_validators(rpc: str, chains: list[LoadedChain]) -> Iterator[Finding
     try:
         status = node.ask("/status")
         network = str(status["node_info"]["network"])
-        keys = [chain for chain in chains if chain_of(chain.config.id) == network]
+        keys = [chain for chain in chains if signs_for(chain.config.id, network)]
         if not keys:
             ours = ", ".join(chain.config.id for chain in chains) or "no chain, because no key is ready"
             yield Finding("bad", "validator", f"{node.name} is a node of {network}; this replica signs for {ours}")
@@ -76,21 +81,39 @@ def diagnose_validators(rpc: str, chains: list[LoadedChain]) -> Iterator[Finding
         yield Finding("bad", "validator", why)
 
 
-def diagnose_witnesses(chain: LoadedChain) -> Finding:
-    """Ask each sentry what a guard in doubt will ask it: which votes of this key it shows."""
+def diagnose_witnesses(chain: LoadedChain) -> Iterator[Finding]:
+    """Query each address in `rpc` as a guard will when it verifies its watermark, and warn about load balancers."""
     sentries, problems, name = [], [], chain_of(chain.config.id)
-    former = retired_addresses(chain.files.home, name)
-    for url in chain.config.rpc:
-        node = NodeRpc(url)
-        match [*Witness(node, name, chain.key.address, former).show(MAX_HEIGHT)]:
+    addresses = {chain.key.address, *retired_addresses(chain.files.home, name)}
+    for node in map(NodeRpc, chain.config.rpc):
+        witness = Witness(node, chain.config.id, chain.key.address, addresses)
+        deadline = time.monotonic() + _SURVEY_SECONDS
+        for _ in witness.survey():
+            if time.monotonic() > deadline:
+                break
+        match [*witness.show(MAX_HEIGHT)]:
             case []:
                 problems.append(f"{node.name} does not answer")
-            case [observed] if observed.chain_id != name:
+            case [observed, *_] if not signs_for(chain.config.id, observed.chain_id):
                 problems.append(f"{node.name} is a node of {observed.chain_id}")
-            case [observed] if not observed.is_own:
+            case [*_, observed] if observed.is_own:
+                pass
+            case [_]:
                 problems.append(f"{node.name} does not show votes (/dump_consensus_state)")
-            case [_, _]:
+            case _:
                 sentries.append(node.name)
+        if (count := len(witness.backends.ids)) > 1:
+            own = ", including the validator's own" if witness.backends.has_own_node else ""
+            yield Finding(
+                "doubt",
+                "rpc",
+                f"{node.name} is a load balancer: it answers as {count} different nodes{own}. It can hide a sentry, "
+                f"and with it what the key of {name} has signed. List each node directly in rpc in config.toml",
+            )
+    yield _summarize_sentries(name, sentries, problems)
+
+
+def _summarize_sentries(name: str, sentries: list[str], problems: list[str]) -> Finding:
     if problems:
         text = f"{'; '.join(problems)}: after a restart votes of {name} may wait for it"
         return Finding("doubt", "rpc", f"{text}. Repair it, or remove it from rpc in config.toml")

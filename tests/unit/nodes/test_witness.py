@@ -43,6 +43,7 @@ def rpc(
     network="c-1",
     version="0.38.27",
     power=1,
+    node_id="5e" * 20,
 ):
     """The RPC of a node with a new block every second."""
 
@@ -71,7 +72,8 @@ def rpc(
             case "/status":
                 sync = {"latest_block_height": str(newest)}
                 me = {"address": OURS if own else OTHERS[0]}
-                return {"node_info": {"network": network, "version": version}, "sync_info": sync, "validator_info": me}
+                info = {"id": node_id, "network": network, "version": version}
+                return {"node_info": info, "sync_info": sync, "validator_info": me}
             case "/validators":
                 ours = [{"address": OURS, "voting_power": str(power)}]
                 return {"validators": [{"address": OTHERS[0], "voting_power": "20"}, *ours], "total": "2"}
@@ -94,6 +96,11 @@ def rpc(
 def node(**how):
     with rpc(**how) as url:
         yield Witness(NodeRpc(url), "c-1", OURS)
+
+
+def doctor(url, home):
+    config, key = SimpleNamespace(id="c-1", rpc=(url,)), SimpleNamespace(address=OURS)
+    return [*diagnose_witnesses(SimpleNamespace(config=config, key=key, files=SimpleNamespace(home=Home(home))))]
 
 
 def settled(witness, height=100):
@@ -136,7 +143,8 @@ def test_a_late_or_isolated_node_shows_nothing(where):
 )
 def test_a_node_that_cannot_show_votes_does_not_deny_them(how, is_own):
     with node(**how) as witness:
-        assert [(reported.is_own, reported.round) for reported in witness.show(100)] == [(is_own, -1)]
+        shown = [*witness.show(100)]
+    assert ({reported.round for reported in shown}, shown[-1].is_own) == ({-1}, is_own)
 
 
 @pytest.mark.parametrize(("power", "needs_key"), [(9, False), (10, True), (0, False)])
@@ -157,9 +165,8 @@ def test_it_returns_whether_the_chain_needs_this_key(power, needs_key):
 )
 def test_doctor_asks_like_a_guard_in_doubt(how, found, tmp_path):
     with rpc(**how) as url:
-        config, key = SimpleNamespace(id="c-1", rpc=(url,)), SimpleNamespace(address=OURS)
-        files = SimpleNamespace(home=Home(tmp_path))
-        assert found in diagnose_witnesses(SimpleNamespace(config=config, key=key, files=files)).text
+        (finding,) = doctor(url, tmp_path)
+    assert found in finding.text
 
 
 def test_the_time_is_that_of_the_previous_commit():

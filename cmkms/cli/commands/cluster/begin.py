@@ -44,6 +44,7 @@ from cmkms.core.files import write_durably
 from cmkms.core.guard.initial_watermark import InitialWatermark
 from cmkms.core.json_text import read_json_as
 from cmkms.core.votes.hrs import MAX_ROUND, Step
+from cmkms.core.votes.names import signs_for
 from cmkms.keys.state_file import render_state
 from cmkms.keys.types import address_of
 from cmkms.monitoring.status import group_by_text, name_some, summarise_troubles
@@ -266,7 +267,7 @@ def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool:
     usual = [f"http://{f'[{host}]' if ':' in host else host}:{_NODE_RPC_PORT}" for host in hosts]
     for node in map(NodeRpc, chain.rpc or usual):
         with suppress(UnavailableError, KeyError, TypeError, ValueError):
-            if node.ask("/status", _NODE_RPC_SECONDS)["node_info"]["network"] == history.chain:
+            if signs_for(history.chain, node.ask("/status", _NODE_RPC_SECONDS)["node_info"]["network"]):
                 powers = node.powers(_NODE_RPC_SECONDS)
                 return 3 * powers.get(address_of(bytes.fromhex(history.pub_key)), 0) >= sum(powers.values())
     return False
@@ -277,8 +278,8 @@ def _sentries_are_there(chain: ChainConfig, history: KeyHistory) -> bool:
     address = address_of(bytes.fromhex(history.pub_key))
     height = max(history.asked, history.newest + 1)
     answers = [[*Witness(NodeRpc(url), history.chain, address).show(height)] for url in chain.rpc]
-    sentries = [observed for observed in answers if not (observed and observed[0].is_own)]
-    return bool(sentries) and all(len(observed) > 1 and observed[1].newest == height - 1 for observed in sentries)
+    sentries = [observed for observed in answers if not (observed and observed[-1].is_own)]
+    return bool(sentries) and all(len(observed) > 1 and observed[-1].newest == height - 1 for observed in sentries)
 
 
 # -------------------------------------------------------------------------------------------- what the operator decides
@@ -500,16 +501,20 @@ class PendingChains:
         self._replica, self._seconds, self._patience = replica, seconds, patience
         named = None if replica.chain is None else (_ChainSummary(replica.chain),)
         configured = named or read_json_as(str(replica.ask("status")["status"]), _Status).chains
-        self.addresses: Final = {chain.chain_id: chain.address for chain in configured}
+        self.addresses: Final[dict[str, str]] = {}
         self.is_single = len(configured) == 1
         self.histories: dict[str, KeyHistory] = {}
         self.troubles: Final[dict[str, str]] = {}
         for chain in configured:
             try:
-                self.histories[chain.chain_id] = _ask_history(self._replica, chain.chain_id)
+                history = _ask_history(self._replica, chain.chain_id)
             except OperatorError as error:
                 # The replica does not serve it, such as for a mistake in its settings. The status shows why.
                 self._leave_out(chain.chain_id, OperatorError(chain.waiting_for or str(error)))
+                self.addresses[chain.chain_id] = chain.address
+            else:
+                # The replica answers with the name of the key, which may have a suffix that the status omits.
+                self.histories[history.chain], self.addresses[history.chain] = history, chain.address
         self.active = sum(history.begun for history in self.histories.values())
         if not self.is_single:
             self.histories = {chain: history for chain, history in self.histories.items() if not history.begun}

@@ -1,0 +1,89 @@
+"""Find out which nodes answer at an RPC address, which may be a load balancer.
+
+A guard waits for every sentry in `rpc`, but not for the validator's own node, which cannot show votes while it waits
+for a signature. Mistaking a sentry for the validator's node can therefore cause a double-sign, whereas the opposite
+mistake only delays a vote. So an address counts as the validator's node only after many replies in a row say so, and as
+a sentry as soon as any of its backends is one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any, Final, NamedTuple
+
+from cmkms.nodes.rpc import NodeRpc
+
+SAMPLES: Final = 16
+"""Consecutive replies that classify an address as the validator's node. Round robin over up to this many backends
+reaches all of them, and a random choice between two misses one of them once in 65,000 times."""
+_MAX_BACKENDS: Final = 64
+"""Bounds the memory that an endpoint can take by inventing node ids."""
+_MAX_FIELD_CHARS: Final = 40
+"""The length of a node id, and of a validator address."""
+
+
+class _Backend(NamedTuple):
+    validator_address: str
+    version: str
+
+
+class Backends:
+    """The nodes seen so far at one RPC address.
+
+    `addresses` are those of the validator's keys. The collection may grow, as it does during a key rotation.
+    """
+
+    def __init__(self, rpc: NodeRpc, addresses: Collection[str]) -> None:
+        self._rpc = rpc
+        self._addresses = addresses
+        self._by_id: dict[str, _Backend] = {}
+        self._own_replies = 0
+        """Consecutive replies from the validator's own node."""
+
+    def sample(self) -> dict[str, Any]:
+        """Request `/status` over a fresh connection, record who replied, and return the reply. Raises as `ask`."""
+        # An error may come from a sentry that is down, so it restarts an unfinished count.
+        replies, self._own_replies = self._own_replies, self._own_replies if self.is_own_node else 0
+        status: dict[str, Any] = self._rpc.ask("/status")
+        node, validator = status["node_info"], status.get("validator_info", {})
+        node_id, address, version = (
+            str(field or "")[:_MAX_FIELD_CHARS]
+            for field in (node.get("id"), validator.get("address"), node.get("version"))
+        )
+        backend = _Backend(address.upper(), version)
+        if node_id in self._by_id or len(self._by_id) < _MAX_BACKENDS:
+            self._by_id[node_id] = backend
+        self._own_replies = replies + 1 if self._is_own(backend) else 0
+        return status
+
+    def classify(self) -> None:
+        """Sample until a sentry has replied, or until the address counts as the validator's node. Raises as `ask`."""
+        for _ in range(SAMPLES):
+            if self.is_own_node or self.has_sentry:
+                return
+            self.sample()
+
+    @property
+    def ids(self) -> tuple[str, ...]:
+        return tuple(self._by_id)
+
+    @property
+    def versions(self) -> set[str]:
+        return {backend.version for backend in self._by_id.values()}
+
+    @property
+    def has_sentry(self) -> bool:
+        """Whether any backend signs with none of the validator's keys. It still counts while it is down."""
+        return not all(map(self._is_own, self._by_id.values()))
+
+    @property
+    def has_own_node(self) -> bool:
+        return any(map(self._is_own, self._by_id.values()))
+
+    @property
+    def is_own_node(self) -> bool:
+        """Whether the address leads to the validator's own node and, as far as sampling can tell, to no sentry."""
+        return self._own_replies >= SAMPLES and not self.has_sentry
+
+    def _is_own(self, backend: _Backend) -> bool:
+        return backend.validator_address in self._addresses

@@ -1,0 +1,81 @@
+"""An RPC address with several nodes behind it counts as a sentry if any of them is one."""
+
+import threading
+from contextlib import ExitStack, contextmanager
+from itertools import cycle
+
+import pytest
+import urllib3
+
+from cmkms.core.votes.hrs import HRS, Step
+from cmkms.nodes.backends import SAMPLES
+from cmkms.nodes.rpc import NodeRpc
+from cmkms.nodes.witness import Witness
+from tests.unit.nodes.test_witness import OURS, doctor, rpc
+from tests.web import web
+
+VOTED = HRS(100, 0, Step.PRECOMMIT)
+NODES = {
+    "o": {"own": True, "shows": False, "node_id": "0a" * 20},
+    "s": {"votes": [(0, 2)], "node_id": "5e" * 20},
+    "b": {"node_id": "b1" * 20},
+    "h": {"version": "0.37.1", "node_id": "4a" * 20},
+}
+"""The validator's own node, a sentry that saw the vote, a sentry that did not, and one that a vote query would hang."""
+
+
+@contextmanager
+def balancer(order):
+    """Serve round robin over the nodes with these letters. "-" is a node that is down."""
+    turns, lock = cycle(order), threading.Lock()
+    with ExitStack() as stack:
+        urls = {letter: stack.enter_context(rpc(**NODES[letter])) for letter in set(order) - {"-"}}
+
+        def forward(_method, path, _data):
+            with lock:
+                url = urls.get(next(turns))
+            reply = url and urllib3.request("GET", url + path, retries=False)
+            return (reply.status, reply.data) if reply else (502, b"")
+
+        yield stack.enter_context(web(forward))
+
+
+def observe(order, polls, height=100):
+    with balancer(order) as url:
+        witness = Witness(NodeRpc(url), "c-1", OURS)
+        for _ in witness.survey():
+            pass
+        return [observed for _ in range(polls) for observed in witness.show(height)]
+
+
+@pytest.mark.parametrize("order", ["os", "oos", "o" * (SAMPLES - 1) + "s", "o-", "ooo-"])
+def test_address_is_not_taken_for_the_own_node_if_a_sentry_is_or_may_be_behind_it(order):
+    with balancer(order) as url:
+        witness = Witness(NodeRpc(url), "c-1", OURS)
+        shown = [observed for _ in range(SAMPLES) for observed in witness.show(1)]
+    assert shown
+    assert not any(observed.is_own for observed in shown)
+
+
+@pytest.mark.parametrize("order", ["oos", "bs"])
+def test_vote_that_one_backend_shows_is_not_retracted_by_another(order):
+    votes = [observed.voted for observed in observe(order, polls=8)]
+    assert set(votes[votes.index(VOTED) :]) == {VOTED}
+
+
+def test_votes_are_not_requested_if_that_would_hang_any_backend():
+    assert {observed.voted.height for observed in observe("sh", polls=4)} == {0}
+
+
+def test_own_node_becomes_a_sentry_when_one_appears_behind_it():
+    with balancer("o" * 2 * SAMPLES + "s" * 100) as url:
+        witness = Witness(NodeRpc(url), "c-1", OURS)
+        is_own = [[*witness.show(1)][-1].is_own for _ in range(2 * SAMPLES)]
+    assert (is_own[0], is_own[-1]) == (True, False)
+
+
+def test_doctor_warns_about_an_address_with_several_node_ids(tmp_path):
+    with balancer("oos") as url:
+        warning, _ = doctor(url, tmp_path)
+    assert warning.kind == "doubt"
+    assert "answers as 2 different nodes, including the validator's own" in warning.text
