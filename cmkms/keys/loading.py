@@ -33,7 +33,7 @@ from cmkms.core.errors import (
     UnavailableError,
 )
 from cmkms.core.files import create_durably, make_private_dir, remove_durably, write_durably
-from cmkms.core.json_text import read_json
+from cmkms.core.json_text import read_json_as
 from cmkms.keys.amino_json import MAX_KEY_FILE_BYTES
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.file import encode_key, parse_key
@@ -125,17 +125,22 @@ class KeyStores:
 
     def _with_cached_pub_key(self, reference: KeyReference, owner: Owner) -> KeyReference:
         """Add the public key to a reference, if it was read from there before."""
-        with suppress(OSError, ValueError, TypeError, AttributeError):
-            cached = parse_key_reference(read_json(self._public_keys_file.read_bytes())[owner.chain], self._home)
+        with suppress(ValueError):
+            cached = parse_key_reference(self._read_cache().get(owner.chain, ""), self._home)
             if not reference.pub_key and replace(cached, pub_key="") == reference:
                 return cached
         return reference
 
+    def _read_cache(self) -> dict[str, str]:
+        """Return the cached key references by chain. A missing or damaged cache counts as empty."""
+        try:
+            return read_json_as(self._public_keys_file.read_bytes(), dict[str, str])
+        except (OSError, ValueError):
+            return {}
+
     def _cache_pub_key(self, reference: KeyReference, owner: Owner) -> None:
         """Store the public key, for a start without the store."""
-        cached: dict[str, str] = {}
-        with suppress(OSError, ValueError):
-            cached = dict(read_json(self._public_keys_file.read_bytes()))
+        cached = self._read_cache()
         if cached.get(owner.chain) != (written := reference.written(self._home)):
             try:
                 make_private_dir(self._public_keys_file.parent)
@@ -322,25 +327,3 @@ class _PlainFile(TextStore):
 
     def create(self, name: str, key: WholeKey) -> None:
         create_durably(Path(name), encode_key(key, indent=2))
-
-
-def copies_of(pub_key: bytes, home: Home) -> list[Path]:
-    """Return the files of a home with this key, encrypted or not.
-
-    The identity file is never one of them, even if it has the same key, because the guard needs it.
-    """
-    if is_missing(home.priv_dir):
-        return []
-    files = [path for path in sorted(home.priv_dir.rglob("*")) if path.is_file() and path != home.identity_file]
-    return [path for path in files if _contains_key(path, pub_key)]
-
-
-def _contains_key(path: Path, pub_key: bytes) -> bool:
-    from cmkms.keys.sealed import MAX_SEALED_BYTES, sealed_for  # noqa: PLC0415 - no running replica looks for copies
-
-    with suppress(CmkmsError):
-        content = read_secret(path, MAX_SEALED_BYTES)
-        with suppress(CmkmsError):
-            return parse_key(content, path).pub_key == pub_key
-        return sealed_for(content, path).get("cluster") == pub_key.hex()
-    return False

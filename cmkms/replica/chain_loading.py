@@ -6,12 +6,10 @@ The running replica and all commands use it, so that none accepts what another o
 from __future__ import annotations
 
 import hashlib
-import time
-from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
@@ -19,7 +17,7 @@ from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.load import default_state_file
 from cmkms.config.model import ChainConfig, NodeConfig, Scheme, ValidatorAddress
-from cmkms.core.errors import OperatorError, RefusedError, SecretFileError, UnavailableError
+from cmkms.core.errors import OperatorError, SecretFileError, UnavailableError
 from cmkms.core.files import make_private_dir
 from cmkms.core.limits import is_service, why_hidden
 from cmkms.keys.consensus import ConsensusKey, KeyInShares, trouble_of
@@ -35,11 +33,8 @@ from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
 if TYPE_CHECKING:
     from cmkms.keys.sealed import OwnSealer
 
-_AGAIN_SECONDS: Final = 2.0
-"""Between two attempts to open shares. Each attempt may also wait for the store."""
 _SEALERS: Final[dict[tuple[Path, str, str, str], OwnSealer]] = {}
 """Passphrases that opened shares in this process. Their store may be offline when the shares are opened again."""
-_T = TypeVar("_T")
 
 
 class KeyToComeError(UnavailableError):
@@ -60,46 +55,37 @@ class LoadedChain(Struct, frozen=True):
     former_nodes: tuple[ValidatorAddress, ...] = ()
 
 
-def open_shares(config: NodeConfig, keys: Mapping[str, ConsensusKey], log: KeyLog) -> dict[str, ShareStore]:
-    """Open the key shares of this home, by chain. `keys`: the whole keys, which could be split.
+def open_shares(config: NodeConfig, chain_id: str) -> ShareStore | None:
+    """Open a chain's key shares; None if its key is not in shares. Raises OperatorError, UnavailableError."""
+    marker = read_key_marker(config.home, chain_id)
+    if marker is None:
+        return None
+    open_store = partial(ShareStore, config.home, chain_id, marker)
+    source = config.shares_sealed_by or str(config.key_stores.get("encrypted-file"))
+    place = (config.home.path, config.id, chain_id, source)
+    if place in _SEALERS:
+        with suppress(OperatorError):  # The file was changed since.
+            return open_store(sealer=_SEALERS[place])
+    sealer = _share_sealer(config, chain_id)
+    store = open_store(sealer=sealer)
+    if sealer is not None:
+        sealer.prepare()  # New shares arrive while votes are signed.
+        _SEALERS[place] = sealer
+    return store
 
-    Waits while the store with their passphrase is offline. Raises OperatorError, and RefusedError if the store refuses.
-    """
-    found: dict[str, ShareStore] = {}
-    members = [peer.id for peer in config.peers]
+
+def unsplit_shares(config: NodeConfig, loaded: LoadedChain) -> ShareStore | None:
+    """Return a store from which a whole key can be split into shares; None if this key cannot be."""
+    key, members = loaded.key, [peer.id for peer in config.peers]
+    if not isinstance(key, WholeKey) or KEY_TYPES[key.type_name].why_not_in_shares or len(members) == 1:
+        return None
+    whole = whole_key(key.pub_key, key.scalar(), members, config.id)
+    return ShareStore(config.home, loaded.config.id, KeyMarker(), whole, _share_sealer(config, loaded.config.id))
+
+
+def _share_sealer(config: NodeConfig, chain_id: str) -> OwnSealer | None:
     stores = KeyStores(config.home.path, config.key_stores)
-    for chain in config.chains:
-        marker, key = read_key_marker(config.home, chain.id), keys.get(chain.id)
-        source = config.shares_sealed_by
-        sealer = stores.share_sealer(Owner(config.id, chain.id), source)
-        if marker is not None:
-            open_store = partial(ShareStore, config.home, chain.id, marker)
-            place = (config.home.path, config.id, chain.id, source or str(config.key_stores.get("encrypted-file")))
-            if place in _SEALERS:
-                with suppress(OperatorError):  # The file was changed since.
-                    found[chain.id] = open_store(sealer=_SEALERS[place])
-                    continue
-            found[chain.id] = _retry_while_unavailable(partial(open_store, sealer=sealer), chain.id, log)
-            if sealer is not None:
-                # New shares arrive while votes are signed.
-                _retry_while_unavailable(sealer.prepare, chain.id, log)
-                _SEALERS[place] = sealer
-        elif isinstance(key, WholeKey) and not KEY_TYPES[key.type_name].why_not_in_shares and len(members) > 1:
-            whole = whole_key(key.pub_key, key.scalar(), members, config.id)
-            found[chain.id] = ShareStore(config.home, chain.id, KeyMarker(), whole, sealer)
-    return found
-
-
-def _retry_while_unavailable(read: Callable[[], _T], chain_id: str, log: KeyLog) -> _T:
-    """Repeat an attempt while its store is offline. A supervisor would restart the process ever more rarely."""
-    while True:
-        try:
-            return read()
-        except UnavailableError as error:
-            if isinstance(error, RefusedError):
-                raise
-            log.warning("the consensus key cannot be read yet", chain=chain_id, reason=str(error))
-            time.sleep(_AGAIN_SECONDS)
+    return stores.share_sealer(Owner(config.id, chain_id), config.shares_sealed_by)
 
 
 def load_chain(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import replace
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 from cmkms.config.home import Home
 from cmkms.config.model import NodeConfig
 from cmkms.config.rotation import RotatedKey, read_rotated_keys, write_rotated_key
+from cmkms.core.errors import ConfigError
 from cmkms.core.files import make_private_dir
 from cmkms.core.votes.names import chain_of, number_of
 from cmkms.keys.loading import KeyStores, Owner
@@ -72,18 +74,23 @@ def new_key_note(new: ReplicaChain) -> str:
     )
 
 
-def retired_key_note(home: Home, chain_id: str) -> str:
-    """Return what there is to do about the last retired key of a chain; empty for nothing."""
-    keys = read_rotated_keys(home)
+def retired_key_note(home: Home, chain_id: str, served: Iterable[ReplicaChain]) -> str:
+    """Return what to do about a chain's last retired key; empty for nothing. `served`: all keys in use."""
+    try:
+        keys = read_rotated_keys(home)
+    except ConfigError as error:
+        return str(error)
     retired = [name for name in keys if chain_of(name) == chain_id and keys[name].pub_key and not keys[name].is_deleted]
     if not retired:
         return ""
     key = keys[max(retired, key=number_of)]
-    address = address_of(bytes.fromhex(key.pub_key))
-    return (
-        f"a new key signs since height {key.last_height + 1}. Delete the old one, {address}, with `cmkms key "
-        f"delete-retired`: {danger_of(key)}"
-    )
+    since, address = f"a new key signs since height {key.last_height + 1}", address_of(bytes.fromhex(key.pub_key))
+    if users := sorted({chain_of(chain.chain_id) for chain in served if chain.key.address == address}):
+        return (
+            f"{since}. Keep the old one, {address}: it still signs for {', '.join(users)}, so `cmkms key "
+            f"delete-retired` will not delete it"
+        )
+    return f"{since}. Delete the old one, {address}, with `cmkms key delete-retired`: {danger_of(key)}"
 
 
 def retired_addresses(home: Home, chain_id: str) -> set[str]:

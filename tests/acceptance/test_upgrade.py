@@ -57,14 +57,14 @@ async def signs(node, height):
     assert (await node.sign_vote(vote)).reply.vote.signature
 
 
-def make_homes(program, folder, node, count):
+def make_homes(program, folder, node, count, chain=CHAIN):
     """Make the homes of so many replicas, with a new key, as that version does."""
 
     def run(*words):
         subprocess.run([*program, *words], check=True, capture_output=True)
 
     homes = [folder / f"node-{number}" for number in range(count)]
-    settings = ("--chain-id", CHAIN, "--validator-addr", node, "--http-addr", f"127.0.0.1:{free_port()}")
+    settings = ("--chain-id", chain, "--validator-addr", node, "--http-addr", f"127.0.0.1:{free_port()}")
     if count == 1:
         run("init", "--alone", "--home", str(homes[0]), *settings)
         run("key", "generate", "--home", str(homes[0]))
@@ -99,6 +99,37 @@ async def test_what_the_released_version_signed_with_goes_on(released, node, ora
             ):
                 await asyncio.to_thread(run_cmkms, *new)
     assert "is active already" in await asyncio.to_thread(run_cmkms, "cluster", "begin", "--home", str(homes[0]))
+    assert oracle.violations == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [1, 3])
+async def test_chain_whose_id_ends_like_the_name_of_a_rotated_key_keeps_signing(
+    start, tmp_path_factory, tmp_path, count
+):
+    chain, program = "net#2", command_of("b6824f0b", tmp_path_factory.mktemp("earlier"))
+    async with SimulatedNode("tcp://127.0.0.1:0", chain, witness=(oracle := Oracle([chain]))) as node:
+        homes = await asyncio.to_thread(make_homes, program, tmp_path, node.address, count, chain)
+        running = {home: start(program, home, "--never-signed", chain) for home in homes}
+        await node.endpoint.wait_served(within(10.0))
+        node.knows(await node.boot())
+        await signs(node, 10)
+        for height, home in enumerate(homes, 11):
+            running[home].terminate()
+            await asyncio.to_thread(running[home].wait, STOP_SECONDS)
+            start(NOW, home)
+            await asyncio.to_thread(
+                run_cmkms, "cluster", "wait", "--all", "--timeout", READY_SECONDS, "--home", str(home)
+            )
+            await signs(node, height)
+        at_home = ("--home", str(homes[0]))
+        assert "CAN SIGN" in await asyncio.to_thread(run_cmkms, "status", chain, *at_home)
+        assert "is active already" in await asyncio.to_thread(run_cmkms, "cluster", "begin", *at_home)
+        with pytest.raises(SignerProcessError, match="cannot rotate the key of net#2"):
+            await asyncio.to_thread(run_cmkms, "key", "rotate", *at_home)
+        second = ("net", "--validator-addr", "tcp://127.0.0.1:1", "--generate-key")
+        with pytest.raises(SignerProcessError, match="read as two keys"):
+            await asyncio.to_thread(run_cmkms, "chain", "add", *second, *at_home)
     assert oracle.violations == []
 
 

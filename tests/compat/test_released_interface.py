@@ -23,7 +23,6 @@ REWORDED_EVENTS = {
     "guard armed": "the guard is ready",
     "no commands are taken": "commands do not work here",
     "no status, no metrics": "no status page and no metrics",
-    "others sign without this replica, which serves no node": "the others sign without this replica",
     "shares are dealt": "shares are renewed",
     "the file is not taken": "the changed file is not taken",
     "the key servers are others than in the file, which is to be": "the key servers are others than in the file",
@@ -99,6 +98,7 @@ def test_log_events_keep_their_fields(current):
 
 def test_log_events_with_computed_text_keep_their_fields(current):
     calls = [set(fields.split()) for fields in current[COMPUTED_EVENTS]]
+    calls += [fields for subject, fields in current.items() if subject.startswith("log GUARD DISABLED")]  # Now literal.
     assert [fields for fields in RELEASED[COMPUTED_EVENTS] if not any(set(fields.split()) <= c for c in calls)] == []
 
 

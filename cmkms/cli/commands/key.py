@@ -29,17 +29,18 @@ from cmkms.config.rotation import read_rotated_keys, write_rotated_key
 from cmkms.config.value_sources import Flags, read_config_text
 from cmkms.config.writing import with_values, write_setting
 from cmkms.core.errors import OperatorError, UnavailableError, needs_operator
-from cmkms.core.files import make_private_dir, remove_durably
+from cmkms.core.files import make_private_dir
 from cmkms.core.votes.names import chain_of, next_name
 from cmkms.keys.bech32 import bech32
 from cmkms.keys.consensus import ConsensusKey, KeyInShares
 from cmkms.keys.derived_identities import identity_for_nodes
 from cmkms.keys.file import generate_key, genesis_pub_key, sdk_pub_key
-from cmkms.keys.loading import KeyStores, Owner, copies_of
+from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.types import ED25519, KEY_TYPES, WholeKey
 from cmkms.privval.noise import peer_id
 from cmkms.replica.chain_loading import load_chain
 from cmkms.replica.guard_opening import inspect_guard
+from cmkms.replica.key_deletion import delete_key, is_key_file_in_use, spare_copies
 from cmkms.signing.shares.store import read_key_marker
 
 app = typer.Typer()
@@ -122,10 +123,6 @@ def check(home: HomeDir = None) -> None:
     """Check that every key can be read. It also finds copies that nothing uses any more."""
     harden_process()
     config = load_config(Flags(home=home), os.environ)
-    stores = KeyStores(config.home.path, config.key_stores)
-    whole = [chain for chain in config.chains if is_missing(config.home.shares_marker(chain.id))]
-    references = [(chain.key, stores.fallback(chain.key, Owner(config.id, chain.id))) for chain in whole]
-    used = [reference.path for pair in references for reference in pair if reference is not None]
     faults: list[str] = []
     temporary = 0
     for chain in config.chains:
@@ -139,9 +136,9 @@ def check(home: HomeDir = None) -> None:
         if record is not None and record.key_hash != loaded.files.key_hash:
             faults.append(f"{chain.id}: {chain.key.place} holds another key than the guard of this replica expects")
             continue
-        place = chain.key.place if chain in whole else "shares"
+        place = "shares" if isinstance(loaded.key, KeyInShares) else chain.key.place
         typer.echo(f"{chain.id}: the key of validator {loaded.key.address}, in {place}")
-        unused = [path for path in copies_of(loaded.key.pub_key, config.home) if path not in used]
+        unused = spare_copies(config, loaded.key.pub_key)
         faults += [
             f"{path}: a copy of the key of {chain.id}, which nothing uses: rm {quote(str(path))}" for path in unused
         ]
@@ -189,18 +186,14 @@ def _move(config: NodeConfig, chain: ChainConfig, stores: KeyStores, owner: Owne
         write_rotated_key(config.home, chain.id, replace(rotated, key=target.written(folder)))
     else:
         write_setting(file, edited, read_config_text(file), again)
-    # Several chains may have the same key.
-    used = {target.path, (stores.fallback(target, owner) or target).path}
-    used |= {other.key.path for other in config.chains if other is not chain}
-    unused = [path for path in copies_of(key.pub_key, config.home) if path not in used]
-    for path in unused:
-        remove_durably(path)
+    config = load_unfinished(Flags(home=str(folder)), os.environ)
+    unused = delete_key(config, key.pub_key, only_spare_copies=True)
     # The reader may close the pipe after the first line, so everything is done before.
     typer.echo(f"{target.place} holds the key of validator {key.address}. It was read back and is correct.")
     typer.echo(f"{file} names it. A running replica continues with the key in its memory.")
     for path in unused:
         typer.echo(f"{path}: removed. Its blocks stay on the disk until they are overwritten.")
-    is_elsewhere = source.place != target.place if source.path is None else source.path not in used
+    is_elsewhere = source.place != target.place if source.path is None else not is_key_file_in_use(config, source.path)
     if is_elsewhere and not (source.path and is_missing(source.path)):
         typer.echo(f"{source.place} still holds the key. Remove it when nothing else uses it.")
 

@@ -3,23 +3,29 @@
 from __future__ import annotations
 
 import json
+import os
+from collections.abc import Sequence
 from functools import partial
+from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 from msgspec.structs import replace
 
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, Yes, flag
-from cmkms.cli.replica_client import ReplicaClient, home_at, wait_for
+from cmkms.cli.replica_client import ReplicaClient, ask_status, wait_for
 from cmkms.cli.terminal import confirm, print_json, printable
-from cmkms.config.rotation import read_rotated_keys, write_rotated_key
+from cmkms.common.hardening import harden_process
+from cmkms.config.load import load_config
+from cmkms.config.rotation import RotatedKey, read_rotated_keys, write_rotated_key
+from cmkms.config.value_sources import Flags
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import chain_of
 from cmkms.keys.file import sdk_pub_key
-from cmkms.keys.loading import copies_of
 from cmkms.keys.types import address_of
+from cmkms.replica.control.client import NotRunningError
+from cmkms.replica.key_deletion import KeyInUseError, delete_key
 from cmkms.replica.rotated_keys import danger_of
-from cmkms.signing.shares.store import overwrite
 
 _BEFORE: Final = """\
 Before you send the transaction:
@@ -54,23 +60,46 @@ def rotate(
 
 
 def delete_retired(home: HomeDir = None, yes: Yes = False) -> None:
-    """Delete the old keys of this machine that a new key has replaced. Run it on every machine.
+    """Delete the keys that a rotation has retired from this machine. Run it on every machine.
 
-    Neither the chain nor the replicas use them any more. Their guards stay, so that no copy of such a key signs here.
+    A key that another chain still signs with is kept. The guards of deleted keys stay, so no copy can sign here.
     """
-    at = home_at(home)
-    retired = {name: key for name, key in read_rotated_keys(at).items() if key.pub_key and not key.is_deleted}
+    harden_process()
+    config = load_config(Flags(home=home), os.environ)
+    retired = {name: key for name, key in read_rotated_keys(config.home).items() if key.pub_key and not key.is_deleted}
     if not retired:
         raise OperatorError("no key of this machine is retired. `cmkms status` shows how far a rotation is")
+    kept: list[str] = []
     for name, key in retired.items():
         pub_key = bytes.fromhex(key.pub_key)
-        files = [*copies_of(pub_key, at), *at.chain_dir(name).glob("share*-*")]
-        typer.echo(f"{name}: validator {address_of(pub_key)}, signed last at height {key.last_height}")
-        typer.echo(f"Delete all other copies, too: backups, and that of an old signer. {danger_of(key).capitalize()}.")
-        confirm(f"Delete {', '.join(map(str, files)) or 'it from the list'}?", yes=yes)
+        ask = partial(_confirm_deletion, name, key, yes=yes)
+        try:
+            files = delete_key(config, pub_key, served=_chains_served_with(home, address_of(pub_key)), confirm=ask)
+        except KeyInUseError as error:
+            kept.append(str(error))
+            continue
+        write_rotated_key(config.home, name, replace(key, is_deleted=True))
         for file in files:
-            overwrite(file)
             typer.echo(f"{file}: deleted")
         if not files:
             typer.echo("No file here has this key. If it is in a key store, delete it there.")
-        write_rotated_key(at, name, replace(key, is_deleted=True))
+    if kept:
+        raise OperatorError("\n".join(dict.fromkeys(kept)))
+
+
+def _chains_served_with(home: str | None, address: str) -> list[str]:
+    """Return the chains for which the running replica, if any, signs with this key."""
+    try:
+        return [chain.chain_id for chain in ask_status(home).chains if chain.address == address]
+    except NotRunningError:
+        return []
+
+
+def _confirm_deletion(name: str, key: RotatedKey, files: Sequence[Path], *, yes: bool) -> None:
+    address = address_of(bytes.fromhex(key.pub_key))
+    typer.echo(printable(f"{name}: validator {address}, signed last at height {key.last_height}"))
+    typer.echo(
+        f"No chain on this machine signs with it. Unless it is used elsewhere, also delete its backups and any old "
+        f"signer's copy: {danger_of(key)}."
+    )
+    confirm(f"Delete {', '.join(map(str, files)) or 'it from the list'}?", yes=yes)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from traceback import walk_tb
 from typing import Final, Protocol, TypeVar, cast
 
 from cmkms.cluster.peers.frames import FrameReader, with_length
@@ -33,8 +32,8 @@ from cmkms.cluster.peers.messages import (
 from cmkms.cluster.peers.tls import proven_key
 from cmkms.common.binary import PeerProtocolError
 from cmkms.core.errors import PeerError
-from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.status import GuardPhase
+from cmkms.monitoring.unhandled import raised_in_guard
 
 HELLO_SECONDS: Final = 3.0
 """From the end of the TLS handshake to the complete hello, which takes milliseconds."""
@@ -220,7 +219,7 @@ class Session(asyncio.Protocol):
                 raise
             self._owner.journal.connection(self.member, LinkState.MISUNDERSTOOD, str(error))
         except Exception as error:
-            if _is_in_guard(error):
+            if raised_in_guard(error):
                 raise
             self._owner.journal.bug(self.member or self.address, error)
             if not was_up:
@@ -349,8 +348,3 @@ class Session(asyncio.Protocol):
         except Exception as error:  # noqa: BLE001 - the event loop would swallow it
             self.end("an error in cmkms itself")
             self._owner.fatal(error)
-
-
-def _is_in_guard(error: Exception) -> bool:
-    """Return whether an error was raised inside a guard, which may have stopped half-way."""
-    return any(isinstance(frame.f_locals.get("self"), Guard) for frame, _ in walk_tb(error.__traceback__))

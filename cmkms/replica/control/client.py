@@ -21,6 +21,10 @@ _OTHER_RELEASE: Final = "the running replica is of another release, and"
 _REMEDY: Final = "Use the cmkms that started it, or restart it with this one"
 
 
+class NotRunningError(UnavailableError):
+    """No replica listens on the control socket, as opposed to one that does not respond."""
+
+
 class _Answer(Fields):
     """The answer of a replica. One of another release may lack fields that a command needs."""
 
@@ -41,7 +45,7 @@ def control(path: Path, request: Fields) -> Fields:
             while len(answer) <= MAX_ANSWER_BYTES and (more := sock.recv(_CHUNK)):
                 answer += more
     except (FileNotFoundError, ConnectionRefusedError):
-        raise UnavailableError(
+        raise NotRunningError(
             f"no replica is running in this home directory, or its release is too old ({path} does not answer). Run "
             f"`{start_command(path.parent.parent)}`, or give the right --home"
         ) from None

@@ -29,11 +29,13 @@ _UCRED: Final = struct.Struct("iII")
 class ControlServer:
     """Listens from `start` to `stop`."""
 
-    def __init__(self, path: Path, answer: Callable[[Fields], Fields], fatal: Callable[[BaseException], None]) -> None:
-        """`answer` returns immediately. An error in it is a bug, and is passed to `fatal`."""
+    def __init__(
+        self, path: Path, answer: Callable[[Fields], Fields], failed: Callable[[Fields, Exception], str]
+    ) -> None:
+        """`answer` must not block. If it raises, `failed` reports the error and returns the text for the client."""
         self._path = path
         self._answer = answer
-        self._fatal = fatal
+        self._failed = failed
         self._server: asyncio.Server | None = None
         self._open = 0
 
@@ -66,17 +68,21 @@ class ControlServer:
                     await self._exchange(reader, writer)
         except (OSError, TimeoutError, ValueError):
             return
-        except Exception as error:  # noqa: BLE001 - the loop would only log it
-            self._fatal(error)
         finally:
             self._open -= 1
             writer.close()
 
     async def _exchange(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        request = parse_line(await reader.readline())
-        wrong: Fields = {"ok": False, "why": "expected one JSON object on one line"}
-        writer.write(encode_line(wrong if request is None else self._answer(request)))
+        writer.write(self._respond(parse_line(await reader.readline())))
         await writer.drain()
+
+    def _respond(self, request: Fields | None) -> bytes:
+        if request is None:
+            return encode_line({"ok": False, "why": "expected one JSON object on one line"})
+        try:
+            return encode_line(self._answer(request))
+        except Exception as error:  # noqa: BLE001 - a command must not end the process
+            return encode_line({"ok": False, "why": self._failed(request, error)})
 
 
 def _is_owner(sock: socket.socket) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from typing import Final
 
 from msgspec.structs import replace
@@ -11,11 +10,12 @@ from msgspec.structs import replace
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.logs import Log
-from cmkms.monitoring.unhandled import begin_job, end_jobs
+from cmkms.monitoring.unhandled import end_jobs
 from cmkms.nodes.connection import ConnectionObserver
 from cmkms.nodes.reconnect import Link
 from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext
 from cmkms.replica.chain_loading import noise_identity
+from cmkms.replica.daemon.faults import Faults
 from cmkms.replica.daemon.served_chain import ServedChain
 
 REACHED_SECONDS: Final = 5
@@ -25,13 +25,11 @@ REACHED_SECONDS: Final = 5
 class ChainNodes:
     """Keeps the connections, and observes them (`ConnectionObserver`)."""
 
-    def __init__(
-        self, identity: Identity, journal: ConnectionObserver, log: Log, fatal: Callable[[BaseException], None]
-    ) -> None:
+    def __init__(self, identity: Identity, journal: ConnectionObserver, log: Log, faults: Faults) -> None:
         self._identity = identity
         self._journal = journal
         self._log = log
-        self._fatal = fatal
+        self._faults = faults
         self._keys = ChainKeys()
         self.served: tuple[ServedChain, ...] = ()
         self._former: list[asyncio.Task[None]] = []
@@ -55,8 +53,11 @@ class ChainNodes:
             left_out = self._is_left_out
             jobs = [] if left_out else self._connect()
             if left_out:
-                name = self.served[0].name
-                self._log.warning("the others sign without this replica, and it serves no node", chain=name)
+                self._log.warning(
+                    "the others sign without this replica, and it serves no node",
+                    chain=self.served[0].name,
+                    formerly="others sign without this replica, which serves no node",
+                )
             try:
                 while self._is_left_out == left_out:
                     await self.roster_changed.wait()
@@ -70,9 +71,10 @@ class ChainNodes:
         config = first.chain.config
         addresses = (*config.validator_addrs, *first.opened.former_nodes)
         noise = noise_identity(replace(config, validator_addrs=addresses), first.chain.files.home, first.chain.key)
-        context = ConnectionContext(first.name, self, self._identity.seed, noise, self._fatal, self._keys)
+        report = self._faults.reporter(first.name)
+        context = ConnectionContext(first.name, self, self._identity.seed, noise, report, self._keys)
         self.links = tuple(Link(address, context) for address in addresses)
-        jobs = [begin_job(link.run(), self._fatal, str(link.status().address)) for link in self.links]
+        jobs = [self._faults.start(first.name, link.run) for link in self.links]
         self._former = jobs[len(config.validator_addrs) :]
         return jobs
 

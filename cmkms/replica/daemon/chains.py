@@ -25,13 +25,14 @@ from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.request_log import Journal
 from cmkms.monitoring.status import ChainStatus, OwnGuardStatus, PeerStatus, PubKey
-from cmkms.monitoring.unhandled import begin_job, end_jobs
+from cmkms.monitoring.unhandled import end_jobs
 from cmkms.replica.chain.chain import ReplicaChain
-from cmkms.replica.chain_loading import KeyToComeError, LoadedChain, load_chain
+from cmkms.replica.chain_loading import KeyToComeError, LoadedChain, load_chain, open_shares
 from cmkms.replica.chain_state import OpenedChain
 from cmkms.replica.daemon.chain_nodes import ChainNodes
-from cmkms.replica.daemon.served_chain import GUARD_DISABLED, NOT_OPENED, ServedChain, open_chain
-from cmkms.replica.guard_opening import recovery_hint
+from cmkms.replica.daemon.faults import ChainErrors, Faults, InternalError
+from cmkms.replica.daemon.opening import OpenedChains, log_disabled_guard, open_chain
+from cmkms.replica.daemon.served_chain import ServedChain
 from cmkms.replica.replica import Replica
 from cmkms.replica.rotated_keys import new_key_note, retired_addresses, retired_key_note
 
@@ -63,9 +64,8 @@ class ServedChains:
         journal: Journal,
         metrics: Metrics,
         recent: RecentRequests,
-        fatal: Callable[[BaseException], None],
+        faults: Faults,
     ) -> None:
-        """`fatal` ends the process after a bug."""
         self._config = config
         self._identity = identity
         self._replica = replica
@@ -73,7 +73,7 @@ class ServedChains:
         self._metrics = metrics
         self._recent = recent
         self._log: Log = ChainsLog()
-        self._fatal = fatal
+        self._faults = faults
         self.served: Final[dict[str, ServedChain]] = {}
         self.refused: Final[dict[str, ChainStatus]] = {}
         """As they are shown for as long as they are refused."""
@@ -87,47 +87,53 @@ class ServedChains:
         """The keys that came into being while this process runs, and whether it has made them."""
         self._addresses: dict[str, set[str]] = {}
         """The addresses of all keys that the validator has had on each chain."""
-        self.make_in_shares: Callable[[NodeConfig], Awaitable[None]] = _make_nothing
-        """Called with the configuration of a new key that the replicas make in shares."""
+        self.make_in_shares: Callable[[NodeConfig, str], Awaitable[None]] = _make_nothing
+        """Called with the configuration and name of a new key that the replicas make in shares."""
         self.nodes: Final[dict[str, ChainNodes]] = {}
         """The nodes of each chain, by its id."""
 
     # ---------------------------------------------------------------------------------------------- from start to end
 
-    def begin(self, opened: list[OpenedChain], errors: Mapping[str, CmkmsError]) -> None:
-        """Take what was opened at the start of the process. Nodes are dialled by `connect`."""
-        self._show(errors)
-        for chain in opened:
-            self._take(self._replica.chains[chain.files.chain_id])
+    async def start(self, opened: OpenedChains) -> None:
+        """Serve the chains that were opened at the start of the process."""
+        for chain in opened.chains:
+            with opened.errors.catching(chain.config.id):
+                await (self._end(chain) if chain.config.id in opened.errors else self._serve(chain))
+        self._show(opened.errors)
 
-    def _take(self, chain: ReplicaChain) -> None:
+    async def _serve(self, opened: OpenedChain) -> None:
+        """Sign for a chain and connect to its nodes. If this raises, the chain is closed again."""
+        try:
+            if isinstance(opened.key, AsyncKey):
+                opened.key.begin()
+            chain = self._replica.chains.get(opened.config.id) or self._replica.add_chain(opened)
+            served = self._take(chain)
+            self._watch_guard(chain.guard, chain)
+            if rpcs := chain.config.rpc:
+                served.ask(rpcs, self._addresses[served.name])
+            self._serve_nodes(served.name)
+        except Exception:
+            await self._end(opened)
+            raise
+
+    def _take(self, chain: ReplicaChain) -> ServedChain:
         served = self.served[chain.chain_id] = ServedChain(chain, self._journal, self._recent)
         if served.name not in self.nodes:
-            self.nodes[served.name] = ChainNodes(self._identity, self._journal, self._log, self._fatal)
             self._addresses[served.name] = retired_addresses(self._config.home, served.name)
+            self.nodes[served.name] = ChainNodes(self._identity, self._journal, self._log, self._faults)
         self._addresses[served.name].add(chain.key.address)
         keys = {one.chain.chain_id: one for one in (*self.keys_of(served.name), served)}
         self.nodes[served.name].use(tuple(keys[name] for name in sorted(keys, key=number_of)))
+        return served
 
     def keys_of(self, name: str) -> tuple[ServedChain, ...]:
         """Return all keys of one chain, the oldest first."""
         nodes = self.nodes.get(chain_of(name))
         return () if nodes is None else nodes.served
 
-    def connect(self) -> None:
-        """Serve the nodes of all chains from now on."""
-        for served in self.served.values():
-            self._connect(served)
-
-    def _connect(self, served: ServedChain) -> None:
-        self._watch_guard(served.chain.guard, served.chain)
-        if nodes := served.chain.config.rpc:
-            served.ask(nodes, self._addresses[served.name])
-        self._serve_nodes(served.name)
-
     def _serve_nodes(self, name: str) -> None:
         if name not in self._tasks:
-            self._tasks[name] = begin_job(self.nodes[name].keep(), self._fatal)
+            self._tasks[name] = self._faults.start(name, self.nodes[name].keep)
 
     async def disconnect(self) -> None:
         """Serve no node any more."""
@@ -160,8 +166,7 @@ class ServedChains:
 
     def _guard_disabled(self, reason: str, chain: ReplicaChain, *, disk_failed: bool) -> None:
         """Tell it. A disk that failed one guard is trusted with none: the whole replica stops answering then."""
-        hint = recovery_hint(chain.files)
-        self._log.critical(GUARD_DISABLED[chain.files.alone], chain=chain.chain_id, reason=reason, what_to_do=hint)
+        log_disabled_guard(chain.guard, chain.files, reason, self._log)
         for other in self.served.values() if disk_failed else ():
             if other.chain is not chain:
                 other.chain.guard.disable(f"the guard of {chain.chain_id}, on the same disk, failed: {reason}")
@@ -180,7 +185,7 @@ class ServedChains:
 
     def statuses(self) -> tuple[ChainStatus, ...]:
         """Return every configured chain's status, in the order of the configuration; those with a mistake come last."""
-        shown = {served.name: self._status(served) for served in self.in_use}
+        shown = {served.name: self._status_or_error(served) for served in self.in_use}
         shown |= {name: one for name, one in self.refused.items() if chain_of(name) not in shown}
         order = dict.fromkeys([*(chain_of(chain.id) for chain in self._config.chains), *shown])
         return tuple(shown[chain_id] for chain_id in order if chain_id in shown)
@@ -193,10 +198,20 @@ class ServedChains:
 
     def key_name(self, chain_id: object) -> object:
         """Return the name of the key that a command for this chain means; None for the only chain."""
-        names: dict[object, str] = {served.name: served.chain.chain_id for served in self.in_use}
+        names = {served.name: served.chain.chain_id for served in self.in_use}
         if chain_id is None and len(names) == 1:
             (chain_id,) = names
-        return chain_id if chain_id in self.served else names.get(chain_id, chain_id)
+        return chain_id if not isinstance(chain_id, str) or chain_id in self.served else names.get(chain_id, chain_id)
+
+    def _status_or_error(self, served: ServedChain) -> ChainStatus:
+        try:
+            return self._status(served)
+        except Exception as error:  # noqa: BLE001 - the other chains are still shown
+            return self._error_status(served.name, self._faults.report(served.name, error))
+
+    def _error_status(self, chain_id: str, why: str) -> ChainStatus:
+        guard = OwnGuardStatus("refused", str(self._config.home.guard_file(chain_id)))
+        return ChainStatus(chain_id, "", PubKey("", ""), guard, waiting_for=why)
 
     def _status(self, served: ServedChain) -> ChainStatus:
         """Return a chain's status. Other keys of it are no trouble, and show what their rotation waits for."""
@@ -212,7 +227,7 @@ class ServedChains:
             since = keys[keys.index(served) - 1].chain.highest_vote.height + 1
             rotation = f"a new key signs since height {since}. The old one is retired after some blocks"
         else:
-            rotation = retired_key_note(self._config.home, served.name)
+            rotation = retired_key_note(self._config.home, served.name, self._replica.chains.values())
         return replace_fields(served.status(), connections=connections, rotation=rotation)
 
     def as_chains(self, peer: PeerStatus) -> PeerStatus:
@@ -260,16 +275,14 @@ class ServedChains:
         wanted = without_faulty(replace(config, chains=(*lost.values(), *config.chains)), faulty).chains
         self.unused = {chain_id: _LOST.format(chain_id) for chain_id in lost}
         changed = {chain.id: chain for chain in wanted if self._differs(chain, config)}
-        errors: dict[str, CmkmsError] = {one: OperatorError(why) for one, why in faulty.items()}
+        errors = ChainErrors({one: OperatorError(why) for one, why in faulty.items()})
         loaded: list[LoadedChain] = []
         for chain_id, chain in changed.items():
             if not is_new and self._again.get(chain_id, 0.0) > time.monotonic():
                 errors[chain_id] = self._errors[chain_id]
                 continue
-            try:
+            with errors.catching(chain_id):
                 loaded.append(await asyncio.to_thread(self._load, config, chain))
-            except NOT_OPENED as error:
-                errors[chain_id] = error
         ready = {one.config.id: one.config for one in loaded}
         in_force = {chain.id: ready.get(chain.id) or former.get(chain.id, chain) for chain in wanted}
         in_force |= {
@@ -278,18 +291,21 @@ class ServedChains:
         order = [chain_id for chain_id in dict.fromkeys([*former, *in_force]) if chain_id in in_force]
         self._config = replace(config, chains=tuple(in_force[chain_id] for chain_id in order), faulty=faulty)
         differing = {*self._config.chains} ^ {*before.chains}
-        if self._is_shared({chain for chain in differing if chain.id not in removed}, loaded):
+        to_come = [one for one in changed if isinstance(errors.get(one), KeyToComeError)]
+        to_come = [one for one in to_come if one not in self._replica.sharings]
+        if 1 in map(number_of, to_come) or self._is_shared({one for one in differing if one.id not in removed}, loaded):
             return True
-        for chain in wanted:
-            is_to_come = isinstance(errors.get(chain.id), KeyToComeError) and number_of(chain.id) > 1
-            if is_to_come and chain.id not in self._replica.sharings:
-                await self.make_in_shares(replace(config, chains=(chain,)))
+        for chain_id in to_come:
+            pending = errors.pop(chain_id)
+            with errors.catching(chain_id):
+                await self.make_in_shares(config, chain_id)
+            errors.setdefault(chain_id, pending)
         for chain_id in removed & {*self.served}:
-            await self._end(chain_id)
+            await self._end(self.served[chain_id].opened)
+            self._replica.sharings.pop(chain_id, None)
         for one in loaded:
             await asyncio.sleep(0)  # Votes of the other chains go first.
-            if (why := await self._replace(one)) is not None:
-                errors[one.config.id] = why
+            await self._replace(one, errors)
         in_force |= {chain_id: served.chain.config for chain_id, served in self.served.items()}
         self._config = replace(self._config, chains=tuple(in_force[chain_id] for chain_id in order))
         self._show(errors)
@@ -312,7 +328,9 @@ class ServedChains:
         return is_first or any(chain.id in sharings and not sharings[chain.id].is_whole for chain in changed)
 
     def _load(self, config: NodeConfig, chain: ChainConfig) -> LoadedChain:
-        """Load what a chain needs, beside what signs for it. Raises `NOT_OPENED`, also if a new key cannot sign yet."""
+        """Load what a chain needs, beside what signs for it. Also raises if a new key cannot sign yet."""
+        if chain.id not in self._replica.sharings:
+            open_shares(config, chain.id)  # Serving them reopens all chains, so first make sure that they open.
         served = self.served.get(chain.id)
         signs = served is not None and not trouble_of(served.chain.key)
         loaded = load_chain(config, chain, self._log, waits=False, former=None if served is None else served.opened)
@@ -320,37 +338,25 @@ class ServedChains:
             raise UnavailableError(trouble)
         return loaded
 
-    async def _replace(self, loaded: LoadedChain) -> CmkmsError | None:
-        """Open a chain that was loaded, in the place of what signs for it; returns why that had to come back."""
-        chain_id, why, sharing = loaded.config.id, None, self._replica.sharings.get(loaded.config.id)
+    async def _replace(self, loaded: LoadedChain, errors: ChainErrors) -> None:
+        """Serve a loaded chain in place of its current version. On failure, record why and restore that one."""
+        chain_id = loaded.config.id
         served = self.served.get(chain_id)
         if served is not None:
-            await self._end(chain_id, loaded.key)
-            if sharing is not None:
-                self._replica.sharings[chain_id] = sharing
-        is_new = chain_id in self.new_keys
+            await self._end(served.opened, loaded.key)
+        else:
+            self._metrics.begin_at_zero(chain_of(chain_id))
+            self._recent.begin_chain(chain_of(chain_id))
         never_signed = self.new_keys.get(chain_id, False) or (
             served is not None and served.opened.never_signed and not served.chain.is_active
         )
         for one in (loaded, *([served.opened] if served is not None else [])):
-            try:
+            with errors.catching(chain_id):
                 # Not in a thread: if the replica restarted meanwhile, the guard would stay open and locked.
-                opened = open_chain(one, self._log, never_signed=never_signed)
-            except NOT_OPENED as error:
-                why = why or error
-                continue
-            if served is None:
-                self._metrics.begin_at_zero(chain_of(chain_id))
-                self._recent.begin_chain(chain_of(chain_id))
-            opened.guard.doubts.is_unused = is_new
-            if isinstance(opened.key, AsyncKey):
-                opened.key.begin()
-            self._take(self._replica.add_chain(opened))
-            self._connect(self.served[chain_id])
-            break
+                await self._serve(open_chain(one, self._log, never_signed=never_signed))
+                break
         if others := self.keys_of(chain_id):
             self._serve_nodes(others[0].name)
-        return why
 
     def _show(self, errors: Mapping[str, CmkmsError]) -> None:
         """Keep why chains are not served, or not with their new settings, and when each is tried again."""
@@ -366,26 +372,35 @@ class ServedChains:
             if chain_id in self.served:
                 self.unused[chain_id] = _FORMER_WHY.format(why)
             else:
-                guard = OwnGuardStatus("refused", str(self._config.home.guard_file(chain_id)))
-                self.refused[chain_id] = ChainStatus(chain_id, "", PubKey("", ""), guard, waiting_for=why)
+                self.refused[chain_id] = self._error_status(chain_id, why)
             if before.get(chain_id) != why:
                 tell = self._log.info if isinstance(error, KeyToComeError) else self._log.error
-                tell(_FORMER_USED if chain_id in self.served else NOT_SERVED, chain=chain_id, reason=why)
+                cause = error.__cause__ if isinstance(error, InternalError) else None
+                tell(
+                    _FORMER_USED if chain_id in self.served else NOT_SERVED, chain=chain_id, reason=why, exc_info=cause
+                )
 
-    async def _end(self, chain_id: str, next_key: ConsensusKey | None = None) -> None:
-        served = self.served[chain_id]
-        keys = tuple(one for one in self.keys_of(chain_id) if one is not served)
-        if next_key is not None or not keys:  # Else its nodes go on with the other keys.
-            await end_jobs([self._tasks.pop(served.name)])
-        del self.served[chain_id]
-        self.nodes[served.name].use(keys)
-        self._replica.remove_chain(chain_id)
-        served.close(self._log)
-        if isinstance(served.chain.key, AsyncKey) and served.chain.key is not next_key:
-            served.chain.key.end()
+    async def _end(self, opened: OpenedChain, next_key: ConsensusKey | None = None) -> None:
+        """Stop serving a key and close its guard, however far `_serve` got. `next_key` is about to replace it."""
+        chain_id = opened.config.id
+        name = chain_of(chain_id)
+        keys = tuple(one for one in self.keys_of(chain_id) if one.chain.chain_id != chain_id)
+        if (next_key is not None or not keys) and name in self._tasks:  # Else its nodes go on with the other keys.
+            await end_jobs([self._tasks.pop(name)])
+        served = self.served.pop(chain_id, None)
+        if name in self.nodes:
+            self.nodes[name].use(keys)
+        if chain_id in self._replica.chains:
+            self._replica.remove_chain(chain_id)
+        if served is not None:
+            served.close(self._log)
+        else:
+            opened.guard.close()
+        if isinstance(opened.key, AsyncKey) and opened.key is not next_key:
+            opened.key.end()
 
 
-async def _make_nothing(_config: NodeConfig) -> None:
+async def _make_nothing(_config: NodeConfig, _name: str) -> None:
     """Do nothing."""
 
 

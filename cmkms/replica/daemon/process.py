@@ -1,6 +1,7 @@
 """The process of one replica: creates its parts, starts them and stops them. Only this module knows all of them.
 
-It decides nothing about signing. A bug in any part ends the process, and a supervisor starts it again.
+It decides nothing about signing. `faults.py` isolates errors in chains, commands and background jobs. A bug in the
+machinery that all chains share, such as elections and timers, ends the process, and a supervisor starts it again.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import gc
 import signal
 import socket
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -48,11 +49,11 @@ from cmkms.monitoring.status import NodeStatus, status_json
 from cmkms.monitoring.unhandled import begin_job, end_jobs, log_unraisable, loop_exception_handler
 from cmkms.replica.chain.chain import ReplicaChain
 from cmkms.replica.chain_loading import LoadedChain, open_shares
-from cmkms.replica.chain_state import OpenedChain
 from cmkms.replica.control.server import ControlServer
 from cmkms.replica.daemon.chains import ServedChains
+from cmkms.replica.daemon.faults import Faults
+from cmkms.replica.daemon.opening import OpenedChains, open_chains
 from cmkms.replica.daemon.replica_runner import ReplicaRunner
-from cmkms.replica.daemon.served_chain import open_chains
 from cmkms.replica.doctor.home import check_home
 from cmkms.replica.guard_recovery import set_guard_aside
 from cmkms.replica.operator_commands import operate
@@ -80,6 +81,7 @@ RETRY_SECONDS: Final = 5.0
 """How often a failed start of a server is repeated: at boot a network interface may come up late, and a port may be
 in use or a disk full for a while.
 """
+_COMMANDS: Final = "serving commands"
 _NO_PAGE: Final = "no status page and no metrics"
 _NO_COMMANDS: Final = "commands do not work here"
 _NOT_READ: Final = "config.toml has a mistake, and this replica goes on with the former settings"
@@ -108,9 +110,9 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
     handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)}
     try:
         while True:
-            chains, refused = open_chains(config, never_signed, log, former)
+            opened = open_chains(config, never_signed, log, former)
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-                replica = runner.run(_serve(config, chains, refused, log, load))
+                replica = runner.run(_serve(config, opened, log, load))
             # asyncio has removed its own handlers, and the first process of a container needs some.
             for number, handler in handlers.items():
                 signal.signal(number, handler)
@@ -151,15 +153,9 @@ def _with_chains(config: NodeConfig, other: NodeConfig) -> NodeConfig:
     return dataclasses.replace(config, chains=other.chains, faulty=other.faulty, key_stores=other.key_stores)
 
 
-async def _serve(
-    config: NodeConfig,
-    opened: list[OpenedChain],
-    refused: Mapping[str, CmkmsError],
-    log: Log,
-    load: Callable[[], NodeConfig] | None,
-) -> _Replica:
-    replica = _Replica(config, opened, refused, log, load)
-    await replica.serve()
+async def _serve(config: NodeConfig, opened: OpenedChains, log: Log, load: Callable[[], NodeConfig] | None) -> _Replica:
+    replica = _Replica(config, opened, log, load)
+    await replica.serve(opened)
     return replica
 
 
@@ -167,12 +163,7 @@ class _Replica:
     """A running replica, from the call of `serve` to its return."""
 
     def __init__(
-        self,
-        config: NodeConfig,
-        opened: list[OpenedChain],
-        refused: Mapping[str, CmkmsError],
-        log: Log,
-        load: Callable[[], NodeConfig] | None = None,
+        self, config: NodeConfig, opened: OpenedChains, log: Log, load: Callable[[], NodeConfig] | None = None
     ) -> None:
         self._load = load
         self._config = config
@@ -180,6 +171,7 @@ class _Replica:
         """The configuration for the next start within this process: the peer list may have been changed."""
         self._identity = load_identity(config.home.identity_file)
         self._log = log
+        self._faults = Faults(log, self._fatal)
         self._started = time.monotonic()
         self._stop = asyncio.Event()
         self._http_tried = asyncio.Event()
@@ -204,23 +196,21 @@ class _Replica:
         self._journal = Journal(Log(), self._metrics)
         self._recent = RecentRequests(config.id, chains)
         self._history = History(config.home.history_file)
+        self._has_history = False
         self._recent.noticed = self._history.request
-        self._runner = ReplicaRunner(
-            config, self._identity, tuple(opened), self._metrics, self._fatal, self, self._recent
-        )
+        self._runner = ReplicaRunner(config, self._identity, opened, self._metrics, self._fatal, self, self._recent)
         for sharing in self._runner.replica.sharings.values():
             self._watch_sharing(sharing)
         self._runner.replica.on_lost_guard = self._give_up_guard
         self._runner.replica.key_rotation.install = self._install_key
         self._runner.replica.key_rotation.retire = self._retire_key
         self._chains = ServedChains(
-            config, self._identity, self._runner.replica, self._journal, self._metrics, self._recent, self._fatal
+            config, self._identity, self._runner.replica, self._journal, self._metrics, self._recent, self._faults
         )
         self._chains.make_in_shares = self._make_in_shares
-        self._chains.begin(opened, refused)
         self._runner.replica.on_roster = self._chains.roster_changed
 
-    async def serve(self) -> None:
+    async def serve(self, opened: OpenedChains) -> None:
         """Serve until a signal or a bug."""
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(loop_exception_handler(self._log, self._fatal))
@@ -230,16 +220,16 @@ class _Replica:
         if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
             loop.add_signal_handler(signal.SIGHUP, self._stop_permanently)
         await self._runner.start()
-        self._chains.connect()
-        jobs = (
-            self._chains.keep_released(),
-            self._remind(),
-            self._serve_http(),
-            self._serve_control(),
-            self._keep_history(),
-            self._watch_config(),
-        )
-        tasks = [begin_job(job, self._fatal) for job in jobs]
+        await self._chains.start(opened)
+        jobs = {
+            "saving the last signatures": self._chains.keep_released,
+            "logging reminders": self._remind,
+            "serving HTTP": self._serve_http,
+            _COMMANDS: self._serve_control,
+            "recording the history": self._keep_history,
+            "reloading config.toml": self._watch_config,
+        }
+        tasks = [self._faults.start(subject, job) for subject, job in jobs.items()]
         await self._http_tried.wait()
         # These objects live until the end: the garbage collector need not visit them while a vote waits.
         gc.collect()
@@ -279,7 +269,7 @@ class _Replica:
     async def _serve_control(self) -> None:
         """Accept the operator's commands. Signing never waits for it."""
         path = self._config.home.control_socket
-        server = ControlServer(path, self._take_command, self._fatal)
+        server = ControlServer(path, self._take_command, self._command_failed)
 
         def failed(why: str, times: int) -> None:
             reason = self._troubles[_NO_COMMANDS] = f"{path}: {why}"
@@ -365,6 +355,11 @@ class _Replica:
                     answer["node_troubles"] = self._chains.nodes[name].troubles
                 return answer
 
+    def _command_failed(self, request: dict[str, Any], error: Exception) -> str:
+        """Report an error as a problem of the chain that the command named, if any. Returns its description."""
+        chain = chain_of(str(request.get("chain")))
+        return self._faults.report(chain if chain in self._chains.nodes else _COMMANDS, error)
+
     def _list_replicas(self, lines: list[str]) -> dict[str, Any]:
         """Save the peer list that was typed on this machine, and restart with it if it is a new one."""
         try:
@@ -432,8 +427,10 @@ class _Replica:
     async def _keep_history(self) -> None:
         """Write what changes into the history. A disk that hangs delays nothing else."""
         history, reported = self._history, RepeatFilter()
-        await asyncio.to_thread(history.load)
-        history.note("note", f"{self._config.id} was started (cmkms {__version__})")
+        if not self._has_history:
+            self._has_history = True  # After a failure, this job restarts without loading the file again.
+            await asyncio.to_thread(history.load)
+            history.note("note", f"{self._config.id} was started (cmkms {__version__})")
         replica, changes, calm_until = self._runner.replica, 0, 0.0
         while True:
             for other in replica.others:
@@ -479,16 +476,15 @@ class _Replica:
         sharing.keep_list = self._keep_list
         sharing.on_dealt = partial(self._history.note, "note")
 
-    async def _make_in_shares(self, config: NodeConfig) -> None:
-        """Make the next key of the only chain in `config` with the other replicas, while the present key signs."""
-        stores = await asyncio.to_thread(open_shares, config, {}, self._log)
-        for name, store in stores.items():
+    async def _make_in_shares(self, config: NodeConfig, name: str) -> None:
+        """Generate a chain's next key together with the other replicas, while the current key signs."""
+
+        def serve() -> None:
+            self._chains.new_keys[name] = True
+            self._config_wanted.set()
+
+        if (store := await asyncio.to_thread(open_shares, config, name)) is not None:
             self._watch_sharing(sharing := self._runner.share(name, store))
-
-            def serve(name: str = name) -> None:
-                self._chains.new_keys[name] = True
-                self._config_wanted.set()
-
             sharing.on_key = serve
 
     def _open_key(self, sharing: Sharing) -> None:
@@ -522,10 +518,11 @@ class _Replica:
                 self._history.note("note", f"{name}: {event}")
                 self._removed.add(name)  # Without this, a key that is no longer listed would stay served.
                 self._config_wanted.set()
-            self._storing.pop(name)
+            finally:
+                self._storing.pop(name)
 
         if name not in self._storing:
-            self._storing[name] = begin_job(write(), self._fatal)
+            self._storing[name] = begin_job(write(), self._faults.reporter(chain_of(name)))
 
     def _give_up_guard(self, chain_id: str) -> None:
         self.lost_guards.add(chain_id)
@@ -562,8 +559,8 @@ class _Replica:
         """Return the problems of this machine that the other replicas cannot know."""
         deaf = self._runner.network.trouble
         unreachable = {f"the other replicas cannot connect to {self._config.id}": deaf} if deaf else {}
-        troubles = unreachable | self._troubles | self._chains.troubles
-        return tuple(f"{what}: {why}" for what, why in troubles.items())
+        sources = (unreachable, self._troubles, self._chains.troubles, self._faults.troubles)
+        return tuple(f"{what}: {why}" for troubles in sources for what, why in troubles.items())
 
     def status(self) -> NodeStatus:
         """Return the state of this replica, and what it knows of the others. A single replica is its own leader."""

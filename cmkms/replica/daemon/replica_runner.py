@@ -24,15 +24,13 @@ from cmkms.cluster.terms import FileTermStore
 from cmkms.cluster.timing import Timing
 from cmkms.config.model import NodeConfig
 from cmkms.core.membership.signed_statements import signs
-from cmkms.keys.consensus import AsyncKey
 from cmkms.keys.derived_identities import authority_of
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.can_sign import NodeSeen
 from cmkms.monitoring.logs import ChainsLog, Log
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.status import LeaseStatus, PeerStatus
-from cmkms.replica.chain_loading import open_shares
-from cmkms.replica.chain_state import OpenedChain
+from cmkms.replica.daemon.opening import OpenedChains
 from cmkms.replica.replica import HEARTBEAT_SECONDS, Replica
 from cmkms.replica.status_report import peer_statuses
 from cmkms.signing.shares.recipients import SharingPorts
@@ -78,13 +76,13 @@ class ReplicaRunner:
         self,
         config: NodeConfig,
         identity: Identity,
-        opened: tuple[OpenedChain, ...],
+        opened: OpenedChains,
         observer: Metrics,
         fatal: Callable[[BaseException], None],
         process: ProcessView,
         recent: RecentRequests,
     ) -> None:
-        """`fatal` ends the process."""
+        """`fatal` ends the process. A chain that fails to start is added to `opened.errors`."""
         log: Log = ChainsLog()
         self._config = config
         self._recent = recent
@@ -99,7 +97,7 @@ class ReplicaRunner:
             config.default_ttl_seconds,
             boot,
             __version__,
-            frozenset(chain.id for chain in config.chains) - {chain.files.chain_id for chain in opened},
+            frozenset(chain.id for chain in config.chains) - {chain.files.chain_id for chain in opened.chains},
         )
         ports = Environment(
             send=self._send,
@@ -119,13 +117,15 @@ class ReplicaRunner:
             # Not immediately, because it may close the connection that brought the news.
             signing=lambda identities: self._loop.call_soon(lambda: self.network.set_signers(identities)),
         )
-        keys = {chain.files.chain_id: chain.key for chain in opened}
-        sharings = (self._sharing(chain_id, store, log) for chain_id, store in open_shares(config, keys, log).items())
-        for key in keys.values():
-            if isinstance(key, AsyncKey):
-                key.begin()
-        self.replica: Final = Replica(info, ports, signs(identity.seed), opened, tuple(sharings))
-        authorities = (authority_of(chain.key) for chain in opened)
+        sharings: list[Sharing] = []
+        for chain_id, store in opened.shares.items():
+            with opened.errors.catching(chain_id):
+                sharings.append(self._sharing(chain_id, store, log))
+        chains = tuple(chain for chain in opened.chains if chain.config.id not in opened.errors)
+        self.replica: Final = Replica(
+            info, ports, signs(identity.seed), chains, tuple(sharings), opened.errors.catching
+        )
+        authorities = (authority_of(chain.key) for chain in opened.chains)
         self.network = PeerNetwork(
             config.id,
             identity,

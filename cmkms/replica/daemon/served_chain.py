@@ -1,4 +1,4 @@
-"""One chain that this replica serves: opens its guard, connects its nodes, and reports its status."""
+"""One chain that this replica serves: polls its nodes' RPC, records its requests, and reports its status."""
 
 from __future__ import annotations
 
@@ -7,32 +7,20 @@ import threading
 import time
 from base64 import b64encode
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from functools import partial
-from types import MappingProxyType
 from typing import Final
 
 from msgspec.structs import asdict, replace
 
-from cmkms.common.systemd import notify
-from cmkms.config.model import NodeConfig
 from cmkms.core.errors import (
-    CmkmsError,
     DiskError,
-    OperatorError,
-    RefusedError,
-    UnavailableError,
-    needs_operator,
 )
-from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.doubt_rules import ChainObservation
-from cmkms.core.guard.expected_guard import GuardRefusedError, readable_expected_guard
-from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import chain_of
-from cmkms.keys.guard_files import GuardFiles, load_released, store_released
+from cmkms.keys.guard_files import store_released
 from cmkms.monitoring.can_sign import Refused, Verdict, judge
 from cmkms.monitoring.events import SignEvent
 from cmkms.monitoring.logs import Log
@@ -43,116 +31,11 @@ from cmkms.nodes.rpc import NodeRpc
 from cmkms.nodes.signer_endpoint import RequestObserver, SigningContext
 from cmkms.nodes.witness import Witness
 from cmkms.replica.chain.chain import ReplicaChain
-from cmkms.replica.chain_loading import KeyToComeError, LoadedChain, load_chain, noise_identity
-from cmkms.replica.chain_state import OpenedChain
-from cmkms.replica.guard_opening import open_guard, recovery_hint, refused_guard
 from cmkms.replica.membership.history import roster_status
 from cmkms.replica.status_report import guard_status
 
 _FIRST_BLOCK_SECONDS: Final = 20.0
 """How long `cmkms cluster wait --all` waits for the first block after a start. The chain may stand still."""
-_MORE_TIME: Final = "EXTEND_TIMEOUT_USEC=30000000"
-"""Asks systemd for 30 s more, once for each chain: a silent key store may take 20 s."""
-NOT_OPENED: Final = (OperatorError, DiskError, UnavailableError)
-"""The errors that keep a chain from being opened, for a while or until its operator has acted."""
-GUARD_DISABLED: Final = {
-    True: "GUARD DISABLED: this replica signs nothing, and it is the only one",
-    False: "GUARD DISABLED: this replica no longer approves signatures; the other replicas sign without it",
-}
-"""What the log says of a disabled guard, by whether this is the only replica."""
-
-
-def open_chains(
-    config: NodeConfig, never_signed: frozenset[str], log: Log, former: Mapping[str, LoadedChain] = MappingProxyType({})
-) -> tuple[list[OpenedChain], dict[str, CmkmsError]]:
-    """Open every chain. Returns those that were opened, and the errors of the others.
-
-    A chain that cannot be opened never blocks the others; if none can, there is nothing to run, and this raises.
-    `former` has the chains as they were served before a restart within the process.
-    """
-    chains: list[OpenedChain] = []
-    errors: list[tuple[str, CmkmsError]] = [(name, OperatorError(why)) for name, why in config.faulty.items()]
-    for chain in config.chains:
-        notify(_MORE_TIME)
-        try:
-            loaded = load_chain(config, chain, log, former=former.get(chain.id))
-            chains.append(open_chain(loaded, log, never_signed=chain.id in never_signed))
-        except NOT_OPENED as error:
-            errors.append((chain.id, error))
-    if not chains and not any(isinstance(error, KeyToComeError) for _, error in errors):
-        # One error that may pass is enough for the supervisor to try again.
-        passes = RefusedError if any(isinstance(error, RefusedError) for _, error in errors) else UnavailableError
-        kind = OperatorError if all(needs_operator(error) for _, error in errors) else passes
-        raise kind("\n".join(str(error) for _, error in errors) or "no chain is configured")
-    return chains, dict(errors)
-
-
-def open_chain(loaded: LoadedChain, log: Log, *, never_signed: bool) -> OpenedChain:
-    """Open the guard of a chain. Raises `NOT_OPENED`."""
-    chain_id, files, disk = loaded.config.id, loaded.files, Disk()
-    # Raises what the operator has to know before a node is connected.
-    noise_identity(loaded.config, files.home, loaded.key)
-    opened = partial(OpenedChain, loaded.config, loaded.key, files, loaded.notice, loaded.former_nodes, disk=disk)
-    try:
-        guard = open_guard(files, disk, tell=lambda note: log.warning(note, chain=chain_id))
-    except GuardRefusedError as error:
-        marker = readable_expected_guard(files.marker_file)
-        if files.alone or marker is None or not marker.is_of(files):
-            raise
-        # The other replicas may sign without this guard; requests that arrive here are forwarded to them.
-        log.critical(
-            "this replica's guard cannot be used: the other replicas sign without it", chain=chain_id, why=str(error)
-        )
-        return opened(guard=refused_guard(files, disk, str(error)), released=load_released(files), marker=marker)
-    released, record, is_new = load_released(files), guard.record, never_signed
-    guard.load_liveness()
-    if guard.phase not in {GuardPhase.ARMED, GuardPhase.FUSED}:
-        return opened(guard=guard, released=released, never_signed=is_new)
-    if is_new:
-        log.warning(
-            "--never-signed has no effect, because this guard is activated. Remove it from the start command: in an "
-            "empty home it would let the key sign old heights again",
-            chain=chain_id,
-        )
-    _log_guard(guard, files, log)
-    _log_members(guard, files, log)
-    if released is not None and record is not None and released.hrs < record.hrs:
-        # The process was killed before it wrote the newest one. Old requests are not answered any more.
-        released = None
-    marker = readable_expected_guard(files.marker_file)
-    return opened(guard=guard, released=released, marker=marker, never_signed=is_new)
-
-
-def _log_guard(guard: Guard, files: GuardFiles, log: Log) -> None:
-    status = guard_status(guard)
-    at = f"{status.height}/{status.round}/{status.step}"
-    if status.fuse is not None:
-        log.critical(
-            GUARD_DISABLED[files.alone],
-            chain=files.chain_id,
-            reason=status.fuse.reason,
-            last_readable=at,
-            what_to_do=recovery_hint(files),
-        )
-        return
-    log.info(
-        "the guard is ready", chain=files.chain_id, watermark=at, generation=status.generation, nonce=status.nonce[:8]
-    )
-
-
-def _log_members(guard: Guard, files: GuardFiles, log: Log) -> None:
-    """Log a warning if the peer list names a replica that is not a member: a membership change has begun or is due.
-
-    Members that the list does not name are no reason for it: they were added at another replica.
-    """
-    members = tuple(member.id for member in guard.members)
-    if members and {*files.members} - {*members}:
-        log.warning(
-            "the peer list is not who signs",
-            chain=files.chain_id,
-            signing=", ".join(members),
-            peer_list=", ".join(files.members),
-        )
 
 
 class ServedChain:
@@ -334,12 +217,15 @@ class PolledNode:
         self.ask(0)
 
     def _poll(self) -> None:
+        is_surveyed = False
         with suppress(RuntimeError):  # The loop is closed: the replica has stopped.
             while not self._is_over:
                 if self._height:
                     self._show(self._height)  # A vote waits for it.
                 reported = self._node.chain_status(self._chain.chain_id, self._chain.key.address)
                 self._deliver(self._chain.on_chain.observe_node, self._node.name, reported, self._node.votes)
+                if not self._witness.backends.has_sentry or not is_surveyed:
+                    is_surveyed = self._survey()
                 until = time.monotonic() + (RPC_SECONDS if self._chain.is_active else RPC_SECONDS / 10)
                 while self._wanted.wait(max(0.0, until - time.monotonic())):
                     self._wanted.clear()
@@ -347,6 +233,10 @@ class PolledNode:
                         break
                     self._show(self._height)
                     time.sleep(_PAUSE_SECONDS)
+
+    def _survey(self) -> bool:
+        """Discover the backends before a vote depends on them. Returns False if a request interrupted that."""
+        return not any(self._wanted.wait(_PAUSE_SECONDS) for _ in self._witness.survey())
 
     def _show(self, height: int) -> None:
         for shown in self._witness.show(height):

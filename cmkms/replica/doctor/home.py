@@ -20,6 +20,7 @@ from cmkms.replica.chain_loading import KeyToComeError, LoadedChain, load_chain
 from cmkms.replica.doctor import Finding
 from cmkms.replica.guard_opening import inspect_guard
 from cmkms.replica.guard_recovery import may_have_answered
+from cmkms.replica.key_deletion import is_key_file_in_use
 
 
 def check_home(config: NodeConfig) -> list[str]:
@@ -49,7 +50,9 @@ def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
     yield from (Finding("doubt", "configuration", warning) for warning in config.warnings)
     for chain in config.chains:
         path = chain.key.path
-        if path is not None and not is_missing(path) and not is_missing(home.shares_marker(chain.id)):
+        if path is None or is_missing(path) or is_missing(home.shares_marker(chain.id)):
+            continue
+        if not is_key_file_in_use(config, path):
             text = (
                 f"{path} is the whole key, though the cluster uses key shares. Keep one copy offline, then run "
                 f"`shred -u {path}`"

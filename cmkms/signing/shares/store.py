@@ -230,6 +230,12 @@ def open_kept(store: ShareStore, group: Group, key_file: Path) -> list[Epoch]:
     return [share for share in found if share is not None]
 
 
+def share_files(home: Home, chain_id: str) -> list[Path]:
+    """Return every file with a share of this chain's key, including those kept for the recovery key."""
+    folder = home.chain_dir(chain_id)
+    return sorted(path for pattern in ("share-*", ".share-*", f"{_SEALED}*") for path in folder.glob(pattern))
+
+
 def overwrite(path: Path) -> None:
     """Overwrite and delete a secret file. Raises DiskError."""
     try:

@@ -279,7 +279,7 @@ class Process:
         return (NodeSeen(chain_id, "sentry", "served", 0),) * self.nodes
 
     def _open_guard(self):
-        """As in `cmkms/replica/daemon/served_chain.py`: a refused guard does not prevent the start if others can
+        """As in `cmkms/replica/daemon/opening.py`: a refused guard does not prevent the start if others can
         sign.
         """
         host = self.host

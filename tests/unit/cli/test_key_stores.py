@@ -21,10 +21,12 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from cmkms.core.errors import UnavailableError
 from cmkms.keys.file import load_key_file
-from cmkms.keys.stores.store import SILENT, StoreTable
+from cmkms.keys.stores.store import StoreTable
 from cmkms.keys.stores.vault import Vault
 from cmkms.keys.types import signed_by
+from cmkms.monitoring.logs import Log
 from cmkms.replica.chain_loading import open_shares
+from cmkms.replica.daemon.opening import open_chains
 from tests.keystores import SOFTHSM, InfisicalStandIn, OpenBao, make_token
 from tests.ports import free_port
 from tests.unit.cli.conftest import Operator
@@ -476,8 +478,10 @@ def test_shares_are_encrypted_with_a_secret_of_their_replica(operator, bao, tmp_
     unsealing = Timer(1.0, bao.unseal)
     unsealing.start()
     loaded = replica.config()
-    assert open_shares(loaded, {}, SILENT)["golden-1"].epochs
+    (chain,), shares, _ = open_chains(loaded, frozenset(), Log())
+    chain.guard.close()
+    assert shares["golden-1"].epochs
     unsealing.join()
     # One that opens all again, as for another peer list, needs no store.
     bao.seal()
-    assert open_shares(loaded, {}, SILENT)["golden-1"].epochs
+    assert open_shares(loaded, "golden-1").epochs

@@ -14,7 +14,7 @@ from cmkms.core.guard.roster_id import NO_ROSTER, Member, key_hash, next_roster
 from cmkms.keys.file import write_key_file
 from cmkms.keys.identity import create_identity
 from cmkms.monitoring.logs import Log
-from cmkms.replica.daemon.served_chain import open_chains
+from cmkms.replica.daemon.opening import open_chains
 from tests.unit.replica.lone import IDS
 from tests.unit.signing.messages import CHAIN, KEY
 
@@ -36,7 +36,7 @@ class Activated:
         path.chmod(0o600)
 
     def open(self, config=None):
-        (opened,), refused = open_chains(config or self.config, frozenset({CHAIN}), Log())
+        (opened,), _, refused = open_chains(config or self.config, frozenset({CHAIN}), Log())
         assert not refused
         return opened
 

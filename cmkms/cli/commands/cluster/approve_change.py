@@ -6,6 +6,7 @@ A command only approves a change. The replicas make it by themselves after enoug
 from __future__ import annotations
 
 import time
+from base64 import b64decode
 from collections.abc import Mapping
 from functools import partial
 from typing import Annotated, Final
@@ -13,7 +14,7 @@ from typing import Annotated, Final
 import typer
 
 from cmkms.cli.options import ChainAgain, HomeDir, OnlyChain, Timeout, Yes, flag
-from cmkms.cli.replica_client import ReplicaClient, wait_for
+from cmkms.cli.replica_client import ReplicaClient, read_status, wait_for
 from cmkms.cli.terminal import confirm, confirm_by_chain_id, printable
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.replica.control import Fields
@@ -174,5 +175,10 @@ def _split_key(replica: ReplicaClient, seconds: float, *, yes: bool, plan_only: 
         "`cmkms shares show` shows the progress",
     )
     typer.echo(f"done: {info['threshold']} of {len(info['holders'])} replicas sign together")
+    chains = read_status(str(replica.ask("status")["status"]), "the replica").chains
+    if len([chain for chain in chains if b64decode(chain.pub_key.value).hex() == info["key"]]) > 1:
+        typer.echo("Another chain signs with the same key. Keep the whole key until that chain uses shares too.")
+        typer.echo("`cmkms key check` lists the copies that no chain needs.")
+        return
     typer.echo("Keep one copy of the whole key offline. Then remove it from every machine, and from its backups:")
     typer.echo("  shred -u priv_validator_key.json")

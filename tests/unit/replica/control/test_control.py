@@ -20,12 +20,16 @@ class Served:
         self.path = path
         self.asked = []
         self.bugs = []
-        self.server = ControlServer(path, self.answer, self.bugs.append)
+        self.server = ControlServer(path, self.answer, self.failed)
+
+    def failed(self, request, error):
+        self.bugs.append((request, str(error)))
+        return "internal error"
 
     def answer(self, request):
         self.asked.append(request)
         if request.get("do") == "fail":
-            raise RuntimeError("a bug")
+            raise ValueError("a bug")
         if request.get("do") == "machines":
             return {"ok": False, "why": '"machines" is nothing that this release does'}
         if request.get("do") == "fly":
@@ -74,10 +78,11 @@ async def test_a_path_longer_than_a_socket_address_holds(tmp_path):
     await served.server.stop()
 
 
-async def test_a_bug_ends_the_process(served):
-    with pytest.raises(UnavailableError):
+async def test_error_in_a_command_is_reported_and_the_next_command_is_served(served):
+    with pytest.raises(OperatorError, match="internal error"):
         await served.ask({"do": "fail"})
-    assert [str(bug) for bug in served.bugs] == ["a bug"]
+    assert served.bugs == [({"do": "fail"}, "a bug")]
+    assert (await served.ask({"do": "it"}))["ok"]
 
 
 async def test_without_a_running_replica_the_error_says_that(tmp_path):

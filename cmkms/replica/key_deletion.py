@@ -1,0 +1,122 @@
+"""Delete a consensus key from a home, without taking it away from a chain that still signs with it.
+
+Several chains may share one key, as a provider and its consumers do under Interchain Security. So every command that
+deletes a key calls `delete_key`, and every message that advises deleting a copy takes it from `spare_copies`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from cmkms.config.files import is_missing
+from cmkms.config.home import Home, read_secret
+from cmkms.config.key_reference import KeyReference
+from cmkms.config.model import NodeConfig
+from cmkms.config.rotation import read_rotated_keys
+from cmkms.core.errors import CmkmsError, ConfigError, OperatorError
+from cmkms.core.files import remove_durably
+from cmkms.core.votes.names import chain_of
+from cmkms.keys.file import parse_key
+from cmkms.keys.loading import KeyStores, Owner
+from cmkms.keys.types import address_of
+from cmkms.replica.chain_loading import KeyToComeError, load_chain
+from cmkms.signing.shares.store import overwrite, share_files
+
+
+class KeyInUseError(OperatorError):
+    """A key was not deleted, because a chain signs with it or might."""
+
+
+def delete_key(
+    config: NodeConfig,
+    pub_key: bytes,
+    *,
+    only_spare_copies: bool = False,
+    served: Collection[str] = (),
+    confirm: Callable[[Sequence[Path]], None] = lambda _files: None,
+) -> list[Path]:
+    """Delete a key's files and retired shares from the home, and return their paths.
+
+    Args:
+        config: The current configuration, with all chains.
+        pub_key: The key to delete.
+        only_spare_copies: The key stays in use, so delete only the copies that no chain reads.
+        served: The chains for which the running replica signs with this key. They may have left config.toml.
+        confirm: Receives the files before any is deleted, and raises to cancel.
+
+    Raises:
+        KeyInUseError: A chain signs with the key, or that cannot be ruled out. Nothing was deleted.
+    """
+    if only_spare_copies:
+        # These are only unlinked: overwriting one would also destroy a hard link that the operator keeps as a backup.
+        files, delete = spare_copies(config, pub_key), remove_durably
+    else:
+        if users := sorted({*served, *_chains_using(config, pub_key)}):
+            raise KeyInUseError(
+                f"key {address_of(pub_key)} was not deleted, because it still signs for {', '.join(users)}. Keep it "
+                f"and its backups until you have rotated the key there too, or removed that chain"
+            )
+        retired = [name for name, key in read_rotated_keys(config.home).items() if key.pub_key == pub_key.hex()]
+        shares = [file for name in retired for file in share_files(config.home, name)]
+        files, delete = [*_copies_of(pub_key, config.home), *shares], overwrite
+    confirm(files)
+    for file in files:
+        delete(file)
+    return files
+
+
+def spare_copies(config: NodeConfig, pub_key: bytes) -> list[Path]:
+    """Return the home's copies of a key that no configured chain reads."""
+    return [path for path in _copies_of(pub_key, config.home) if not is_key_file_in_use(config, path)]
+
+
+def is_key_file_in_use(config: NodeConfig, path: Path) -> bool:
+    """Return whether a configured chain reads its key or its fallback from this file, under any name."""
+    stores, used = KeyStores(config.home.path, config.key_stores), list[KeyReference | None]()
+    for chain in config.chains:
+        if is_missing(config.home.shares_marker(chain.id)):
+            used.append(chain.key)
+            with suppress(ConfigError):  # Loading the chain reports an invalid `fallback`.
+                used.append(stores.fallback(chain.key, Owner(config.id, chain.id)))
+    return os.path.realpath(path) in {os.path.realpath(key.path) for key in used if key and key.path}
+
+
+def _chains_using(config: NodeConfig, pub_key: bytes) -> set[str]:
+    users = set()
+    for chain in config.chains:
+        try:
+            if load_chain(config, chain, ask=False).key.pub_key == pub_key:
+                users.add(chain_of(chain.id))
+        except KeyToComeError:
+            continue
+        except CmkmsError as error:
+            raise KeyInUseError(
+                f"key {address_of(pub_key)} was not deleted, because {chain_of(chain.id)} may sign with it. Fix or "
+                f"remove that chain, whose key cannot be read: {error}"
+            ) from error
+    return users
+
+
+def _copies_of(pub_key: bytes, home: Home) -> list[Path]:
+    """Return the files of a home with this key, encrypted or not.
+
+    The identity file is never one of them, even if it has the same key, because the guard needs it.
+    """
+    if is_missing(home.priv_dir):
+        return []
+    files = [path for path in sorted(home.priv_dir.rglob("*")) if path.is_file() and path != home.identity_file]
+    return [path for path in files if _contains_key(path, pub_key)]
+
+
+def _contains_key(path: Path, pub_key: bytes) -> bool:
+    from cmkms.keys.sealed import MAX_SEALED_BYTES, sealed_for  # noqa: PLC0415 - no running replica looks for copies
+
+    with suppress(CmkmsError):
+        content = read_secret(path, MAX_SEALED_BYTES)
+        with suppress(CmkmsError):
+            return parse_key(content, path).pub_key == pub_key
+        return sealed_for(content, path).get("cluster") == pub_key.hex()
+    return False

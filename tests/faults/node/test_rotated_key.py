@@ -1,0 +1,60 @@
+"""Rotated keys: what their first vote is checked against, and which chain their `#2` names sign for."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from judge.errors import RemoteSignerError
+from judge.node import SimulatedNode
+from tests.faults.node.process import CHAIN, KEY, signs, vote
+from tests.web import web
+
+HEIGHT = 9
+
+
+def sentry(voters):
+    """Return the RPC of a sentry on a chain that is halted at `HEIGHT`, where these addresses have prevoted."""
+
+    def answer(_method, path, _body):
+        at = {"height": str(HEIGHT), "round": 0}
+        votes = [{"round": 0, "prevotes": [f"Vote{{0:{address[:12]} " for address in voters], "precommits": []}]
+        signature = {"validator_address": "11" * 20, "block_id_flag": 2, "timestamp": "2020-01-01T00:00:00Z"}
+        results = {
+            "/status": {"node_info": {"network": CHAIN}, "sync_info": {"latest_block_height": str(HEIGHT - 1)}},
+            "/commit": {"signed_header": {"commit": {"signatures": [signature]}}},
+            "/dump_consensus_state": {
+                "round_state": at | {"votes": votes},
+                "peers": [{"peer_state": {"round_state": at}}],
+            },
+        }
+        result = results.get(path.partition("?")[0])
+        return 200 if result else 500, json.dumps({"result": result}).encode()
+
+    return web(answer)
+
+
+async def test_first_vote_of_a_new_key_is_refused_if_the_sentry_shows_that_it_has_voted(replica, node):
+    """This is what the process sees after a restore from a snapshot that included its memory."""
+    voters = []
+    with sentry(voters) as url:
+        config = replica.home / "config.toml"
+        config.write_text(f'{config.read_text()}rpc = "{url}"\n')
+        await replica.start(never_signed=True)
+        voters.append(json.loads(await replica.cmkms("key", "rotate", "--output", "json"))["address"])
+        with pytest.raises(RemoteSignerError, match=f"height {HEIGHT} is skipped"):
+            await node.sign_vote(replace(vote(HEIGHT), validator_address=bytes.fromhex(voters[0])))
+        with pytest.raises(RemoteSignerError, match="another chain"):
+            await node.sign_vote(replace(vote(1), validator_address=bytes.fromhex(voters[0])), chain_id=f"{CHAIN}#2")
+
+
+@pytest.mark.parametrize(("chain", "other"), [("net#2", "net"), ("net", "net#2")])
+async def test_configured_name_with_a_key_number_signs_for_the_chain_that_its_node_runs(replica, chain, other):
+    async with SimulatedNode("tcp://127.0.0.1:0", chain) as node:
+        replica.chains = {}
+        replica.add_chain("net#2", node.address)
+        await replica.start(never_signed=True)
+        assert await node.boot() == KEY.pub_key
+        assert await signs(node, vote(1))
+        with pytest.raises(RemoteSignerError):
+            await node.sign_vote(vote(2), chain_id=other)

@@ -1,0 +1,130 @@
+"""No command deletes a key, or advises deleting it, while a chain still signs with it."""
+
+import ast
+import shutil
+
+import pytest
+from msgspec.structs import replace
+
+from cmkms.config.rotation import RotatedKey, read_rotated_keys, write_rotated_key
+from cmkms.keys.file import generate_key, load_key_file, write_key_file
+from cmkms.replica.doctor.home import diagnose_home
+from cmkms.replica.rotated_keys import store_new_key
+from cmkms.signing.shares.store import KeyMarker, write_key_marker
+from tests.docs.messages import sources
+from tests.statuses import STATUS
+from tests.unit.cli.conftest import CHAIN
+from tests.unit.cli.served import Served
+
+CONSUMER = "consumer-1"
+OFFLINE_VAULT = '[vault]\naddr = "http://127.0.0.1:1"\n'
+
+
+def add_consumer(operator, key, tables=""):
+    operator.append(f'[[chain]]\nid = "{CONSUMER}"\nvalidator_addr = ["tcp://127.0.0.1:1"]\nkey = "{key}"\n{tables}')
+
+
+def retire(operator):
+    """Rotate the first chain's key, and return the retired one."""
+    config, old = operator.config(), load_key_file(operator.key_file)
+    store_new_key(config, f"{CHAIN}#2", generate_key())
+    write_rotated_key(config.home, CHAIN, RotatedKey(pub_key=old.pub_key.hex(), last_height=41))
+    return old
+
+
+def assert_kept(operator, reason):
+    ran = operator.at_home("key", "delete-retired", "--yes")
+    assert reason in ran.refused
+    assert "backups" not in ran.out
+    assert operator.key_file.exists()
+    assert not read_rotated_keys(operator.config().home)[CHAIN].is_deleted
+
+
+@pytest.mark.parametrize("where", ["the same file", "its own copy", "outside the home", "a store", "shares"])
+def test_retired_key_is_kept_until_the_other_chain_is_removed(ready, tmp_path, where):
+    old, before = retire(ready), ready.config_file.read_text()
+    match where:
+        case "the same file":
+            add_consumer(ready, ready.key_file)
+        case "its own copy":
+            add_consumer(ready, shutil.copy(ready.key_file, ready.home / "priv/consumer.json"))
+        case "outside the home":
+            add_consumer(ready, shutil.copy(ready.key_file, tmp_path / "consumer.json"))
+        case "a store":
+            add_consumer(ready, f"vault:secret/consumer#{old.pub_key.hex()}", OFFLINE_VAULT)
+        case "shares":
+            add_consumer(ready, "priv/none.json")
+            write_key_marker(ready.config().home, CONSUMER, KeyMarker(old.pub_key))
+    assert_kept(ready, f"still signs for {CONSUMER}")
+    ready.config_file.write_text(before)
+    assert ready.at_home("key", "delete-retired", "--yes").code == 0
+    assert not ready.key_file.exists()
+
+
+@pytest.mark.parametrize("key", ["priv/missing.json", "vault:secret/consumer"])
+def test_retired_key_is_kept_while_another_chains_key_is_unknown(ready, key):
+    retire(ready)
+    add_consumer(ready, key, OFFLINE_VAULT)
+    assert_kept(ready, f"{CONSUMER} may sign with it")
+
+
+def test_retired_key_is_kept_for_a_chain_that_is_still_served_but_no_longer_configured(ready):
+    old = retire(ready)
+    with Served(home=ready.home) as running:
+        running.status = replace(STATUS, chains=(replace(STATUS.chains[0], chain_id=CONSUMER, address=old.address),))
+        assert_kept(ready, f"still signs for {CONSUMER}")
+
+
+def test_retired_key_and_its_shares_are_deleted_if_the_other_chain_has_its_own_key(ready):
+    retire(ready)
+    write_key_file(own := ready.home / "priv/consumer.json", generate_key())
+    add_consumer(ready, own)
+    (directory := ready.config().home.chain_dir(CHAIN)).mkdir(parents=True, exist_ok=True)
+    for name in ("share-3", "sealed-3-kms-1"):
+        (directory / name).write_text("a share")
+    assert ready.at_home("key", "delete-retired", "--yes").code == 0
+    assert (ready.key_file.exists(), [*directory.iterdir()], own.exists()) == (False, [], True)
+
+
+def test_move_keeps_a_file_that_another_chain_reads_through_a_symlinked_directory(ready):
+    (ready.home / "keys").symlink_to("priv")
+    passphrase = ready.write_secret("passphrase", "a passphrase")
+    add_consumer(
+        ready,
+        f"keys/{ready.key_file.name}",
+        f'state = "priv/consumer-state.json"\n[encrypted-file]\npassphrase = "file:{passphrase}"\n',
+    )
+    spare = shutil.copy(ready.key_file, ready.home / "priv/spare.json")
+    assert ready.at_home("key", "move", "--chain-id", CHAIN, "--to", "encrypted-file:priv/sealed").code == 0
+    assert (ready.key_file.exists(), spare.exists()) == (True, False)
+
+
+def test_whole_key_of_a_split_chain_is_not_called_a_leftover_while_another_chain_reads_it(ready):
+    def advice():
+        return " ".join(finding.text for finding in diagnose_home(ready.config())) + ready.at_home("key", "check").err
+
+    write_key_marker(ready.config().home, CHAIN, KeyMarker(load_key_file(ready.key_file).pub_key))
+    assert all(command in advice() for command in ("shred -u", "rm /"))
+    add_consumer(ready, ready.key_file)
+    assert not any(command in advice() for command in ("shred -u", "rm /"))
+
+
+def test_only_known_modules_delete_files():
+    """Code that deletes a consensus key must call `delete_key`. Extend this list only for files of other kinds."""
+    deleting = {"overwrite", "remove_durably", "unlink", "rmtree"}
+    found = {
+        str(path)
+        for path, nodes in sources()
+        for node in nodes
+        if (node.id if isinstance(node, ast.Name) else node.attr if isinstance(node, ast.Attribute) else "") in deleting
+    }
+    assert found == {
+        "cmkms/replica/key_deletion.py",
+        "cmkms/cli/commands/identity.py",  # A peer's fingerprint.
+        "cmkms/cluster/peers/trust_on_first_use.py",  # Only a parameter of that name.
+        "cmkms/core/files.py",  # Temporary files.
+        "cmkms/core/membership/files.py",  # Ballots.
+        "cmkms/keys/loading.py",  # A chain's fallback cache, while it is being replaced.
+        "cmkms/replica/control/server.py",  # The socket.
+        "cmkms/signing/shares/store.py",  # A chain's superseded shares.
+    }
