@@ -14,7 +14,8 @@ from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import write_key_file
 from judge.node import SimulatedNode
 from judge.oracle import Oracle
-from judge.signer_cluster import CmkmsCluster
+from judge.signer_cluster import CmkmsCluster, HomesBy
+from judge.signer_process import run_cmkms
 from tests.faults.cluster.replicas import CHAIN, READY, eventually, make_cluster, vote
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -109,3 +110,40 @@ async def test_a_lost_guard_of_one_chain_does_not_affect_another(pair):
         await pair.sign(chain)
         await pair.restart(member)
         await pair.sign()
+
+
+async def test_chain_with_locked_shares_does_not_stop_a_chain_with_a_whole_key_and_recovers(tmp_path):
+    shared, whole = CHAINS
+    oracle, key_file, passphrase = Oracle(CHAINS), tmp_path / "whole.json", tmp_path / "passphrase"
+    write_key_file(key_file, KEYS[whole])
+    passphrase.touch(0o600)
+    passphrase.write_text("correct horse")
+    async with AsyncExitStack() as stack:
+        nodes = {
+            chain: await stack.enter_async_context(SimulatedNode("tcp://127.0.0.1:0", chain, witness=oracle))
+            for chain in CHAINS
+        }
+        cluster = stack.enter_context(CmkmsCluster(tmp_path, shared, [nodes[shared].address], homes_by=HomesBy.SHARES))
+        nodes[shared].knows(await asyncio.to_thread(cluster.initialise))
+        nodes[whole].knows(KEYS[whole].pub_key)
+        homes = [("--home", str(home)) for home in cluster.homes.values()]
+        for home in homes:
+            await asyncio.to_thread(run_cmkms, "shares", "seal", "--by", f"file:{passphrase}", *home)
+            add = ("chain", "add", whole, "--validator-addr", nodes[whole].address, "--key", str(key_file))
+            await asyncio.to_thread(run_cmkms, *add, *home)
+        cluster.start_all(never_signed=())
+        await asyncio.to_thread(run_cmkms, "cluster", "begin", "--never-signed", "--yes", *homes[0])
+        pair = Pair(cluster, nodes)
+        await pair.sign()
+
+        for member in cluster.members:
+            await asyncio.to_thread(cluster.terminate, member)
+        hidden = passphrase.rename(tmp_path / "hidden")
+        for member in cluster.members:
+            await pair.restart(member)
+        await pair.sign(whole)
+        assert str(passphrase) in await asyncio.to_thread(run_cmkms, "status", shared, *homes[0])
+        hidden.rename(passphrase)
+        await asyncio.to_thread(cluster.wait_ready, READY)
+        await pair.sign()
+    assert oracle.violations == []

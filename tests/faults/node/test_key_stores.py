@@ -1,7 +1,9 @@
 """A replica whose key is in a store: offline at the start, or while it signs."""
 
 import asyncio
+import json
 import re
+from base64 import b64decode
 from contextlib import closing
 
 import pytest
@@ -89,3 +91,15 @@ async def test_while_a_device_fails_votes_wait(replica, node):
     await replica.logged("nothing is signed here for now")
     (replica.folder / "unplugged").rename(tokens)
     assert await held
+
+
+@pytest.mark.slow
+async def test_export_repeats_a_lost_signature_with_a_key_that_stays_in_its_store(replica, node, vault):
+    vault.allow(vault.mount_transit())
+    move(replica, "vault-transit:validator", table(vault))
+    await replica.start(never_signed=True)
+    signature = (await node.sign_vote(vote(1))).reply.vote.signature
+    await replica.stop()
+    (replica.home / "data" / CHAIN / "last_released.json").unlink()
+    await replica.cmkms("state", "export", "--out", str(out := replica.folder / "state.json"))
+    assert b64decode(json.loads(out.read_text())["signature"]) == signature

@@ -23,6 +23,7 @@ class Seat(Bench):
     def __init__(self):
         super().__init__()
         self.raw_bytes_ids = frozenset()
+        self.raw_bytes_key = KEY
         self.quorum.at_once = True
         self.signs = []
         self.raw = []
@@ -37,7 +38,7 @@ class Seat(Bench):
 
     @property
     def context(self):
-        raw_bytes = RawBytes(CHAIN, self.raw_bytes_ids, UnsharedKey(KEY))
+        raw_bytes = RawBytes(CHAIN, self.raw_bytes_ids, UnsharedKey(self.raw_bytes_key))
         keys = self.keys or ChainKeys(SigningContext(self, KEY, self.signer, raw_bytes, self.on_chain_state))
         return ConnectionContext(CHAIN, self, IDENTITY_SEED, None, self.bugs.append, keys)
 

@@ -11,16 +11,19 @@ from cmkms.config.syntax import parse_raw_bytes
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.keys.file import load_key_file
+from cmkms.keys.stores.deferred import DeferredKey
+from cmkms.keys.stores.store import SILENT, InputRejectedError
 from cmkms.privval.messages import SignRawBytesRequest, decode_request, encode_signed_raw_bytes_response, raw_sign_bytes
 from cmkms.signing.keys import UnsharedKey
 from cmkms.signing.raw_bytes import MAX_RAW_BYTES, RawBytes
 from judge.protobuf import delimited
 from judge.wire import VoteReply
+from tests.patience import eventually
 from tests.unit.keys.test_file import put
 from tests.unit.keys.test_types import GOLDEN
 from tests.unit.nodes.peers import Listener
 from tests.unit.nodes.test_requests import SignVoteRequest, vote
-from tests.unit.signing.messages import CHAIN, is_signature
+from tests.unit.signing.messages import CHAIN, KEY, is_signature
 
 RECORDED = json.loads((GOLDEN / "raw-bytes.json").read_text())
 CELESTIA = parse_raw_bytes("celestia")
@@ -61,6 +64,20 @@ def test_recorded_requests_get_the_recorded_signatures(tmp_path, name):
 def test_raw_bytes_can_never_be_a_vote_or_proposal(chain_id, content, unique_id):
     with pytest.raises(SignBytesError):
         parse_sign_bytes(raw_sign_bytes(SignRawBytesRequest(chain_id, content, unique_id)))
+
+
+async def test_raw_bytes_that_the_key_store_rejects_get_an_error_and_the_next_request_is_served(seat, tmp_path):
+    def sign(content):
+        if len(content) > 2019:
+            raise InputRejectedError("too long")
+        return KEY.sign(content)
+
+    seat.raw_bytes_ids, seat.raw_bytes_key = CELESTIA, DeferredKey(KEY.pub_key, lambda: sign, SILENT, sign)
+    seat.raw_bytes_key.begin()
+    async with node_of(seat, tmp_path) as node:
+        await node.send(message(content=bytes(2500)) + message())
+        await eventually(lambda: len(seat.raw) == 2)
+    assert [event.result for event in seat.raw] == ["refused", "signed"]
 
 
 async def test_they_are_signed_beside_votes_and_logged_by_their_id(seat, tmp_path):
