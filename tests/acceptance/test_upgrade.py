@@ -57,6 +57,14 @@ async def signs(node, height):
     assert (await node.sign_vote(vote)).reply.vote.signature
 
 
+async def upgrade(process, home, start):
+    """Replace a replica's process with one of this checkout, and wait until the whole cluster is ready."""
+    process.terminate()
+    await asyncio.to_thread(process.wait, STOP_SECONDS)
+    start(NOW, home)
+    await asyncio.to_thread(run_cmkms, "cluster", "wait", "--all", "--timeout", READY_SECONDS, "--home", str(home))
+
+
 def make_homes(program, folder, node, count, chain=CHAIN):
     """Make the homes of so many replicas, with a new key, as that version does."""
 
@@ -86,11 +94,7 @@ async def test_what_the_released_version_signed_with_goes_on(released, node, ora
     node.knows(await node.boot())
     await signs(node, 10)
     for height, home in enumerate(homes, 11):
-        running[home].terminate()
-        await asyncio.to_thread(running[home].wait, STOP_SECONDS)
-        start(NOW, home)
-        waits = ("cluster", "wait", "--all", "--timeout", READY_SECONDS, "--home", str(home))
-        await asyncio.to_thread(run_cmkms, *waits)
+        await upgrade(running[home], home, start)
         await signs(node, height)
         if home != homes[-1]:
             new = ("cluster", "add", f"new=127.0.0.1:1#{'ab' * 32}", "--yes", "--home", str(home))
@@ -115,12 +119,7 @@ async def test_chain_whose_id_ends_like_the_name_of_a_rotated_key_keeps_signing(
         node.knows(await node.boot())
         await signs(node, 10)
         for height, home in enumerate(homes, 11):
-            running[home].terminate()
-            await asyncio.to_thread(running[home].wait, STOP_SECONDS)
-            start(NOW, home)
-            await asyncio.to_thread(
-                run_cmkms, "cluster", "wait", "--all", "--timeout", READY_SECONDS, "--home", str(home)
-            )
+            await upgrade(running[home], home, start)
             await signs(node, height)
         at_home = ("--home", str(homes[0]))
         assert "CAN SIGN" in await asyncio.to_thread(run_cmkms, "status", chain, *at_home)
