@@ -158,8 +158,9 @@ def test_the_new_key_may_be_in_shares_and_so_is_its_successor(make_node, ended, 
         assert not list((home / "priv").rglob(f"*{chain.addresses[1]}*"))
 
 
-@pytest.mark.parametrize(("fault", "most"), [("silent", 1), ("lying", 4)])
+@pytest.mark.parametrize(("fault", "most"), [("silent", 7), ("lying", 4)])
 def test_an_rpc_that_fails_at_the_change_costs_votes_and_no_more(make_node, ended, figure, fault, most):
+    """A silent RPC costs one height for the wrong key, and the new key's first vote then waits 3 s for it."""
     chain = Rotating(make_node, ended)
     chain.start()
     chain.make_key()

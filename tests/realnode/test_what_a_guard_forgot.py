@@ -12,11 +12,9 @@ import pytest
 
 from judge.guard_files import read_watermark
 from tests.patience import wait_until
-from tests.ports import free_port
 from tests.realnode.chain import READY_SECONDS, kill_all, replicas_for
 from tests.realnode.commits import Flag
 from tests.realnode.networks import four_validators
-from tests.realnode.process import Child
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(400)]
 
@@ -26,33 +24,15 @@ _AWAY_SECONDS = 15.0
 _NOBODY = "http://127.0.0.1:9"
 
 
-def nginx(directory, nodes, ended):
-    """Start a load balancer for the RPC of these nodes, and return its URL."""
-    if (program := shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")) is None:
-        pytest.skip("nginx is not installed: apt-get install nginx-light")
-    address = f"127.0.0.1:{free_port()}"
-    servers = "".join(f"server {node.rpc.removeprefix('http://')} max_fails=0;" for node in nodes)
-    paths = "".join(f"{kind}_temp_path tmp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-    proxy = f"listen {address}; location / {{ proxy_pass http://nodes; proxy_max_temp_file_size 0; }}"
-    (config := directory / "nginx.conf").write_text(
-        "daemon off; master_process off; pid nginx.pid; error_log stderr; events {}"
-        f"http {{ access_log off; {paths} upstream nodes {{ {servers} }} server {{ {proxy} }} }}"
-    )
-    balancer = Child([program, "-e", "stderr", "-p", directory, "-c", config], directory / "nginx.log")
-    balancer.start()
-    ended.callback(balancer.kill_9)
-    return f"http://{address}"
-
-
 class World:
-    """One of four validators signs through three replicas, which poll `rpc`."""
+    """One of four validators signs through three replicas, which poll `rpc`: a name, or a function of the nodes."""
 
     def __init__(self, make_node, ended, rpc):
         self.nodes = four_validators(make_node, "forgetful-1")
         self.first = self.nodes[0]
         self.cluster = ended.enter_context(replicas_for(self.first))
         addresses = {"none": None, "own": self.nodes[0].rpc, "sentry": self.nodes[1].rpc, "silent": _NOBODY}
-        asked = nginx(self.first.directory, self.nodes[:2], ended) if rpc == "balancer" else addresses[rpc]
+        asked = rpc(self.nodes) if callable(rpc) else addresses[rpc]
         for home in self.cluster.homes.values() if asked else ():
             config = home / "config.toml"
             config.write_text(f'rpc = "{asked}"\n{config.read_text()}')
@@ -115,10 +95,13 @@ def test_few_blocks_are_missed_after_a_restart(make_node, ended, figure, rpc, mo
     assert max(costs.values()) <= most, (costs, cluster.logs())
 
 
-@pytest.mark.parametrize("rpc", ["none", "own", "sentry", "balancer"])
+@pytest.mark.parametrize("rpc", ["none", "own", "sentry"])
 def test_a_chain_that_waits_for_this_key_continues(make_node, ended, rpc):
-    """Another validator is down, and the replicas' machines are rebooted."""
-    world = World(make_node, ended, rpc)
+    reboot_while_the_chain_waits(World(make_node, ended, rpc))
+
+
+def reboot_while_the_chain_waits(world):
+    """Another validator is down, and the replicas' machines are rebooted. The chain must continue."""
     world.nodes[3].stop()
     kill_all(world.cluster)
     world.forget_notes()
@@ -128,10 +111,12 @@ def test_a_chain_that_waits_for_this_key_continues(make_node, ended, rpc):
     world.nodes[1].wait_for_height(stood + 4, _BLOCKS_SECONDS)
 
 
-@pytest.mark.parametrize("rpc", ["sentry", "balancer"])
-def test_nothing_is_signed_twice_after_a_restore_while_the_chain_waits(make_node, ended, tmp_path, rpc):
+def test_nothing_is_signed_twice_after_a_restore_while_the_chain_waits(make_node, ended, tmp_path):
+    restore_while_the_chain_waits(World(make_node, ended, "sentry"), tmp_path)
+
+
+def restore_while_the_chain_waits(world, tmp_path):
     """The node and all replicas are restored to an older state, and a sentry shows what was signed."""
-    world = World(make_node, ended, rpc)
     cluster, node = world.cluster, world.first
     kill_all(cluster)
     node.stop()

@@ -107,17 +107,22 @@ async def test_a_lost_machine_is_replaced_by_one_command_on_two_replicas(operato
     await operator.the_chain_goes_on()
 
 
-async def test_a_running_cluster_splits_its_key(tmp_path, node, oracle):
+@pytest.mark.parametrize("has_consumer", [False, True], ids=["one chain", "another chain has the same key"])
+async def test_a_running_cluster_splits_its_key(tmp_path, node, oracle, has_consumer):
     with CmkmsCluster(tmp_path, CHAIN, [node.address], homes_by=HomesBy.CLUSTER_INIT) as cluster:
         node.knows(await asyncio.to_thread(cluster.initialise))
         cluster.start_all()
         await asyncio.to_thread(cluster.wait_ready, READY)
         await signed(node, vote(1))
-        first = cluster.replica("node-0")
-        words = ("cluster", "change", "--shares", "--yes", "--home", str(first.home))
+        for replica in map(cluster.replica, cluster.members) if has_consumer else ():
+            consumer = ("consumer-1", "--validator-addr", "tcp://127.0.0.1:1", "--key", str(replica.key_file))
+            await asyncio.to_thread(replica.command, "chain", "add", *consumer, "--home", str(replica.home))
+        words = ("cluster", "change", CHAIN, "--shares", "--yes", "--home")
         everywhere = [(cluster.replica(member), cluster.replica(member).home) for member in cluster.members]
-        said = [asyncio.to_thread(replica.command, *words[:-1], str(home)) for replica, home in everywhere]
-        assert all("2 of 3 replicas sign together" in answer for answer in await asyncio.gather(*said))
+        said = [asyncio.to_thread(replica.command, *words, str(home)) for replica, home in everywhere]
+        for answer in await asyncio.gather(*said):
+            assert "2 of 3 replicas sign together" in answer
+            assert ("shred" in answer) != has_consumer
         for member in cluster.members:
             cluster.replica(member).key_file.unlink()
         await signed(node, vote(2))

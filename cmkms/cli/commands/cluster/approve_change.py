@@ -167,6 +167,9 @@ def _split_key(replica: ReplicaClient, seconds: float, *, yes: bool, plan_only: 
     if plan_only:
         return
     confirm("Continue?", yes=yes)
+    # Ask now, because the replica reopens its control socket after the split.
+    chains = read_status(str(replica.ask("status")["status"]), "the replica").chains
+    users = [chain for chain in chains if b64decode(chain.pub_key.value).hex() == info["key"]]
     replica.ask("share the key")
     info = wait_for(
         seconds,
@@ -175,8 +178,7 @@ def _split_key(replica: ReplicaClient, seconds: float, *, yes: bool, plan_only: 
         "`cmkms shares show` shows the progress",
     )
     typer.echo(f"done: {info['threshold']} of {len(info['holders'])} replicas sign together")
-    chains = read_status(str(replica.ask("status")["status"]), "the replica").chains
-    if len([chain for chain in chains if b64decode(chain.pub_key.value).hex() == info["key"]]) > 1:
+    if len(users) > 1:
         typer.echo("Another chain signs with the same key. Keep the whole key until that chain uses shares too.")
         typer.echo("`cmkms key check` lists the copies that no chain needs.")
         return
