@@ -78,7 +78,7 @@ class Caller(Struct, frozen=True):
     noise: Identity | None
     """The identity at noise://; None without such an address."""
     fatal: Callable[[BaseException], None]
-    """Ends the process because of a bug."""
+    """Receives unexpected errors. A relay exits; a replica does so only if the error affects safety."""
 
     def connect(self, address: ValidatorAddress) -> NodeConnection:
         raise NotImplementedError
@@ -132,7 +132,7 @@ class NodeConnection(asyncio.Protocol):
         self._set_state("waiting")
 
     def data_received(self, data: bytes) -> None:
-        """Handle received bytes. An error of the peer ends this connection, a bug ends the process."""
+        """Handle received bytes. An error of the peer ends this connection, and a bug also goes to `fatal`."""
         self._received_at = time.perf_counter()
         self._last_data_at = self._loop.time()
         if self.state == "waiting" and self._address.scheme != "unix":

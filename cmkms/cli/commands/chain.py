@@ -177,7 +177,8 @@ def _reload(home: str | None, chain: str, *, is_served: bool) -> None:
         return
 
     def shown(chains: dict[str, ChainStatus]) -> ChainStatus | None:
-        return chains.get(chain) or chains.get(chain_of(chain))
+        # The status lists a served `net#2` as `net`. After a removal, `net` may be another chain that stays.
+        return chains.get(chain) or (chains.get(chain_of(chain)) if is_served else None)
 
     def pending(chains: dict[str, ChainStatus]) -> str:
         return "" if (shown(chains) is not None) == is_served else "the replica has not read it yet"

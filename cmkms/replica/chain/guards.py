@@ -9,6 +9,7 @@ from __future__ import annotations
 from cmkms.cluster.environment import Environment, ReplicaInfo
 from cmkms.core.guard.rpc import Accept, Answered, Peek, Peeked
 from cmkms.core.guard.service import GuardService
+from cmkms.core.votes.names import chain_of
 from cmkms.replica.chain_state import ChainState
 from cmkms.signing.keys import SigningKey, UnsharedKey
 from cmkms.signing.raw_bytes import RawBytes
@@ -28,7 +29,8 @@ class Guards:
         self._shared = None if chain.sharing is None else self._key_in_shares(chain.sharing)
         self.key: SigningKey = self._shared or UnsharedKey(chain.key)
         """Makes the signature after a majority of the guards has accepted."""
-        self.raw_bytes = RawBytes(chain.chain_id, chain.config.raw_bytes, self.key)
+        name = chain_of(chain.chain_id) if chain.config.is_rotated else chain.chain_id
+        self.raw_bytes = RawBytes(name, chain.config.raw_bytes, self.key)
         self._own = own
         self._cosigning: CosigningGuard | None = None
         if chain.sharing is not None:

@@ -5,9 +5,12 @@ from dataclasses import replace
 
 import pytest
 
+from cmkms.config.home import Home
+from cmkms.config.rotation import RotatedKey, write_rotated_key
 from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode
 from tests.faults.node.process import CHAIN, KEY, signs, vote
+from tests.unit.nodes.test_raw_bytes import message
 from tests.web import web
 
 HEIGHT = 9
@@ -58,3 +61,26 @@ async def test_configured_name_with_a_key_number_signs_for_the_chain_that_its_no
         assert await signs(node, vote(1))
         with pytest.raises(RemoteSignerError):
             await node.sign_vote(vote(2), chain_id=other)
+
+
+async def test_chain_that_collides_with_a_key_name_is_reported_and_can_be_removed(replica, node):
+    replica.add_chain(f"{CHAIN}#2", "tcp://127.0.0.1:1")
+    await replica.start()
+    assert "read as two keys" in replica.log
+    assert "done" in await replica.cmkms("chain", "remove", f"{CHAIN}#2", "--yes")
+    assert await node.boot() == KEY.pub_key
+
+
+async def test_rotated_key_signs_raw_bytes_only_for_its_chain(replica, node):
+    with sentry([]) as url:
+        config = replica.home / "config.toml"
+        config.write_text(f'{config.read_text()}rpc = "{url}"\nraw_bytes = "celestia"\n')
+        await replica.start(never_signed=True)
+        await replica.cmkms("key", "rotate")
+        await replica.stop()
+        write_rotated_key(Home(replica.home), CHAIN, RotatedKey(pub_key=KEY.pub_key.hex()))  # Retire the first key.
+        await replica.start()
+        await node.pub_key()  # Unlike `raw`, this retries until the new process has connected.
+        # `raw` adds the length prefix itself.
+        replies = [await node.raw(message(chain)[1:]) for chain in (CHAIN, f"{CHAIN}#2")]
+    assert [b"another chain" in reply for reply in replies] == [False, True]
