@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from cmkms.config.home import Home
 from cmkms.config.key_reference import KeyReference
+from cmkms.core.votes.names import ChainId, chain_of, keys_of
 
 _PORTS_OF_NODES: Final = {26656: "its peers (P2P)", 26657: "its RPC", 26660: "Prometheus"}
 """CometBFT config/config.go."""
@@ -150,7 +151,7 @@ class ValidatorAddress(Struct, frozen=True):
 
 
 class ChainConfig(Struct, frozen=True):
-    """One chain that this replica signs for."""
+    """One key of a chain that this replica signs for, with the chain's settings. `id` is the key id."""
 
     id: str
     validator_addrs: tuple[ValidatorAddress, ...]
@@ -206,6 +207,16 @@ class NodeConfig:
     """The values from flags and variables, for commands that run without them (`given_outside_file`)."""
     removed: frozenset[str] = frozenset()
     """The ids that a command removed from the peer list."""
+
+    @property
+    def chain_ids(self) -> tuple[ChainId, ...]:
+        """The configured chains. `chains` has an entry for each of their live keys."""
+        return tuple(dict.fromkeys(chain_of(key.id) for key in self.chains))
+
+    def keys_of(self, chain: str) -> list[ChainConfig]:
+        """Return the live keys of a chain, the oldest first."""
+        by_id = {key.id: key for key in self.chains}
+        return [by_id[key_id] for key_id in keys_of(chain, by_id)]
 
     @property
     def own_peer(self) -> Peer:

@@ -35,6 +35,12 @@ class RotatedKey(Struct, frozen=True, omit_defaults=True):
     evidence_height: int = 0
     evidence_until: float = 0.0
     is_deleted: bool = False
+    is_discarded: bool = False
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the key is retired or deleted, and so is no longer served."""
+        return bool(self.pub_key) or self.is_deleted
 
 
 def read_rotated_keys(home: Home) -> dict[str, RotatedKey]:
@@ -63,7 +69,7 @@ def with_later_keys(home: Home, chains: tuple[ChainConfig, ...]) -> tuple[ChainC
     for chain in chains:
         later = [name for name in keys if chain_of(name) == chain_of(chain.id) and name != chain.id and keys[name].key]
         of_chain = [chain, *(_later_key(home, chain, name, keys[name].key) for name in sorted(later, key=number_of))]
-        found += [one for one in of_chain if one.id not in keys or not keys[one.id].pub_key]
+        found += [one for one in of_chain if one.id not in keys or not keys[one.id].has_ended]
     return tuple(found)
 
 

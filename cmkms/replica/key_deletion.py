@@ -85,7 +85,7 @@ def is_key_file_in_use(config: NodeConfig, path: Path) -> bool:
 
 
 def _chains_using(config: NodeConfig, pub_key: bytes) -> set[str]:
-    users = set()
+    users = set[str]()
     for chain in config.chains:
         try:
             if load_chain(config, chain, ask=False).key.pub_key == pub_key:

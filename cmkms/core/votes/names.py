@@ -1,46 +1,56 @@
-"""The names of a validator's keys on one chain.
+"""Chain ids and key ids.
 
-To the replicas each key is a chain of its own, with its own guards. The first has the name of its chain, and the next
-ones have `#2`, `#3` and so on behind it.
+A validator that rotates its consensus key has several keys on one chain. Operators name the chain, while guards,
+rosters, shares and peer messages belong to one key. The id of the first key is the chain id, and later keys append
+`#2`, `#3` and so on.
 
-A chain's own id may end in such a suffix too, so the name `net#2` is either the second key of `net` or the first key of
-`net#2`. Use `signs_for` to compare a name with a chain id.
+A chain id may itself end in such a suffix, so `net#2` is either the second key of `net` or the first key of `net#2`.
+Use `signs_for` to compare a key id with the chain id of a vote.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from functools import lru_cache
-from typing import Final
+from typing import Final, NewType
+
+ChainId = NewType("ChainId", str)
+KeyId = NewType("KeyId", str)
 
 _LATER: Final = re.compile(r"(.+)#([2-9]|[1-9][0-9]{1,3})")
 _remembered: Final = lru_cache(maxsize=1024)
-"""For each vote, and for each chain several times a second."""
+"""Ids are parsed for each vote, and for each chain several times a second."""
+
+
+def keys_of(chain: str, keys: Iterable[str]) -> list[KeyId]:
+    """Return those of `keys` that belong to a chain, the oldest first. A key id stands for its chain."""
+    return sorted((KeyId(key) for key in keys if chain_of(key) == chain_of(chain)), key=number_of)
 
 
 @_remembered
-def chain_of(name: str) -> str:
-    """Return the name without its key number."""
-    later = _LATER.fullmatch(name)
-    return name if later is None else later[1]
+def chain_of(key: str) -> ChainId:
+    """Return the chain that a key signs for."""
+    later = _LATER.fullmatch(key)
+    return ChainId(key if later is None else later[1])
 
 
-def signs_for(name: str, chain_id: str) -> bool:
-    """Return whether the key with this name may sign for this chain.
+def signs_for(key: str, chain_id: str) -> bool:
+    """Return whether a key may sign for this chain.
 
-    Both readings of an ambiguous name share one watermark, so admitting both cannot cause a double-sign. Once a guard
+    Both readings of an ambiguous id share one watermark, so admitting both cannot cause a double-sign. Once a guard
     holds a vote, it refuses the other reading.
     """
-    return chain_id in {name, chain_of(name)}
+    return chain_id in {key, chain_of(key)}
 
 
 @_remembered
-def number_of(name: str) -> int:
+def number_of(key: str) -> int:
     """Return which key of its chain this is, from 1."""
-    later = _LATER.fullmatch(name)
+    later = _LATER.fullmatch(key)
     return 1 if later is None else int(later[2])
 
 
-def next_name(name: str) -> str:
-    """Return the name of the key after this one."""
-    return f"{chain_of(name)}#{number_of(name) + 1}"
+def next_name(key: str) -> KeyId:
+    """Return the id of the key after this one."""
+    return KeyId(f"{chain_of(key)}#{number_of(key) + 1}")

@@ -185,7 +185,7 @@ class ServedChains:
 
     def statuses(self) -> tuple[ChainStatus, ...]:
         """Return every configured chain's status, in the order of the configuration; those with a mistake come last."""
-        shown = {served.name: self._status_or_error(served) for served in self.in_use}
+        shown: dict[str, ChainStatus] = {served.name: self._status_or_error(served) for served in self.in_use}
         shown |= {name: one for name, one in self.refused.items() if chain_of(name) not in shown}
         order = dict.fromkeys([*(chain_of(chain.id) for chain in self._config.chains), *shown])
         return tuple(shown[chain_id] for chain_id in order if chain_id in shown)
@@ -197,11 +197,11 @@ class ServedChains:
         return tuple(max(served, key=lambda one: one.chain.highest_vote) for served in keys.values())
 
     def key_name(self, chain_id: object) -> object:
-        """Return the name of the key that a command for this chain means; None for the only chain."""
-        names = {served.name: served.chain.chain_id for served in self.in_use}
+        """Return the id of the key in use on the chain that a command names; None names the only chain."""
+        names: dict[str, str] = {served.name: served.chain.chain_id for served in self.in_use}
         if chain_id is None and len(names) == 1:
             (chain_id,) = names
-        return chain_id if not isinstance(chain_id, str) or chain_id in self.served else names.get(chain_id, chain_id)
+        return names.get(chain_of(chain_id), chain_id) if isinstance(chain_id, str) else chain_id
 
     def _status_or_error(self, served: ServedChain) -> ChainStatus:
         try:

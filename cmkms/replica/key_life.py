@@ -1,0 +1,71 @@
+"""The life cycle of a validator's consensus keys: which state each key is in, and which one is in use.
+
+| From      | To        | When                                                                          |
+|-----------|-----------|-------------------------------------------------------------------------------|
+| pending   | signing   | The chain has applied its transaction, and the key has voted.                 |
+| pending   | discarded | The rotation is aborted, the membership changes, or a further key is created. |
+| discarded | signing   | As for a pending key, because its transaction may already have been sent.     |
+| signing   | retired   | Its successor is in a block, and it has left the validator set.               |
+| retired   | deleted   | An operator deletes it from this machine.                                     |
+| discarded | deleted   | The same.                                                                     |
+
+Pending, signing and discarded keys are *live*: the replica serves them, and `NodeConfig.chains` lists them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import StrEnum
+
+from cmkms.config.model import ChainConfig, NodeConfig
+from cmkms.config.rotation import RotatedKey, read_rotated_keys
+from cmkms.core.guard.record_file import readable_record
+from cmkms.core.votes.names import KeyId, keys_of
+
+
+class KeyState(StrEnum):
+    PENDING = "pending"
+    SIGNING = "signing"
+    RETIRED = "retired"
+    DELETED = "deleted"
+    DISCARDED = "discarded"
+
+
+def key_states(chain: str, heights: Mapping[KeyId, int], stored: Mapping[str, RotatedKey]) -> dict[KeyId, KeyState]:
+    """Return the state of every key of a chain, the oldest first.
+
+    Args:
+        chain: The chain.
+        heights: The height of the last vote of each live key, or 0.
+        stored: The content of `keys.json`.
+    """
+    states: dict[KeyId, KeyState] = {}
+    for key_id in keys_of(chain, {*heights, *stored}):
+        record = stored.get(key_id, RotatedKey())
+        if record.has_ended:
+            states[key_id] = KeyState.DELETED if record.is_deleted else KeyState.RETIRED
+        elif record.is_discarded and not heights.get(key_id):
+            states[key_id] = KeyState.DISCARDED
+        elif heights.get(key_id) or KeyState.SIGNING not in states.values():
+            states[key_id] = KeyState.SIGNING
+        else:
+            states[key_id] = KeyState.PENDING
+    return states
+
+
+def key_in_use(heights: Mapping[KeyId, int], states: Mapping[KeyId, KeyState]) -> KeyId:
+    """Return the live key that voted last. `heights` must not be empty."""
+    return max(heights, key=lambda key_id: (heights[key_id], states[key_id] is KeyState.SIGNING))
+
+
+def stored_heights(config: NodeConfig, chain: str) -> dict[KeyId, int]:
+    """Return the height in the local guard of each live key of a chain. This works beside a running replica."""
+    records = {KeyId(key.id): readable_record(config.home.guard_file(key.id)) for key in config.keys_of(chain)}
+    return {key_id: 0 if record is None else record.hrs.height for key_id, record in records.items()}
+
+
+def stored_key_in_use(config: NodeConfig, chain: str) -> ChainConfig:
+    """Return the key of a configured chain that voted last, by the files of this home. Raises ConfigError."""
+    heights = stored_heights(config, chain)
+    key_id = key_in_use(heights, key_states(chain, heights, read_rotated_keys(config.home)))
+    return next(key for key in config.chains if key.id == key_id)
