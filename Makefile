@@ -65,6 +65,10 @@ proof: $(DEV) ## every long test: faults, seeds, seeded bugs, real nodes; TURN=7
 	$(BIN)/python -m tests.sim.campaign --seeds 1-20 --seconds 8
 	$(PYTEST) $(AT_ONCE) -m "(slow or realnode) and not proof" $(if $(TURN),--turn $(TURN))
 
+.PHONY: drills
+drills: $(DEV) ## every operator procedure after every other one: hours; DRILLS="replace rotate" runs one sequence, DRILLS=--help
+	@$(BIN)/python -m tests.drills $(DRILLS)
+
 .PHONY: sim
 sim: $(DEV) ## the cluster under virtual time: SEED=7 tells one story, SEEDS=1-300 counts, OUT=file.json keeps the sums
 	@$(BIN)/python -m tests.sim.campaign $(SIM_GIVEN) $(SIM_ARGS)

@@ -16,6 +16,7 @@ import socket
 import subprocess
 import sys
 import threading
+from contextlib import suppress
 from functools import cache
 from importlib import import_module
 from itertools import count
@@ -29,6 +30,7 @@ from judge.signer_process import launch as _launch_anew
 _LATE = ("cmkms.replica.control.client", "cryptography.hazmat.backends.openssl.backend", "rich.table")
 """Modules that a replica or a command loads later."""
 _REQUEST_BYTES = 1 << 17
+_REPOSITORY = Path(__file__).resolve().parents[1]
 
 
 def launch(
@@ -42,21 +44,25 @@ def launch(
     """See `judge.signer_process.launch`. Other programs, and interpreters with options, are started normally."""
     if program != CMKMS or any(name.startswith("PYTHON") for name in more):
         return _launch_anew(program, arguments, out, errors, more)
-    asked = {"start": arguments, "environment": environment() | more, "directory": str(Path.cwd()), "harm": harm}
-    return _Child(_nursery().ask(asked, out.fileno(), errors.fileno()))
+    return _nursery().start(arguments, out, errors, environment() | more, Path.cwd(), harm)
 
 
-class _Nursery:
-    """The client of the process that forks."""
+class Nursery:
+    """The client of the process that forks. `source` is a directory with another version of the package to run."""
 
-    def __init__(self):
+    def __init__(self, source=None):
         self._lock = threading.Lock()
         self._socket, far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with far:
-            command = [sys.executable, "-m", "tests.nursery", str(far.fileno())]
-            process = subprocess.Popen(command, pass_fds=[far.fileno()])
+            command = [sys.executable, "-m", "tests.nursery", str(far.fileno()), *([source] if source else [])]
+            process = subprocess.Popen(command, pass_fds=[far.fileno()], process_group=0, cwd=_REPOSITORY)
         atexit.register(process.wait)
         atexit.register(self._socket.close)
+
+    def start(self, arguments, out, errors, variables, directory, harm=MappingProxyType({})):
+        """Run `cmkms` with these arguments and environment variables, and return its process."""
+        request = {"start": arguments, "environment": variables, "directory": str(directory), "harm": dict(harm)}
+        return _Child(self, self.ask(request, out.fileno(), errors.fileno()))
 
     def ask(self, request, *descriptors):
         with self._lock:
@@ -73,7 +79,7 @@ def _nursery():
         return _begin()
 
 
-_begin = cache(_Nursery)
+_begin = cache(Nursery)
 
 
 class _Child:
@@ -81,7 +87,8 @@ class _Child:
     it.
     """
 
-    def __init__(self, pid):
+    def __init__(self, nursery, pid):
+        self._nursery = nursery
         self.pid = pid
         self._ended = os.pidfd_open(pid)
         self._code = None
@@ -90,7 +97,7 @@ class _Child:
     def poll(self):
         with self._lock:
             if self._code is None and select.select([self._ended], [], [], 0)[0]:
-                self._code = os.waitstatus_to_exitcode(_nursery().ask({"wait": self.pid}))
+                self._code = os.waitstatus_to_exitcode(self._nursery.ask({"wait": self.pid}))
                 os.close(self._ended)
             return self._code
 
@@ -192,6 +199,7 @@ def _lose_writes(kept):
 
 
 if __name__ == "__main__":
+    sys.path[:0] = sys.argv[2:]
     from cmkms import cli
 
     commands = (module.name for module in pkgutil.walk_packages(cli.__path__, "cmkms.cli."))
@@ -203,6 +211,7 @@ if __name__ == "__main__":
         *commands,
         *_LATE,
     ):
-        import_module(name)
+        with suppress(ModuleNotFoundError):  # Another version may lay its modules out differently.
+            import_module(name)
     gc.freeze()
     _serve(socket.socket(fileno=int(sys.argv[1])))

@@ -10,6 +10,8 @@ import pytest
 _REPOSITORY = Path(__file__).resolve().parents[1]
 NOW = (sys.executable, "-m", "cmkms")
 """The command of this checkout."""
+LAST_RELEASE = "6bf9bd4"
+"""The commit that operators upgrade from."""
 
 
 def unpack(commit, folder):

@@ -1,0 +1,173 @@
+"""The promises that must hold after every step."""
+
+import asyncio
+
+from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, require, until
+from tests.drills.terminal import together
+
+_STREAK = 3
+"""Consecutive blocks with our precommit that count as signing. Isolated misses are normal on a busy machine."""
+_SELF_HEALING_SECONDS = DEADLINE_SECONDS / 5
+"""How long the operator lets a degraded cluster recover by itself before following the advice in its status."""
+
+
+def check_safety(site):
+    """Nothing was double-signed, no process has crashed, and no log has a traceback."""
+    for network in site.networks:
+        node = network.node
+        require(not node.conflicts, f"DOUBLE-SIGN on {network.id} at {[str(vote.hrs) for vote in node.conflicts]}")
+        require(not node.oracle.violations, f"the oracle objects: {[*map(str, node.oracle.violations[:1])]}")
+    for service in site.services:
+        log = service.log.read_text() if service.log.exists() else ""
+        require("Traceback" not in log, f"traceback in {service.log.relative_to(site.directory)}")
+        service.require_alive()
+
+
+async def check_signing(site, when, networks=None):
+    await together(_check_streak(site, network, when) for network in networks or site.networks)
+
+
+async def _check_streak(site, network, when):
+    chain, streak = network.chain, 0
+    try:
+        async with asyncio.timeout(DEADLINE_SECONDS):
+            while streak < _STREAK:
+                await chain.advance(1)
+                streak = streak + 1 if chain.block(chain.height - 1).precommit else 0
+    except TimeoutError:
+        check_safety(site)
+        verdicts = {}
+        for machine in (machine for machine in site.machines if machine.is_started):
+            status = await machine.chain_status(network.id) or {"waiting_for": "no status"}
+            verdicts.setdefault(status["waiting_for"] or "CAN SIGN", []).append(machine.name)
+        claims = "; ".join(f"{', '.join(names)}: {verdict}" for verdict, names in verdicts.items())
+        raise DrillError(f"{network.id} is not signed {when} ({network.node.last_problem}). {claims}") from None
+
+
+async def settle(site):
+    """Wait until every replica reports the cluster that the layout describes, following its advice if necessary."""
+
+    async def problem():
+        for machine in site.machines:
+            if found := await _discrepancy(site, machine):
+                return f"{machine.name}: {found}"
+        return ""
+
+    try:
+        await until(problem, _SELF_HEALING_SECONDS)
+    except DrillError:
+        for machine in site.machines:
+            advice = (await machine.status() or {}).get("advice", "")
+            if await _discrepancy(site, machine) and await site.terminal.follow(advice, machine):
+                break
+        await until(problem)
+
+
+async def _discrepancy(site, machine):
+    code, reasons = await machine.get("/readyz?all")
+    if code != 200:
+        return f"not ready: {reasons.strip()}"
+    layout, names = site.layout, sorted(member.name for member in site.machines)
+    for network in site.networks:
+        status = await machine.chain_status(network.id)
+        if status is None:
+            return f"{network.id} is missing from the status"
+        if status["address"] != network.key.address:
+            return f"{network.id} has key {status['address'][:8]}, but the chain uses {network.key.address[:8]}"
+        if (members := sorted(status["roster"]["members"] if status["roster"] else ())) != names:
+            return f"the members of {network.id} are {members}, not {names}"
+        spare = layout.fault_tolerance if network is site.main else layout.replicas - layout.majority
+        if status["spare"] != spare:
+            troubles = [part for part in status["parts"] if any(part[field] for field in ("guard", "key", "node"))]
+            return f"{network.id} tolerates {status['spare']} failures, not {spare}: {troubles or status['roster']}"
+    return await _key_state_discrepancy(site, machine) if machine.program.has_key_states else ""
+
+
+async def _key_state_discrepancy(site, machine):
+    states = await key_states(site, machine)
+    expected = [(site.main.key, "signing"), (site.pending, "pending")]
+    # A machine that joined later need not hold a discarded key until the chain uses it.
+    if site.discarded and site.discarded.address in states:
+        expected.append((site.discarded, "discarded"))
+    for key, state in expected:
+        if key and states.get(key.address) != state:
+            return f"key {key.address[:8]} is {states.get(key.address, 'missing')}, not {state}"
+    known = {key.address for key, _ in expected if key}
+    extra = [address for address, state in states.items() if state in {"pending", "signing"} and address not in known]
+    return f"key {extra[0][:8]} is unexpectedly {states[extra[0]]}" if extra else ""
+
+
+async def key_states(site, machine):
+    status = await machine.chain_status(site.main.id) or {}
+    return {key["address"]: key["state"] for key in status.get("keys", ())}
+
+
+async def serving_machine(site, network):
+    """Return the replica that the node uses, if any."""
+    for machine in site.machines:
+        status = await machine.chain_status(network.id) if machine.is_started else None
+        links = status["connections"] if status else ()
+        if any(link["state"] == "connected" and link["relay"] in {"", machine.name} for link in links):
+            return machine
+    return None
+
+
+async def check_each_replica_serves(site):
+    """Blocks are signed whichever replica the node is connected to."""
+    direct = [network for network in site.networks if not (network is site.main and site.layout.relay)]
+    await together(_check_each_serves(site, network) for network in direct)
+
+
+async def _check_each_serves(site, network):
+    untried = set(site.machines)
+
+    async def problem():
+        before = await serving_machine(site, network)
+        if before in untried:
+            await _check_streak(site, network, f"while {before.name} serves the node")
+            if await serving_machine(site, network) is before:
+                untried.remove(before)
+        if not untried:
+            return ""
+        await network.node.next_signer()
+        await network.chain.advance(2)
+        return f"the node of {network.id} is never served by {sorted(machine.name for machine in untried)}"
+
+    await until(problem, 2 * DEADLINE_SECONDS)
+
+
+async def check_failover(site):
+    """If the status says that replicas can fail, any of them can. `settle` has compared that number with the layout."""
+    tolerated, machines = site.layout.fault_tolerance, site.machines
+    for first in range(0, len(machines), tolerated) if tolerated else ():
+        victims = (machines * 2)[first : first + tolerated]
+        await together(victim.kill() for victim in victims)
+        site.main.node.challenge()
+        await check_signing(site, f"while {' and '.join(victim.name for victim in victims)} is down")
+        await together(victim.start() for victim in victims)
+        await settle(site)
+
+
+async def check_cold_start(site):
+    """No key in use is lost: it can be read on each machine, and signs after all of them were rebooted."""
+    await together(machine.power_off() for machine in site.machines)
+    await site.start_all()
+    site.main.node.challenge()
+    await check_signing(site, "after a reboot of all machines")
+    await settle(site)
+    await site.terminal.run_on(site.machines, "key", "check")
+
+
+async def check_running(site):
+    """The checks that restart nothing, and so leave the replicas' memory as the step left it."""
+    site.main.node.challenge()
+    await check_signing(site, "afterwards")
+    await settle(site)
+    await check_each_replica_serves(site)
+    check_safety(site)
+
+
+async def check_failures(site):
+    await check_failover(site)
+    await check_cold_start(site)
+    check_safety(site)

@@ -1,0 +1,163 @@
+"""Creates clusters and machines with the commands of the manual."""
+
+import json
+import re
+
+from tests.drills.checks import check_signing
+from tests.drills.keys import PASSPHRASE, Key, custody_of, generate_key
+from tests.drills.layout import Custody
+from tests.drills.outcomes import require, until
+from tests.drills.terminal import together
+
+KEY_FILE = "priv/priv_validator_key.json"
+
+
+async def set_up(site):
+    """Bring up the starting point that `site.layout` describes."""
+    layout, main = site.layout, site.main
+    await main.serve_rpc()
+    key = None if layout.in_shares else generate_key(site.directory)
+    await create_homes(site, key)
+    if layout.custody is Custody.VAULT:
+        await move_key(site, site.machines, site.vault.unused_place())
+    await site.start_all()
+    await main.launch(key or await _generated_key(site))
+    site.used_addresses.add(main.key.address)
+    if layout.relay:
+        await site.restart_relay(site.machines)
+    if key:
+        await activate(site, main, "--never-signed")
+    await check_signing(site, "at the start")
+
+
+async def _generated_key(site):
+    async def problem():
+        status = await site.machines[0].status()
+        return "" if status and status["can_sign"] else "the replicas do not generate a key"
+
+    await until(problem)
+    (shown,) = await shown_keys(site, site.machines[0])
+    return Key(bytes.fromhex(shown["public_key"]))
+
+
+async def activate(site, network, *flags):
+    if "--confirm" not in site.program.options("cluster begin"):
+        consent = ["--yes", network.id]  # The form of the first release.
+    elif "--never-signed" in flags:
+        consent = ["--yes", "--confirm", network.id]  # A new key on a running chain draws a warning.
+    else:
+        consent = ["--yes"]
+    await site.terminal.run(site.any_machine(), "cluster", "begin", network.id, *flags, *consent)
+
+
+def chain_flags(site, name=None):
+    rpc = site.main.rpc_flags if "--rpc" in site.program.options("init") else []
+    return ["--chain-id", name or site.main.id, "--validator-addr", site.signer_address, *rpc]
+
+
+async def create_homes(site, key, *, by_import=False):
+    """Replace the machines in service with new ones that hold `key`, or that will generate a key in shares."""
+    out, run = site.new_path("homes"), site.terminal.run
+    names = [machine.name for machine in site.machines] or [f"kms-{n}" for n in range(site.layout.replicas)]
+    machines = [site.new_machine(name, out) for name in names]
+    nodes = [f"--node={machine.peer}" for machine in machines]
+    if by_import:
+        await run(None, "import", key.offline_copy, *nodes, *chain_flags(site), "--out", out)
+    elif len(machines) > 1:
+        source = ["--key", key.offline_copy] if key else ["--shares"]
+        await run(None, "cluster", "init", *nodes, *chain_flags(site), *source, "--out", out)
+    else:
+        (machine,) = machines
+        out.mkdir()
+        flags = ("--id", machine.name, "--raft-addr", machine.raft_address)
+        await run(machine, "init", "--alone", *flags, *chain_flags(site))
+        machine.install_secret(KEY_FILE, key.offline_copy.read_text())
+    await together(_read_fingerprint(site, machine) for machine in machines)
+    site.machines = machines
+
+
+async def _read_fingerprint(site, machine):
+    result = await site.terminal.run(machine, "identity", "show")
+    machine.fingerprint = re.search("#([0-9a-f]{64})", result.out)[1]
+
+
+async def _name_for_new_machine(site, sponsor):
+    """A release without key states needs the numbered name of a rotated key, which its `key show` prints."""
+    if site.program.has_key_states:
+        return site.main.id
+    listing = (await site.terminal.run(sponsor, "key", "show")).out
+    pattern = rf"^chain ({re.escape(site.main.id)}#\d+).*\n(?:.+\n)*?.*{site.main.key.address}"
+    return next(iter(re.findall(pattern, listing, re.MULTILINE)), site.main.id)
+
+
+async def _initialise(site, machine, sponsor):
+    key = site.main.key
+    if site.layout.in_shares:
+        flags = ["--shares", "--public-key", key.public.hex(), *(f"--peer={member.line}" for member in site.machines)]
+    else:
+        flags = [f"--peer={sponsor.peer}"]
+    flags += chain_flags(site, await _name_for_new_machine(site, sponsor))
+    machine.home.parent.mkdir(exist_ok=True)
+    await site.terminal.run(machine, "init", "--id", machine.name, f"--peer={machine.peer}", *flags)
+    await _read_fingerprint(site, machine)
+    if not site.layout.in_shares:
+        machine.install_secret(KEY_FILE, key.offline_copy.read_text())
+
+
+async def prepare_joining(site, new, sponsor):
+    """Set up and start machines as in "A new machine". With a whole key, they know only `sponsor`."""
+    key, layout = site.main.key, site.layout
+    await together(_initialise(site, machine, sponsor) for machine in new)
+    if layout.in_shares and len(new) > 1:
+        for machine in new:
+            machine.set_peers([member.line for member in (*site.machines, *new)])
+    if layout.custody is Custody.ENCRYPTED:
+        await move_key(site, new, "encrypted-file:priv/validator.key", chain_option=[])
+    elif layout.custody is Custody.VAULT:
+        await move_key(site, new, await place_of(site, sponsor, key), chain_option=[])
+    for network in site.networks[1:]:
+        await add_chain_to(site, new, network)
+    await together(machine.start() for machine in new)
+    if layout.threshold:
+        await site.terminal.run_on(new, "shares", "threshold", layout.threshold, *site.chain_argument)
+    if layout.relay:
+        await site.restart_relay([*site.machines, *new])
+
+
+async def add_chain_to(site, machines, network):
+    flags = ("--validator-addr", network.node.address, *network.rpc_flags, "--key", network.key.offline_copy)
+    await site.terminal.run_on(machines, "chain", "add", network.id, *flags, done="already")
+
+
+async def move_key(site, machines, place, chain_option=None):
+    for machine in machines:
+        if custody_of(place) is Custody.VAULT:
+            site.vault.admit(machine)
+        else:
+            machine.install_secret("priv/passphrase", PASSPHRASE)
+            machine.configure("encrypted-file", "passphrase", "file:priv/passphrase")
+        option = site.chain_option if chain_option is None else chain_option
+        await site.terminal.run(machine, "key", "move", "--to", place, *option)
+
+
+async def shown_keys(site, machine):
+    """Return what `cmkms key show` lists for the first chain. Earlier releases can only list all chains."""
+    option = site.chain_option if machine.program.has_key_states else []
+    shown = json.loads((await site.terminal.run(machine, "key", "show", *option, "--output", "json")).out)
+    return shown if isinstance(shown, list) else [shown]
+
+
+async def place_of(site, machine, key):
+    places = [shown["file"] for shown in await shown_keys(site, machine) if shown["address"] == key.address]
+    require(places, f"`cmkms key show` on {machine.name} does not list key {key.address[:8]}")
+    return places[0]
+
+
+async def restart_in_turn(site, while_stopped=None, machines=None):
+    """Restart one replica after the other, running the coroutine function `while_stopped` on each."""
+    for machine in machines or site.machines:
+        await machine.stop()
+        if while_stopped:
+            await while_stopped(machine)
+        await machine.start()
+        await site.terminal.run(machine, "cluster", "wait", "--all")

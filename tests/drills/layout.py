@@ -1,0 +1,63 @@
+"""What a deployment should look like according to the manual.
+
+Each step declares how it changes the layout. The runner uses that to skip impossible sequences without starting a
+process, and the checks compare the running cluster with it.
+"""
+
+from dataclasses import dataclass
+from enum import Enum
+
+
+class Custody(Enum):
+    """Where the replicas keep a consensus key."""
+
+    FILE = "file"
+    ENCRYPTED = "encrypted-file"
+    VAULT = "vault"
+    SHARES = "shares"
+
+
+@dataclass(frozen=True)
+class Layout:
+    replicas: int = 3
+    custody: Custody = Custody.FILE
+    threshold: int = 0
+    """The threshold that an operator chose; 0 for the default."""
+    pending: Custody | None = None
+    """The custody of the key that awaits its transaction."""
+    discarded: Custody | None = None
+    """The custody of the latest discarded key, as long as its transaction can still reach the chain."""
+    relay: bool = False
+    second_chain: bool = False
+    combined: bool = False
+    """The key was rebuilt from shares, so its seed is unknown."""
+    faulty_sentry: bool = False
+    steps_taken: int = 0
+    has_key_states: bool = True
+    """Whether the release under test reports key states and can abort a rotation."""
+
+    @property
+    def in_shares(self):
+        return self.custody is Custody.SHARES
+
+    @property
+    def majority(self):
+        return self.replicas // 2 + 1
+
+    @property
+    def quorum(self):
+        """How many replicas a signature of the first chain needs. The default for shares is two thirds."""
+        return (self.threshold or -(-2 * self.replicas // 3)) if self.in_shares else self.majority
+
+    @property
+    def fault_tolerance(self):
+        return self.replicas - self.quorum
+
+
+STARTS = {
+    "whole": Layout(),
+    "shares": Layout(custody=Custody.SHARES),
+    "openbao": Layout(custody=Custody.VAULT),
+    "relay": Layout(relay=True),
+    "standalone": Layout(replicas=1),
+}

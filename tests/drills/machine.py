@@ -1,0 +1,184 @@
+"""The machines of a drill: a home directory, a loopback address and a cmkms service."""
+
+import asyncio
+import json
+import re
+import shutil
+import signal
+from pathlib import Path
+
+from judge.guard_files import read_watermark
+from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, require, until
+from tests.drills.program import exit_status
+
+_RAFT_PORT, _HTTP_PORT, _RELAY_PORT = 19430, 18080, 26661
+_SHARED_MEMORY = Path("/dev/shm")  # noqa: S108 - where replicas keep the notes that a reboot clears
+
+
+class Service:
+    """A long-running cmkms process with an HTTP status."""
+
+    def __init__(self, name, home, host, program):
+        self.name = name
+        self.home = home
+        self.host = host
+        self.program = program
+        self.log = home.with_name(f"{home.name}.log")
+        self._process = None
+
+    @property
+    def is_started(self):
+        """Whether it should be running."""
+        return self._process is not None
+
+    async def _start(self, *words):
+        with self.log.open("ab") as log:
+            flags = ("--home", self.home, "--http-addr", f"{self.host}:{_HTTP_PORT}", "--log-format", "plain")
+            self._process = self.program.launch([*words, *flags], log, log, self.home.parent)
+
+        async def problem():
+            return "" if await self.status() else f"{self.name} serves no status after its start"
+
+        await until(problem)
+
+    async def stop(self, how=signal.SIGTERM):
+        if self._process is None:
+            return
+        self._process.send_signal(how)
+        try:
+            await asyncio.wait_for(exit_status(self._process), DEADLINE_SECONDS)
+        except TimeoutError:
+            raise DrillError(f"{self.name} does not stop on {how.name}") from None
+        self._process = None
+
+    async def kill(self):
+        await self.stop(signal.SIGKILL)
+
+    def require_alive(self):
+        if self._process is not None and (status := self._process.poll()) is not None:
+            raise DrillError(f"{self.name} exited with status {status}: {self.log.read_text().splitlines()[-1:]}")
+
+    async def status(self):
+        """Return the JSON of /status, or None if there is none at the moment."""
+        self.require_alive()
+        code, body = await self.get("/status")
+        return json.loads(body) if code == 200 else None
+
+    async def get(self, path):
+        """Return the status code and body of an HTTP request; code 0 if it fails."""
+        try:
+            async with asyncio.timeout(DEADLINE_SECONDS):
+                reader, writer = await asyncio.open_connection(self.host, _HTTP_PORT)
+                try:
+                    writer.write(f"GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".encode())
+                    head, _, body = (await reader.read()).decode().partition("\r\n\r\n")
+                finally:
+                    writer.close()
+        except OSError as error:
+            return 0, f"no response to {path}: {error}"
+        return (int(head.split()[1]), body) if head else (0, f"no response to {path}")
+
+
+class Relay(Service):
+    @property
+    def address(self):
+        return f"{self.host}:{_RELAY_PORT}"
+
+    async def start(self, node, node_rpc, pub_key, machines):
+        pins = [f"--replica={machine.name}#{machine.fingerprint}" for machine in machines]
+        flags = ("--node", node, "--node-rpc", node_rpc, "--listen", self.address, "--pub-key", pub_key)
+        await self._start("relay", *flags, *pins)
+
+
+class Machine(Service):
+    """The machine of one replica."""
+
+    def __init__(self, name, home, host, program):
+        super().__init__(name, home, host, program)
+        self.fingerprint = ""
+        self.snapshot = home.with_name(f"{home.name}.snapshot")
+        self._config = home / "config.toml"
+        self._notes = set()
+
+    @property
+    def raft_address(self):
+        return f"{self.host}:{_RAFT_PORT}"
+
+    @property
+    def peer(self):
+        return f"{self.name}={self.raft_address}"
+
+    @property
+    def line(self):
+        return f"{self.peer}#{self.fingerprint}"
+
+    async def start(self):
+        await self._start("start")
+
+    async def stop(self, how=signal.SIGTERM):
+        await super().stop(how)
+        guards = (path for path in self.home.glob("data/**/guard*") if path.is_file())
+        watermarks = filter(None, (read_watermark(path.read_bytes()) for path in guards))
+        self._notes |= {_SHARED_MEMORY / f"cmkms-{watermark.nonce.hex()}" for watermark in watermarks}
+
+    async def power_off(self):
+        """Kill the replica, and clear what its machine had in memory."""
+        await self.kill()
+        for note in self._notes:
+            note.unlink(missing_ok=True)
+
+    async def chain_status(self, chain_id):
+        """Return a chain's part of the status, or None."""
+        status = await self.status() or {"chains": []}
+        return next((chain for chain in status["chains"] if chain["chain_id"] == chain_id), None)
+
+    def take_snapshot(self):
+        """Copy the disk at one instant, as a hypervisor does."""
+        shutil.rmtree(self.snapshot, ignore_errors=True)
+        self._process.send_signal(signal.SIGSTOP)
+        try:
+            while _state_of(self._process.pid) not in "TZ":
+                pass
+            shutil.copytree(self.home, self.snapshot, ignore=_sockets)
+        finally:
+            self._process.send_signal(signal.SIGCONT)
+
+    def restore_snapshot(self):
+        shutil.rmtree(self.home)
+        shutil.copytree(self.snapshot, self.home)
+
+    def install_secret(self, name, content):
+        path = self.home / name
+        path.touch(0o600)
+        path.write_text(content)
+
+    def edit_config(self, pattern, replacement):
+        """Replace the first match of a regular expression in config.toml."""
+        edited, count = re.subn(pattern, replacement, self._config.read_text(), count=1, flags=re.MULTILINE)
+        require(count, f"{self._config} has no {pattern}")
+        draft = self._config.with_suffix(".draft")
+        draft.touch(0o600)
+        draft.write_text(edited)
+        draft.replace(self._config)
+
+    def configure(self, table, key, value):
+        """Add a setting to a table of config.toml, unless it is there."""
+        content = self._config.read_text()
+        if re.search(rf"^{key} =", content, re.MULTILINE):
+            return
+        header, line = f"[{table}]", f"{key} = {json.dumps(value)}"
+        if header in content.splitlines():
+            self.edit_config(rf"^{re.escape(header)}$", f"{header}\n{line}")
+        else:
+            self.edit_config(r"\Z", f"\n{header}\n{line}\n")
+
+    def set_peers(self, lines):
+        self.edit_config(r"^peer = \[[^]]*\]", f"peer = {json.dumps(lines)}")
+
+
+def _state_of(pid):
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+
+
+def _sockets(directory, names):
+    return [name for name in names if Path(directory, name).is_socket()]

@@ -1,0 +1,5 @@
+"""The procedures of OPERATING, KEYS and MIGRATING. Importing the package registers them."""
+
+from tests.drills.procedures import chains, custody, maintenance, membership, migration, rotation, shares
+
+__all__ = ["chains", "custody", "maintenance", "membership", "migration", "rotation", "shares"]

@@ -1,0 +1,114 @@
+"""Signing for a second chain, and OPERATING's rare cases in which a chain's heights change abruptly."""
+
+from tests.drills.checks import check_safety
+from tests.drills.homes import activate, add_chain_to, restart_in_turn
+from tests.drills.keys import generate_key
+from tests.drills.site import Network
+from tests.drills.steps import WHOLE_KEY, Need, sets, step
+
+_ONE_CHAIN = Need(lambda layout: not layout.second_chain, "a second chain has been added already")
+_BEYOND_THE_LIMIT = 20_000_000
+
+
+async def _add(site, chain_id, key):
+    network = Network(site, chain_id)
+    site.networks.append(network)
+    await network.serve_rpc()
+    await network.launch(key)
+    await add_chain_to(site, site.machines, network)
+    await activate(site, network, "--never-signed")
+
+
+@step("chain add", "cluster begin", needs=(_ONE_CHAIN,), then=sets(second_chain=True), reconfigures=True)
+async def add_chain(site):
+    """Add a chain with its own key. It stays for the rest of the drill."""
+    await _add(site, "othernet-1", generate_key(site.directory))
+
+
+@step(
+    "chain add",
+    "cluster begin",
+    needs=(_ONE_CHAIN, WHOLE_KEY),
+    then=sets(second_chain=True),
+    is_rare=True,
+    reconfigures=True,
+)
+async def add_consumer(site):
+    """Add a consumer chain, which uses the first chain's current key and keeps it through rotations."""
+    await _add(site, "consumer-1", site.main.key)
+
+
+@step("chain remove", "chain add", needs=(Need(lambda layout: layout.second_chain, "there is only one chain"),))
+async def readd_chain(site):
+    """Remove the second chain from one machine, and add it again."""
+    machine, network = site.any_machine(), site.networks[1]
+    await site.terminal.run(machine, "chain", "remove", network.id, "--yes", done="has no chain")
+    await add_chain_to(site, [machine], network)
+
+
+async def _restart_chain(site, lower_guards):
+    main = site.main
+    await main.node.stop()
+    check_safety(site)
+    main.chain.halt()
+    main.chain.reset(main.key.address, 1)
+    main.sentries[0].stuck_at = main.sentries[0].stuck_at and 1
+    main.node.forget_history()
+    await lower_guards()
+    main.chain.start()
+    await main.node.start()
+
+
+@step(
+    "cluster lower",
+    needs=(Need(lambda layout: layout.replicas > 1, "a standalone replica uses reset-standalone"),),
+    reconfigures=True,
+    may_discard=True,
+)
+async def reset(site):
+    """A testnet starts again at height 1 under the same chain id."""
+    words = ("cluster", "lower", "--to", "0", site.main.id, "--confirm", site.main.id)
+    await _restart_chain(site, lambda: site.terminal.run_on(site.machines, *words))
+
+
+_STANDALONE = Need(lambda layout: layout.replicas == 1, "this is for a standalone replica")
+
+
+@step("guard replace", needs=(_STANDALONE,), reconfigures=True, may_discard=True)
+async def reset_standalone(site):
+    """A standalone replica's testnet starts again at height 1."""
+    (machine,) = site.machines
+
+    async def lower_guard():
+        await machine.stop()
+        words = ("guard", "replace", "--lower", "--above", "0", site.main.id, "--confirm", site.main.id)
+        await site.terminal.run(machine, *words)
+        await machine.start()
+
+    await _restart_chain(site, lower_guard)
+
+
+@step("guard replace", needs=(_STANDALONE,), reconfigures=True, may_discard=True)
+async def lost_guard(site):
+    """A standalone replica loses its guards, and continues above the newest block."""
+    (machine,) = site.machines
+    await machine.power_off()
+    for guard in machine.home.glob("data/**/guard"):
+        guard.unlink()
+    for network in site.networks:
+        network.chain.halt()
+        above = network.chain.height + 1
+        await site.terminal.run(machine, "guard", "replace", network.id, "--above", above, "--confirm", network.id)
+        network.chain.start()
+    await machine.start()
+
+
+@step("chain allow-height", is_rare=True, reconfigures=True)
+async def allow_height(site):
+    """The chain is more than ten million blocks above the last signed height."""
+    main = site.main
+    await main.node.stop()
+    main.chain.jump(_BEYOND_THE_LIMIT)
+    await main.node.start()
+    words = ("chain", "allow-height", main.id, main.chain.height, "--confirm", main.id)
+    await restart_in_turn(site, lambda machine: site.terminal.run(machine, *words))

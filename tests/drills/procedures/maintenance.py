@@ -1,0 +1,91 @@
+"""OPERATING: "Restart and upgrade", and moving to the relay and back."""
+
+import json
+import re
+
+from tests.drills.checks import serving_machine
+from tests.drills.homes import restart_in_turn
+from tests.drills.layout import Custody
+from tests.drills.outcomes import require
+from tests.drills.steps import CLUSTER, Need, sets, step
+from tests.releases import LAST_RELEASE
+
+_BUILD_WITHOUT_KEY_STATES = "dfe574fd"
+
+
+@step("maintenance on", "maintenance off")
+async def restart(site):
+    """Restart the replicas one by one within a maintenance window."""
+    await site.terminal.run(site.any_machine(), "maintenance", "on", "--for", "1h")
+    await restart_in_turn(site)
+    await site.terminal.run(site.any_machine(), "maintenance", "off")
+
+
+@step("cluster handover", needs=(CLUSTER,))
+async def handover(site):
+    """Make another replica the leader."""
+    await site.terminal.run(site.any_machine(), "cluster", "handover")
+
+
+async def _upgrade(site):
+    async def install(machine):
+        if "--rpc" not in machine.program.options("init"):
+            machine.edit_config(r"\A", f"rpc = {json.dumps([sentry.url for sentry in site.main.sentries])}\n")
+        machine.program = site.target
+
+    await restart_in_turn(site, install)
+    site.program = site.target
+
+
+@step(
+    needs=(
+        Need(lambda layout: layout.steps_taken == 0, "the last release lacks most procedures, so it must come first"),
+        Need(lambda layout: layout.custody is Custody.FILE and not layout.relay, "the last release has only key files"),
+    ),
+    upgrades_from=LAST_RELEASE,
+    reconfigures=True,
+)
+async def upgrade(site):
+    """Upgrade from the last release, one machine after the other."""
+    await _upgrade(site)
+
+
+@step(
+    needs=(Need(lambda layout: layout.steps_taken <= 1, "the earlier build is reliable for only one procedure"),),
+    upgrades_from=_BUILD_WITHOUT_KEY_STATES,
+    reconfigures=True,
+)
+async def upgrade_build(site):
+    """Upgrade from the last build without key states, on which the preceding step runs."""
+    await _upgrade(site)
+
+
+async def _point_at(site, machines, old, new):
+    async def edit(machine):
+        machine.edit_config(re.escape(old), new)
+
+    if machines:
+        await restart_in_turn(site, edit, machines)
+
+
+@step(
+    needs=(Need(lambda layout: not layout.relay, "there is a relay already"),), then=sets(relay=True), reconfigures=True
+)
+async def relay(site):
+    """Move a running cluster to the relay. The replica that serves the node goes last."""
+    site.relay_key = site.main.key
+    await site.restart_relay(site.machines)
+    serving = await serving_machine(site, site.main)
+    order = sorted(site.machines, key=lambda machine: machine is serving)
+    await _point_at(site, order, site.main.node.address, f"tcp://{site.relay.address}")
+    code, reason = await site.relay.get("/readyz")
+    require(code == 200, f"the relay is not in use: {reason}")
+
+
+@step(needs=(Need(lambda layout: layout.relay, "there is no relay"),), then=sets(relay=False), reconfigures=True)
+async def leave_relay(site):
+    """Move back from the relay."""
+    *others, last = site.machines
+    await _point_at(site, others, site.signer_address, site.main.node.address)
+    await site.relay.stop()
+    await _point_at(site, [last], site.signer_address, site.main.node.address)

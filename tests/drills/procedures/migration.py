@@ -1,0 +1,159 @@
+"""MIGRATING, and the cases of OPERATING and KEYS in which the key moves to another signer or to new homes."""
+
+import json
+import re
+from dataclasses import replace
+
+from judge.chain import block_id
+from judge.signbytes import vote_sign_bytes
+from judge.values import MessageType, Time, Vote
+from tests.drills.checks import settle
+from tests.drills.homes import KEY_FILE, activate, add_chain_to, create_homes, restart_in_turn
+from tests.drills.keys import keep_offline
+from tests.drills.layout import Custody
+from tests.drills.outcomes import require
+from tests.drills.procedures.shares import renew
+from tests.drills.steps import SHARES, WHOLE_KEY, Need, step
+from tests.drills.terminal import together
+
+_SEEDED_KEY = Need(lambda layout: not layout.combined, "only cmkms reads a key that was rebuilt from shares")
+
+
+def _in_new_homes(**changes):
+    fresh = {"custody": Custody.FILE, "threshold": 0, "pending": None, "discarded": None}
+    return lambda layout: replace(layout, **fresh, **changes)
+
+
+async def _export(site, signer="tmkms"):
+    """Stop the node and export the last signed height. Return the state file."""
+    node, path = site.main.node, site.new_path("state.json")
+    await node.stop()
+    words = ("state", "export", *site.chain_argument, "--to", signer, "--out", path)
+    await site.terminal.run(site.any_machine(), *words, done="exists")
+    exported = int(json.loads(path.read_text())["height"])
+    require(exported >= node.last_vote.height, f"height {exported} was exported, but {node.last_vote.height} is signed")
+    return path
+
+
+async def _reclaim(site):
+    await activate(site, site.main, "--confirm", site.main.id)
+
+
+async def _move_to_new_homes(site, key, *begin_flags, by_import=False):
+    """Retire every machine, and activate all chains on new ones."""
+    await together(machine.power_off() for machine in site.machines)
+    await create_homes(site, key, by_import=by_import)
+    for network in site.networks[1:]:
+        await add_chain_to(site, site.machines, network)
+    site.main.key = site.relay_key = key
+    if site.layout.relay:
+        await site.restart_relay(site.machines)
+    await site.start_all()
+    for network in site.networks:
+        await network.node.stop()
+        await network.node.start()
+        await activate(site, network, *(begin_flags if network is site.main else ()))
+
+
+@step("state export", "cluster begin")
+async def export(site):
+    """Export the state for another signer, and reclaim the key before that signer starts."""
+    await _export(site)
+    await _reclaim(site)
+    await site.main.node.start()
+
+
+@step("state export", "cluster begin", "state import", needs=(WHOLE_KEY, _SEEDED_KEY), is_rare=True)
+async def other_signer(site):
+    """The key signs in another signer for some blocks, and then returns."""
+    main, path = site.main, await _export(site)
+    for _ in range(3):
+        height, voter = main.chain.height, bytes.fromhex(main.key.address)
+        vote = Vote(MessageType.PRECOMMIT, height, 0, block_id(height, 0), Time.now(), voter)
+        main.node.last_vote = replace(vote, signature=main.key.sign(vote_sign_bytes(main.id, vote)))
+        main.chain.receive(main.node.last_vote)
+        await main.chain.advance(1)
+    path.write_text(json.dumps({"height": str(height), "round": "0", "step": 2, "block_id": None}))
+    await _reclaim(site)
+    for machine in site.machines:
+        await machine.stop()
+        await site.terminal.run(machine, "state", "import", main.id, path)
+        await machine.start()
+    await main.node.start()
+
+
+@step("cluster begin", "import", "state export", needs=(WHOLE_KEY,), then=_in_new_homes(), is_rare=True)
+async def import_(site):
+    """Leave for a node that signs by itself, and migrate from its key and state file to new homes."""
+    path = await _export(site, "cometbft")
+    await _move_to_new_homes(site, site.main.key, "--from", path, by_import=True)
+
+
+@step("cluster begin", needs=(WHOLE_KEY,), then=_in_new_homes(), is_rare=True)
+async def lost_majority(site):
+    """A majority of the guards is lost for good, so the offline copy of the key gets new homes."""
+    await _move_to_new_homes(site, site.main.key)
+
+
+@step("cluster begin", "init", "key generate", then=_in_new_homes(combined=False), is_rare=True)
+async def foreign_key(site):
+    """The validator gets a key that was generated elsewhere, which needs new homes."""
+    workstation = site.new_machine("workstation", site.directory)
+    workstation.home = site.new_path("workstation")
+    flags = ("--chain-id", site.main.id, "--validator-addr", site.main.node.address)
+    await site.terminal.run(workstation, "init", "--alone", "--raft-addr", workstation.raft_address, *flags)
+    await site.terminal.run(workstation, "key", "generate")
+    key = keep_offline(site.directory, json.loads((workstation.home / KEY_FILE).read_text()))
+    site.used_addresses.add(key.address)
+    site.main.chain.update_validator(key.address)
+    await _move_to_new_homes(site, key, "--never-signed")
+
+
+async def _combine(site, machines, *flags):
+    path, homes = site.new_path("combined.json"), [machine.home for machine in machines]
+    words = ("shares", "combine", *homes, *site.chain_option, *flags, "--cmkms", "--out", path)
+    await site.terminal.run(None, *words, done="exists")
+    key = keep_offline(site.directory, json.loads(path.read_text()))
+    require(key.public == site.main.key.public, f"the shares combine to {key.address}, which is not the signing key")
+    return key
+
+
+@step(
+    "shares combine",
+    "state export",
+    "cluster begin",
+    needs=(SHARES,),
+    then=_in_new_homes(combined=True),
+    is_rare=True,
+)
+async def leave_shares(site):
+    """Rebuild the whole key from a threshold of homes, and continue with it in new homes."""
+    path = await _export(site, "cometbft")
+    await site.stop_all()
+    key = await _combine(site, site.random.sample(site.machines, site.layout.quorum))
+    await _move_to_new_homes(site, key, "--from", path)
+
+
+@step(
+    "shares combine",
+    "shares recovery-key",
+    "cluster begin",
+    needs=(SHARES,),
+    then=_in_new_homes(combined=True),
+    is_rare=True,
+)
+async def recover(site):
+    """Set up a recovery key, lose all homes but one, and rebuild the key from it."""
+    path = site.new_path("recovery.key")
+    printed = await site.terminal.run(None, "shares", "recovery-key", "--out", path)
+    public = re.search("[0-9a-f]{64}", printed.out)[0]
+
+    async def configure(machine):
+        machine.configure("shares", "recovery", public)
+
+    await restart_in_turn(site, configure)
+    await settle(site)
+    await renew(site)
+    await settle(site)
+    await site.stop_all()
+    await _move_to_new_homes(site, await _combine(site, [site.any_machine()], "--recovery", path))

@@ -1,0 +1,94 @@
+"""KEYS: "Key shares"."""
+
+from dataclasses import replace
+from pathlib import Path
+
+from tests.drills.checks import settle
+from tests.drills.homes import activate, place_of, restart_in_turn
+from tests.drills.keys import custody_of
+from tests.drills.layout import Custody
+from tests.drills.outcomes import require
+from tests.drills.steps import CLUSTER, SHARES, WHOLE_KEY, Need, sets, step
+
+
+def _shred(place):
+    Path(place.removeprefix("encrypted-file:")).unlink(missing_ok=True)
+
+
+def _other_threshold(layout):
+    """Alternate between the default and the other sensible choice: 3 of 3, or 3 of 5."""
+    return 0 if layout.threshold else 3
+
+
+@step(
+    "cluster change", needs=(CLUSTER, WHOLE_KEY), then=sets(custody=Custody.SHARES), reconfigures=True, may_discard=True
+)
+async def split(site):
+    """Split the whole key into shares, and remove the key files."""
+    places = [await place_of(site, machine, site.main.key) for machine in site.machines]
+    words = ("cluster", "change", *site.chain_argument, "--shares", "--yes")
+    await site.terminal.run_on(site.machines, *words, done="has shares already")
+    for place in places:
+        if custody_of(place) is not Custody.VAULT:
+            _shred(place)
+
+
+@step("shares renew", needs=(SHARES,))
+async def renew(site):
+    """Renew the shares."""
+    machine, show = site.any_machine(), ("shares", "show", *site.chain_argument, "--output", "json")
+    before = (await site.terminal.run(machine, *show)).json()
+    await site.terminal.run(machine, "shares", "renew", *site.chain_argument)
+    after = (await site.terminal.run(machine, *show)).json()
+    require(after["key"] == site.main.key.public.hex(), "the shares shown are not those of the signing key")
+    require(after["epoch"] > before["epoch"], "the shares were not renewed")
+
+
+@step(
+    "shares threshold",
+    needs=(SHARES, Need(lambda layout: layout.replicas > 2, "two replicas allow only one threshold")),
+    then=lambda layout: replace(layout, threshold=_other_threshold(layout)),
+    may_discard=True,
+)
+async def threshold(site):
+    """Change the threshold, or restore the default."""
+    words = ("shares", "threshold", _other_threshold(site.layout), *site.chain_argument, "--why", "a drill")
+    await site.terminal.run_on(site.machines, *words)
+
+
+@step(
+    "shares delete-old",
+    needs=(SHARES, Need(lambda layout: not layout.fault_tolerance, "old shares are kept only if no replica may fail")),
+    is_rare=True,
+)
+async def delete_old_shares(site):
+    """Delete the shares from before the last change."""
+    await site.terminal.run_on(site.machines, "shares", "delete-old", *site.chain_argument)
+
+
+@step("shares seal", "shares renew", needs=(SHARES,), reconfigures=True)
+async def seal(site):
+    """Encrypt each replica's share with its own secret in OpenBao."""
+
+    async def seal_share(machine):
+        site.vault.admit(machine)
+        await site.terminal.run(machine, "shares", "seal", "--by", f"vault:secret/{machine.name}")
+
+    await restart_in_turn(site, seal_share)
+    await settle(site)
+    await renew(site)
+
+
+@step("shares rename", "cluster begin", needs=(SHARES,), is_rare=True, reconfigures=True, may_discard=True)
+async def rename_chain(site):
+    """Follow a chain upgrade that changes the chain id."""
+    main, old = site.main, site.main.id
+    await main.node.stop()
+    await site.stop_all()
+    main.chain.id, main.node.last_vote = f"testnet-{int(old.rpartition('-')[2]) + 1}", None
+    await site.terminal.run_on(site.machines, "shares", "rename", old, main.id)
+    for machine in site.machines:
+        machine.edit_config(rf'^(chain_id|id) = "{old}(#\d+)?"', rf'\1 = "{main.id}\2"')
+    await site.start_all()
+    await main.node.start()
+    await activate(site, main)

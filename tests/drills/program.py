@@ -1,0 +1,55 @@
+"""One version of cmkms, run by fork from its own copy of the source."""
+
+import asyncio
+import os
+import re
+import tempfile
+from functools import cache
+from pathlib import Path
+
+from tests.nursery import Nursery
+
+_POLL_SECONDS = 0.01
+
+
+class Program:
+    def __init__(self, source):
+        self._nursery = Nursery(str(source))
+        self._help = {}
+
+    def launch(self, words, out, errors, directory):
+        """Start a process. Its environment is minimal, so it finds no settings, proxy or key store of this machine."""
+        variables = {"PATH": os.environ["PATH"], "HOME": str(directory), "LANG": "C.UTF-8", "NO_COLOR": "1"}
+        return self._nursery.start([str(word) for word in words], out, errors, variables, directory)
+
+    def options(self, command):
+        """Return the options that `--help` lists for a command; none if this version lacks the command."""
+        return frozenset(re.findall(r"^  (--[a-z-]+)", self.help(command), re.MULTILINE))
+
+    def help(self, command):
+        if command not in self._help:
+            with tempfile.TemporaryFile() as out:
+                status = self.launch([*command.split(), "--help"], out, out, Path(tempfile.gettempdir())).wait()
+                out.seek(0)
+                self._help[command] = "" if status else out.read().decode()
+        return self._help[command]
+
+    def command_in(self, words):
+        """Return the leading words of a command line that name its command, such as `cluster add`."""
+        is_group = "\nCommands:" in self.help(words[0])
+        return " ".join(words[: 1 + is_group])
+
+    @property
+    def has_key_states(self):
+        return "--abort" in self.options("key rotate")
+
+
+@cache
+def program_at(source):
+    return Program(source)
+
+
+async def exit_status(process):
+    while (status := process.poll()) is None:  # noqa: ASYNC110 - another process is its parent
+        await asyncio.sleep(_POLL_SECONDS)
+    return status

@@ -1,0 +1,169 @@
+"""Everything that one drill runs on: machines, chains, nodes, and what the operator knows about the keys."""
+
+import asyncio
+import contextlib
+import random
+import socket
+import time
+from base64 import b64encode
+from functools import cached_property
+from itertools import count
+
+from tests.drills.chain import Chain
+from tests.drills.keys import Vault
+from tests.drills.machine import Machine, Relay
+from tests.drills.rpc import RpcNode
+from tests.drills.terminal import Terminal, together
+from tests.drills.validator import Validator
+
+_RESERVATION_PORT = 19429
+
+
+class Network:
+    """One chain with its sentries, our node, and the key that signs there."""
+
+    def __init__(self, site, chain_id):
+        self.chain = Chain(chain_id)
+        self.sentries = [RpcNode(self.chain, site.new_host()) for _ in range(2)]
+        host = site.new_host()
+        self.node = Validator(self.chain, host, site.note)
+        self.node_rpc = RpcNode(self.chain, host, is_validator=True)
+        self.key = None
+
+    @property
+    def id(self):
+        return self.chain.id
+
+    @property
+    def rpc_flags(self):
+        return [f"--rpc={sentry.url}" for sentry in self.sentries]
+
+    async def serve_rpc(self):
+        for endpoint in (*self.sentries, self.node_rpc):
+            await endpoint.start()
+
+    async def launch(self, key):
+        """Start the chain with `key` in its genesis, and our node."""
+        self.key = key
+        self.chain.reset(key.address, self.chain.height)
+        self.chain.start()
+        await self.node.start()
+
+    async def close(self):
+        self.chain.halt()
+        for endpoint in (*self.sentries, self.node_rpc):
+            endpoint.close()
+        await self.node.stop()
+
+
+class Site:
+    """`program` is the version that new machines get, and `target` the version under test."""
+
+    def __init__(self, directory, layout, program, target):
+        self.directory = directory
+        self.layout = layout
+        self.program = program
+        self.target = target
+        self.random = random.Random(0)
+        self.terminal = Terminal(self)
+        self.machines = []
+        """The replicas in service."""
+        self.pending = None
+        self.discarded = None
+        self.used_addresses = set()
+        """Every key that `key rotate` has offered or that has signed."""
+        self._began = time.monotonic()
+        self._services = []
+        self._serial = count(1)
+        self._hosts = count(2)
+        self._reservation = _reserve_subnet()
+        self.main = Network(self, "testnet-1")
+        self.networks = [self.main]
+        self.relay = Relay("relay", directory / "relay", self.new_host(), target)
+        self.relay_key = None
+        """The key in the relay's configuration. A rotation does not require changing it."""
+
+    def note(self, text):
+        """Append to the drill's transcript."""
+        with (self.directory / "transcript.txt").open("a") as transcript:
+            indented = text.strip().replace("\n", "\n        ")
+            transcript.write(f"{time.monotonic() - self._began:7.2f} {indented}\n")
+
+    def new_host(self):
+        subnet = self._reservation.getsockname()[0].rpartition(".")[0]
+        return f"{subnet}.{next(self._hosts)}"
+
+    def new_path(self, name):
+        return self.directory / f"{next(self._serial)}-{name}"
+
+    def new_machine(self, name, parent, host=None):
+        """Return a machine whose home will be created below `parent`. It is not in service yet."""
+        self._services.append(Machine(name, parent / name, host or self.new_host(), self.program))
+        return self._services[-1]
+
+    @property
+    def services(self):
+        """Every machine that the drill has used, and the relay."""
+        return [*self._services, self.relay]
+
+    @cached_property
+    def vault(self):
+        return Vault()
+
+    def any_machine(self):
+        return self.random.choice(self.machines)
+
+    @property
+    def chain_argument(self):
+        """The first chain's id where commands need it, which is when there are several chains."""
+        return [self.main.id] if len(self.networks) > 1 else []
+
+    @property
+    def chain_option(self):
+        return [f"--chain-id={chain_id}" for chain_id in self.chain_argument]
+
+    @property
+    def signer_address(self):
+        """The `validator_addr` of the first chain."""
+        return f"tcp://{self.relay.address}" if self.layout.relay else self.main.node.address
+
+    async def restart_relay(self, machines):
+        await self.relay.stop()
+        self.relay_key = self.relay_key or self.main.key
+        pub_key = b64encode(self.relay_key.public).decode()
+        await self.relay.start(self.main.node.address, self.main.node_rpc.url, pub_key, machines)
+
+    async def start_all(self):
+        await together(machine.start() for machine in self.machines)
+
+    async def stop_all(self):
+        await together(machine.stop() for machine in self.machines)
+
+    @contextlib.contextmanager
+    def fast_blocks(self):
+        with contextlib.ExitStack() as stack:
+            for network in self.networks:
+                stack.enter_context(network.chain.fast())
+            yield
+
+    async def close(self):
+        await asyncio.gather(self.relay.kill(), *(machine.power_off() for machine in self._services))
+        if "vault" in vars(self):
+            self.vault.close()
+        with self._reservation:
+            await together(network.close() for network in self.networks)
+
+
+def _reserve_subnet():
+    """Claim a /24 of the loopback network by binding a port in it, so that concurrent drills never share an address."""
+    failure = None
+    for _ in range(100):
+        reservation = socket.socket()
+        try:
+            reservation.bind((f"127.{random.randrange(64, 128)}.{random.randrange(256)}.1", _RESERVATION_PORT))
+        except OSError as error:
+            reservation.close()
+            failure = error
+        else:
+            return reservation
+    raise failure

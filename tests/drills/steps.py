@@ -1,0 +1,70 @@
+"""The registry of procedures and events, with the conditions under which the manual allows each."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+from tests.drills.layout import Layout
+from tests.drills.outcomes import NotApplicableError
+
+
+class Need(NamedTuple):
+    holds: Callable[[Layout], object]
+    otherwise: str
+
+
+CLUSTER = Need(lambda layout: layout.replicas > 1, "a standalone replica has no peers")
+SPARE = Need(lambda layout: layout.fault_tolerance > 0, "no replica may fail")
+SHARES = Need(lambda layout: layout.in_shares, "the key is not in shares")
+WHOLE_KEY = Need(lambda layout: not layout.in_shares, "the key is in shares")
+KEY_STATES = Need(lambda layout: layout.has_key_states, "this release cannot discard a key")
+
+
+@dataclass(frozen=True)
+class Step:
+    """A procedure of the manual, or an event that happens to the cluster."""
+
+    name: str
+    perform: Callable
+    is_event: bool = False
+    commands: tuple = ()
+    """The state-changing commands that it always runs. An event during the procedure strikes at the first."""
+    needs: tuple = ()
+    then: Callable[[Layout], Layout] = lambda layout: layout
+    is_rare: bool = False
+    reconfigures: bool = False
+    """The operator changes the machines, so earlier snapshots no longer describe them and are replaced."""
+    may_discard: bool = False
+    """It gives the same replicas a new roster. The manual leaves open whether that discards a pending key."""
+    upgrades_from: str = ""
+    """The commit that the cluster runs until this step."""
+
+    def layout_after(self, layout):
+        """Raises NotApplicableError if the manual rules the step out."""
+        for need in self.needs:
+            if not need.holds(layout):
+                raise NotApplicableError(f"{self.name}: {need.otherwise}")
+        return replace(self.then(layout), steps_taken=layout.steps_taken + 1)
+
+
+STEPS = {}
+
+
+def step(*commands, **details):
+    """Register a coroutine function as the step of the same name."""
+
+    def register(perform):
+        name = perform.__name__.rstrip("_").replace("_", "-")
+        STEPS[name] = Step(name, perform, commands=commands, **details)
+        return perform
+
+    return register
+
+
+def sets(**changes):
+    return lambda layout: replace(layout, **changes)
+
+
+def discarding(layout):
+    """Return the layout after its pending key, if any, was discarded."""
+    return replace(layout, pending=None, discarded=layout.pending or layout.discarded)

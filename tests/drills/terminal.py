@@ -1,0 +1,155 @@
+"""Runs commands as an operator does: it reads refusals, follows their remedies, and tries again."""
+
+import asyncio
+import json
+import re
+import shlex
+import tempfile
+import time
+from dataclasses import dataclass
+
+from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, require
+from tests.drills.program import exit_status
+from tests.drills.remedies import remedies_in
+
+_MAX_REMEDY_ROUNDS = 3
+"""One refusal may uncover the next, for example on a second machine."""
+_PROMPT_SECONDS = DEADLINE_SECONDS / 2
+"""A refusal that takes longer is a timeout in disguise."""
+
+
+@dataclass(frozen=True)
+class Result:
+    title: str
+    status: int
+    out: str
+    errors: str
+    seconds: float
+
+    @property
+    def text(self):
+        return self.out + self.errors
+
+    @property
+    def refusal(self):
+        """The final message, without the progress reports before it."""
+        return self.errors[max(self.errors.rfind("cmkms: "), 0) :].strip()
+
+    def json(self):
+        return json.loads(self.out)
+
+    def __str__(self):
+        return f"{self.title} exited with {self.status} after {self.seconds:.0f} s: {self.refusal}"
+
+
+async def together(coroutines):
+    """Run coroutines concurrently. The first failure cancels the others and is raised as it is."""
+    try:
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(coroutine) for coroutine in coroutines]
+    except ExceptionGroup as failures:
+        raise failures.exceptions[0] from None
+    return [task.result() for task in tasks]
+
+
+class Terminal:
+    """Runs commands on the machines of a site. Where `machine` is None, they run on the operator's workstation."""
+
+    def __init__(self, site):
+        self._site = site
+        self.ran = set()
+        """The commands that were run during the current step."""
+        self.disturbance = None
+        """The event that strikes during the current step's main command."""
+
+    async def run(self, machine, *words, done=None):
+        """Run a command that must succeed, if need be after the remedy that it names.
+
+        `done` matches the refusal with which a repeated command reports that its first run had finished the work.
+        """
+        disturbance = self.disturbance
+        if disturbance and disturbance.command == self._program(machine).command_in(words):
+            self.disturbance = None
+            result = await self._execute(machine, words, disturbance)
+            if not result.status:
+                return result
+            result = await self._execute(machine, words)
+            if done and re.search(done, result.refusal):
+                return result
+        else:
+            result = await self._execute(machine, words)
+        for _ in range(_MAX_REMEDY_ROUNDS):
+            if not result.status:
+                break
+            self._require_prompt(result)
+            require(machine and await self.follow(result.refusal, machine), f"no usable remedy: {result}")
+            result = await self._execute(machine, words)
+        require(not result.status, f"the remedy does not help: {result}")
+        return result
+
+    async def run_on(self, machines, *words, done=None):
+        return await together(self.run(machine, *words, done=done) for machine in machines)
+
+    async def attempt(self, machine, *words):
+        """Run a command that may refuse, provided that it does so at once."""
+        result = await self._execute(machine, words)
+        if result.status:
+            self._require_prompt(result)
+        return result
+
+    async def expect_refusal(self, machine, *words, because):
+        result = await self.attempt(machine, *words)
+        require(result.status, f"{result.title} succeeded, but should refuse and mention /{because}/")
+        require(re.search(because, result.refusal, re.IGNORECASE), f"/{because}/ is not mentioned: {result}")
+
+    async def follow(self, message, here):
+        """Run the commands that a message names. Return whether it names any."""
+        machines = {machine.name: machine for machine in self._site.machines}
+        remedies = remedies_in(message, here.name, list(machines))
+
+        async def apply(name):
+            require(name in machines, f"the remedy is for {name}, which is out of service: {message}")
+            for words in (remedy.words for remedy in remedies if remedy.replica == name):
+                options = here.program.options(here.program.command_in(words))
+                consent = ["--yes"] if "--yes" in options and "--yes" not in words else []
+                result = await self._execute(machines[name], (*words, *consent))
+                require(not result.status, f"the remedy fails: {result} (it was named by: {message})")
+
+        await together(map(apply, dict.fromkeys(remedy.replica for remedy in remedies)))
+        return bool(remedies)
+
+    def _program(self, machine):
+        return (machine or self._site).program
+
+    @staticmethod
+    def _require_prompt(result):
+        require("gave up after" not in result.errors and result.seconds < _PROMPT_SECONDS, f"timeout: {result}")
+
+    async def _execute(self, machine, words, disturbance=None):
+        program, words = self._program(machine), [str(word) for word in words]
+        command = program.command_in(words)
+        self.ran.add(command)
+        title = f"`cmkms {shlex.join(words)}`" + (f" on {machine.name}" if machine else "")
+        title = re.sub(r"([0-9a-f]{8})[0-9a-f]{56}", r"\1...", title)
+        if "--timeout" in program.options(command):
+            words += ["--timeout", f"{DEADLINE_SECONDS:.0f}"]
+        if machine:
+            words += ["--home", machine.home]
+        began = time.monotonic()
+        with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as errors:
+            process = program.launch(words, out, errors, self._site.directory)
+            try:
+                if disturbance:
+                    await disturbance.strike(process)
+                await asyncio.wait_for(exit_status(process), 2 * DEADLINE_SECONDS)
+            except TimeoutError:
+                raise DrillError(f"{title} hangs") from None
+            finally:
+                process.kill()
+                process.wait()
+                out.seek(0)
+                errors.seek(0)
+                result = Result(title, process.poll(), out.read(), errors.read(), time.monotonic() - began)
+                self._site.note(f"{title}: status {result.status}, {result.seconds:.1f} s\n{result.text}")
+        require("Traceback" not in result.text, f"traceback in {title}: {result.text.strip().splitlines()[-1:]}")
+        return result

@@ -1,0 +1,39 @@
+"""Every command that changes state has a drill, and the drills stay outside the package."""
+
+import ast
+from pathlib import Path
+
+from tests.docs.test_commands import tree
+from tests.drills import procedures  # noqa: F401 - registers the steps
+from tests.drills.commands import OUT_OF_SCOPE, READ_ONLY
+from tests.drills.steps import STEPS
+
+COMMANDS = {name for name, _, _ in tree()}
+DRILLED = {command for step in STEPS.values() for command in step.commands}
+EXEMPT = READ_ONLY.keys() | OUT_OF_SCOPE.keys()
+
+
+def test_every_command_has_a_drill_or_a_reason_for_having_none():
+    uncovered = {name for name in COMMANDS - DRILLED if EXEMPT.isdisjoint({name, name.split()[0]})}
+    assert uncovered == set(), "add a procedure that runs these, or list them in tests/drills/commands.py"
+
+
+def test_drilled_and_exempt_commands_exist():
+    assert set() == DRILLED - COMMANDS
+    assert EXEMPT - COMMANDS - {name.split()[0] for name in COMMANDS} == set()
+
+
+def test_no_drilled_command_is_exempt():
+    assert set() == DRILLED & EXEMPT
+
+
+def test_drills_do_not_import_the_package():
+    imported = set()
+    for path in Path(__file__).parent.rglob("*.py"):
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Import):
+                imported |= {alias.name for alias in node.names}
+            elif isinstance(node, ast.ImportFrom):
+                imported.add(node.module)
+    assert "judge.node" in imported
+    assert {name for name in imported if name.partition(".")[0] == "cmkms"} == set()

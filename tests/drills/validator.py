@@ -1,0 +1,125 @@
+"""Our validator's node: it follows the simulated chain and requests signatures as CometBFT does."""
+
+import asyncio
+from dataclasses import replace
+
+from judge.chain import block_id
+from judge.errors import NodeSideError
+from judge.node import SimulatedNode
+from judge.oracle import Oracle
+from judge.values import MessageType, Proposal, Time, Vote
+from tests.drills.chain import OTHER_VALIDATORS, address_of
+
+_PORT = 26659
+_RESTART_SECONDS = 0.1
+
+
+class Validator:
+    """A supervised node, with the oracle that judges every response to it.
+
+    After each change of signer, the node also requests its last vote again for a different block, as a node does that
+    lost its write-ahead log. Without such requests, even a signer with no guard would never double-sign.
+    """
+
+    def __init__(self, chain, host, note):
+        self.chain = chain
+        self.address = f"tcp://{host}:{_PORT}"
+        self.oracle = Oracle(None, extensions=False)
+        self.last_vote = None
+        """The highest vote that the validator's key has signed, here or in another signer."""
+        self.conflicts = []
+        """The conflicting votes that were signed."""
+        self.last_problem = ""
+        self._note = note
+        self._node = None
+        self._task = None
+        self._challenge_due = False
+        self._connection = 0
+
+    async def start(self):
+        self._node = SimulatedNode(self.address, self.chain.id, name=self.chain.id, witness=self._observe)
+        await self._node.start()
+        self._connection = 0
+        self._task = asyncio.create_task(self._run())
+        self.chain.has_node = True
+
+    async def stop(self):
+        if self._task is None:
+            return
+        task, self._task = self._task, None
+        self.chain.has_node = False
+        task.cancel()
+        await asyncio.wait([task])
+        await self._node.stop()
+        if not task.cancelled():
+            task.result()
+
+    async def next_signer(self):
+        """Close the connection, so that the node accepts the replica that has waited longest."""
+        await self._node.endpoint.hang_up()
+
+    def challenge(self):
+        """Request a conflicting vote before the next regular one."""
+        self._challenge_due = True
+
+    def forget_history(self):
+        """After a testnet reset, the same heights are signed again on purpose."""
+        self.oracle, self.last_vote = Oracle(None, extensions=False), None
+
+    def _observe(self, observation):
+        self.oracle(observation)
+
+    async def _run(self):
+        while (key := await self._request(self._node.boot())) is None:  # noqa: ASYNC110 - a supervisor's restart loop
+            await asyncio.sleep(_RESTART_SECONDS)
+        height = self.chain.height
+        while True:
+            if height == self.chain.height:
+                await self._take_part(height, address_of(key))
+                self.chain.node_finished(height)
+            await self.chain.reach(height + 1)
+            # The node asks for the key after every block, also while it catches up. After a jump it syncs blocks.
+            height = height + 1 if self.chain.height - height < 100 else self.chain.height
+            if answer := await self._request(self._node.pub_key()):
+                key = answer.reply.pub_key
+
+    async def _take_part(self, height, address):
+        expected = self.chain.validator_at(height)
+        if address != expected:
+            self._report(f"at height {height} the node was given key {address[:8]}, but {str(expected)[:8]} votes")
+            return
+        voter = bytes.fromhex(address)
+        await self._request_conflict(voter)
+        block = block_id(height, 0)
+        if height % (len(OTHER_VALIDATORS) + 1) == 0:
+            proposal = Proposal(height, 0, block_id=block, time=Time.now())
+            if await self._request(self._node.sign_proposal(proposal)):
+                self.chain.receive(proposal)
+        for kind in (MessageType.PREVOTE, MessageType.PRECOMMIT):
+            if answer := await self._request(self._node.sign_vote(Vote(kind, height, 0, block, Time.now(), voter))):
+                self.last_vote = answer.reply.vote
+                self.chain.receive(replace(self.last_vote, validator_address=voter))
+
+    async def _request_conflict(self, voter):
+        is_due = self._challenge_due or self._connection != self._node.endpoint.accepted
+        self._challenge_due, self._connection = False, self._node.endpoint.accepted
+        last = self.last_vote
+        if not is_due or last is None or last.validator_address != voter:
+            return
+        vote = Vote(last.type, last.height, 0, block_id(last.height, 0, seed=1), Time.now(), voter)
+        try:
+            await self._node.sign_vote(vote)
+        except NodeSideError:
+            return
+        self.conflicts.append(vote)
+
+    async def _request(self, request):
+        try:
+            return await request
+        except NodeSideError as error:
+            self._report(f"at height {self.chain.height}: {error}")
+            return None
+
+    def _report(self, problem):
+        self.last_problem = problem
+        self._note(f"node of {self.chain.id}: {problem}")
