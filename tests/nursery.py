@@ -27,9 +27,11 @@ from judge.signer_cluster import CmkmsCluster
 from judge.signer_process import CMKMS, CmkmsProcess, environment
 from judge.signer_process import launch as _launch_anew
 
-_LATE = ("cmkms.replica.control.client", "cryptography.hazmat.backends.openssl.backend", "rich.table")
+_LATE = ("cmkms.replica.control.client", "cryptography.hazmat.backends.openssl.backend", "encodings.idna", "rich.table")
 """Modules that a replica or a command loads later."""
 _REQUEST_BYTES = 1 << 17
+_status = []
+"""In a forked process: the status with which its command has ended."""
 _REPOSITORY = Path(__file__).resolve().parents[1]
 
 
@@ -167,8 +169,24 @@ def _become(request, descriptors):
     sys.argv[:] = ["cmkms", *request["start"]]
     from cmkms.__main__ import main  # noqa: PLC0415 - only a nursery has use for it
 
-    main()
+    try:
+        main()
+    except SystemExit as end:
+        _status.append(end.code)
+        raise
     raise SystemExit(0)
+
+
+def _exit_without_teardown():
+    """Skip the teardown of the modules, which would copy every page that this process shares with its parent.
+
+    That is two thirds of a short command's time. The test suite keeps the teardown, to see the warnings that it prints.
+    """
+    if _status and isinstance(_status[0], int | None):
+        with suppress(OSError, ValueError):
+            sys.stdout.flush()
+            sys.stderr.flush()
+            os._exit(_status[0] or 0)
 
 
 def _shorten_life(moment):
@@ -199,7 +217,9 @@ def _lose_writes(kept):
 
 
 if __name__ == "__main__":
-    sys.path[:0] = sys.argv[2:]
+    if source := sys.argv[2:]:
+        sys.path[:0] = source
+        atexit.register(_exit_without_teardown)  # Registered first, so it runs after all other handlers.
     from cmkms import cli
 
     commands = (module.name for module in pkgutil.walk_packages(cli.__path__, "cmkms.cli."))

@@ -20,12 +20,13 @@ async def set_up(site):
     await create_homes(site, key)
     if layout.custody is Custody.VAULT:
         await move_key(site, site.machines, site.vault.unused_place())
-    await site.start_all()
+    can_activate = site.program.options("cluster begin")  # The first release is activated by a flag of `start`.
+    await site.start_all(*([] if can_activate else ["--never-signed", main.id]))
     await main.launch(key or await _generated_key(site))
     site.used_addresses.add(main.key.address)
     if layout.relay:
         await site.restart_relay(site.machines)
-    if key:
+    if key and can_activate:
         await activate(site, main, "--never-signed")
     await check_signing(site, "at the start")
 
@@ -41,12 +42,8 @@ async def _generated_key(site):
 
 
 async def activate(site, network, *flags):
-    if "--confirm" not in site.program.options("cluster begin"):
-        consent = ["--yes", network.id]  # The form of the first release.
-    elif "--never-signed" in flags:
-        consent = ["--yes", "--confirm", network.id]  # A new key on a running chain draws a warning.
-    else:
-        consent = ["--yes"]
+    # The chain has run on without this key, which draws a warning about a stated starting point.
+    consent = ["--yes", "--confirm", network.id] if flags else ["--yes"]
     await site.terminal.run(site.any_machine(), "cluster", "begin", network.id, *flags, *consent)
 
 

@@ -112,8 +112,8 @@ class Machine(Service):
     def line(self):
         return f"{self.peer}#{self.fingerprint}"
 
-    async def start(self):
-        await self._start("start")
+    async def start(self, *flags):
+        await self._start("start", *flags)
 
     async def stop(self, how=signal.SIGTERM):
         await super().stop(how)

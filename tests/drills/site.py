@@ -1,7 +1,6 @@
 """Everything that one drill runs on: machines, chains, nodes, and what the operator knows about the keys."""
 
 import asyncio
-import contextlib
 import random
 import socket
 import time
@@ -133,18 +132,11 @@ class Site:
         pub_key = b64encode(self.relay_key.public).decode()
         await self.relay.start(self.main.node.address, self.main.node_rpc.url, pub_key, machines)
 
-    async def start_all(self):
-        await together(machine.start() for machine in self.machines)
+    async def start_all(self, *flags):
+        await together(machine.start(*flags) for machine in self.machines)
 
     async def stop_all(self):
         await together(machine.stop() for machine in self.machines)
-
-    @contextlib.contextmanager
-    def fast_blocks(self):
-        with contextlib.ExitStack() as stack:
-            for network in self.networks:
-                stack.enter_context(network.chain.fast())
-            yield
 
     async def close(self):
         await asyncio.gather(self.relay.kill(), *(machine.power_off() for machine in self._services))

@@ -16,6 +16,8 @@ _MAX_REMEDY_ROUNDS = 3
 """One refusal may uncover the next, for example on a second machine."""
 _PROMPT_SECONDS = DEADLINE_SECONDS / 2
 """A refusal that takes longer is a timeout in disguise."""
+_RUN_AGAIN = re.compile(r"[Rr]un (the command|this command|this|it) again")
+"""A valid remedy only in a prompt refusal, and only if it then works."""
 
 
 @dataclass(frozen=True)
@@ -82,7 +84,8 @@ class Terminal:
             if not result.status:
                 break
             self._require_prompt(result)
-            require(machine and await self.follow(result.refusal, machine), f"no usable remedy: {result}")
+            has_remedy = machine and await self.follow(result.refusal, machine)
+            require(has_remedy or _RUN_AGAIN.search(result.refusal), f"no usable remedy: {result}")
             result = await self._execute(machine, words)
         require(not result.status, f"the remedy does not help: {result}")
         return result

@@ -1,7 +1,7 @@
 """Signing for a second chain, and OPERATING's rare cases in which a chain's heights change abruptly."""
 
 from tests.drills.checks import check_safety
-from tests.drills.homes import activate, add_chain_to, restart_in_turn
+from tests.drills.homes import activate, add_chain_to
 from tests.drills.keys import generate_key
 from tests.drills.site import Network
 from tests.drills.steps import WHOLE_KEY, Need, sets, step
@@ -111,4 +111,7 @@ async def allow_height(site):
     main.chain.jump(_BEYOND_THE_LIMIT)
     await main.node.start()
     words = ("chain", "allow-height", main.id, main.chain.height, "--confirm", main.id)
-    await restart_in_turn(site, lambda machine: site.terminal.run(machine, *words))
+    for machine in site.machines:
+        await machine.stop()
+        await site.terminal.run(machine, *words)
+        await machine.start()

@@ -36,7 +36,7 @@ async def _export(site, signer="tmkms"):
 
 
 async def _reclaim(site):
-    await activate(site, site.main, "--confirm", site.main.id)
+    await site.terminal.run(site.any_machine(), "cluster", "begin", site.main.id, "--confirm", site.main.id, "--yes")
 
 
 async def _move_to_new_homes(site, key, *begin_flags, by_import=False):
