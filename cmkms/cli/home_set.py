@@ -37,6 +37,8 @@ from cmkms.keys.file import load_key_file, write_key_file
 from cmkms.keys.identity import Identity, create_identity, load_identity, write_identity
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.replica.doctor.network import distance
+from cmkms.replica.key_life import stored_key_in_use
+from cmkms.replica.stored_members import stored_members
 from cmkms.signing.shares.epoch import Epoch, split_key
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import usual_threshold
@@ -291,12 +293,13 @@ def relay_commands_of(config: NodeConfig, own_pin: str) -> list[str]:
     """Return the commands for the nodes in a replica's configuration, which may be incomplete."""
     first_seen = TrustOnFirstUse(config.home, ())
     pins = {}
-    for peer in config.peers:
+    for name, peer in stored_members(config).items():
         remembered = None
         with suppress(CmkmsError):
-            remembered = first_seen.known(peer.id)
-        pins[peer.id] = own_pin if peer.id == config.id else peer.pin or (remembered.hex() if remembered else "")
-    return relay_commands(((chain.validator_addrs, _pub_key_of(config, chain)) for chain in config.chains), pins)
+            remembered = first_seen.known(name)
+        pins[name] = own_pin if name == config.id else (peer and peer.pin) or (remembered.hex() if remembered else "")
+    keys = (stored_key_in_use(config, chain) for chain in config.chain_ids)
+    return relay_commands(((key.validator_addrs, _pub_key_of(config, key)) for key in keys), pins)
 
 
 def _pub_key_of(config: NodeConfig, chain: ChainConfig) -> bytes:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from typing import Any, Final, TypeVar
 
 import typer
+from msgspec import convert
 
 from cmkms.cli.options import parse_given
 from cmkms.cli.terminal import confirm_by_chain_id, printable
@@ -19,9 +21,11 @@ from cmkms.config.syntax import parse_listen_addr
 from cmkms.config.value_sources import Flags, find_home
 from cmkms.core.errors import UnavailableError
 from cmkms.core.json_text import read_json_as
+from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.monitoring.status import NodeStatus
 from cmkms.replica.control import Fields
-from cmkms.replica.control.client import MAX_ANSWER_BYTES, control
+from cmkms.replica.control.client import MAX_ANSWER_BYTES, UnknownRequestError, control
+from cmkms.replica.served_keys import ServedKey
 
 STEP_SECONDS: Final = 0.1
 """How often `wait_for` asks. An answer takes a millisecond."""
@@ -41,15 +45,42 @@ def home_at(home: str | None) -> Home:
 
 
 class ReplicaClient:
-    """The replica that runs with a home, and one of its chains; None if it has only one."""
+    """The replica that runs with a home, and one of its chains; None if it has only one.
 
-    def __init__(self, home: str | None, chain: str | None = None) -> None:
+    A request goes to the key that is in use on the chain, unless `key` names another one.
+    """
+
+    def __init__(self, home: str | None, chain: str | None = None, key: KeyId | None = None) -> None:
+        self._home = home
         self._socket = home_at(home).control_socket
+        self._key = {} if key is None else {"chain": key, "exact": True}
         self.chain = chain
 
     def ask(self, do: str, **more: Any) -> Fields:
         """Send a request. Raises OperatorError if the replica refuses, UnavailableError if it does not run."""
-        return control(self._socket, {"do": do, "chain": self.chain, **more})
+        return control(self._socket, {"do": do, "chain": self.chain, **self._key, **more})
+
+    def served_keys(self) -> list[ServedKey]:
+        """Return the live keys of the chain, the one in use first. Raises as `ask`."""
+        try:
+            return convert(self.ask("keys")["keys"], list[ServedKey])
+        except UnknownRequestError:
+            progress = self.ask("progress")  # An earlier release takes commands for one key only.
+            return [ServedKey(progress["chain"], in_shares=progress["in_shares"])]
+
+    def for_key(self, key: ServedKey) -> ReplicaClient:
+        return ReplicaClient(self._home, chain_of(key.id), key.id)
+
+    def require_approved(self, key: ServedKey, changing: Iterable[str] | None = None) -> None:
+        """Raise OperatorError, with the remedy, unless the members of a key are approved to hold its shares.
+
+        Args:
+            key: The key.
+            changing: For a membership change, the replicas that it adds or removes. Only the other members need an
+                approval then, and only on this machine.
+        """
+        with suppress(UnknownRequestError):  # An earlier release finds the difference when it deals the shares.
+            self.for_key(key).ask("check approvals", changing=None if changing is None else [*changing])
 
 
 def open_skipped(replica: ReplicaClient, chain: str, height: int, confirm: str | None, *, yes: bool = False) -> None:
@@ -60,7 +91,9 @@ def open_skipped(replica: ReplicaClient, chain: str, height: int, confirm: str |
     what = f"sign height {height}: this key has signed nothing there, here or elsewhere, and no other signer runs"
     confirm_by_chain_id(chain, confirm, what, yes=yes)
     replica.ask("open", height=height)
-    typer.echo(f"done: {chain} can sign height {height}. If its node does not ask for that again, restart the node")
+    typer.echo(
+        f"done: {chain_of(chain)} can sign height {height}. If its node does not ask for that again, restart the node"
+    )
 
 
 def wait_for(

@@ -92,14 +92,16 @@ def confirm(question: str, *, yes: bool) -> None:
 def confirm_by_chain_id(chain: str, confirmed: str | None, what: str, *, yes: bool = False) -> None:
     """Return only if the operator gave --yes or the chain id, or types the chain id now.
 
-    `what` follows "Type the chain id to". Raises OperatorError for another text.
+    `chain` may be a key id. `what` follows "Type the chain id to". Raises OperatorError for another text.
     """
+    from cmkms.core.votes.names import chain_of, signs_for  # noqa: PLC0415 - `--help` does not wait for it
+
     typed = chain if yes and confirmed is None else confirmed
     if typed is None:
         with _explain_no_answer("--confirm CHAIN"):
             typed = typer.prompt(f"Type the chain id to {what}", err=True)
-    if typed != chain:
-        raise OperatorError(f"what was typed, {typed!r}, is not the chain id, {chain!r}; nothing was changed")
+    if not signs_for(chain, typed):
+        raise OperatorError(f"what was typed, {typed!r}, is not the chain id, {chain_of(chain)!r}; nothing was changed")
 
 
 @contextmanager

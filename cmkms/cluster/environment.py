@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
-from cmkms.cluster.peers.messages import HelloMember, Message, NodeInfo, Report
+from cmkms.cluster.peers.messages import Contact, HelloMember, Message, NodeInfo, Report
 from cmkms.cluster.terms import TermStore
 from cmkms.common.timer import Timer
 from cmkms.monitoring.can_sign import NodeSeen
@@ -42,6 +42,7 @@ class Environment(Struct, frozen=True):
     `send` returns before any answer arrives; `call_soon` runs a callback after sent messages have left. `seen`: the
     state of a chain's nodes. `report` receives the reports of others, `lost` a disconnected replica, `signing` the
     identities of the members of rosters by id. `node_info`: the part of `NodeInfo` that the process knows.
+    `contacts`: the address and identity key of this replica and of those that it has authenticated.
     """
 
     send: Callable[[str, Message], bool]
@@ -55,6 +56,7 @@ class Environment(Struct, frozen=True):
     observer: Metrics
     nodes: Callable[[], int]
     seen: Callable[[str], tuple[NodeSeen, ...]]
+    contacts: Callable[[], tuple[Contact, ...]]
     report: Callable[[str, Report], None] = lambda _member, _report: None
     lost: Callable[[str], None] = lambda _member: None
     node_info: Callable[[], NodeInfo] = NodeInfo

@@ -52,6 +52,8 @@ class OtherReplica(Struct):
     accepts_watermark_updates: bool = False
     accepts_new_keys: bool = False
     """See `NewKey`."""
+    listed: dict[str, bytes] = field(default_factory=dict)
+    """Its peer list when it connected: the identities by id, empty without a fingerprint."""
 
     def update_node_info(self, node_info: NodeInfo) -> frozenset[str]:
         """Store what it reports about its keys and nodes. Returns the chains that it began or ceased to serve."""
@@ -92,7 +94,8 @@ class OtherReplicas(Struct):
 
     def up(self, member: str, identity: bytes, hello: Hello) -> OtherReplica:
         guards = {claim.chain_id: claim for claim in hello.guards}
-        other = OtherReplica(member, identity, hello.release, self.clock(), guards)
+        listed = {line.id: line.identity for line in hello.members}
+        other = OtherReplica(member, identity, hello.release, self.clock(), guards, listed=listed)
         self._connected[member] = other
         self._seen.add(member)
         return other

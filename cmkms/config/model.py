@@ -169,9 +169,10 @@ class ChainConfig(Struct, frozen=True):
     @property
     def warning(self) -> str:
         """Why this is probably a mistake; empty if it is not."""
-        if not CELESTIA.fullmatch(self.id) or self.raw_bytes:
+        chain = chain_of(self.id)
+        if not CELESTIA.fullmatch(chain) or self.raw_bytes:
             return ""
-        return f'{self.id}: this validator votes, and proposes no block, without raw_bytes = "celestia"'
+        return f'{chain}: this validator votes, and proposes no block, without raw_bytes = "celestia"'
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,10 +225,13 @@ class NodeConfig:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """What is valid, but probably a mistake. Sentences without a full stop."""
+        """`warnings_for` a cluster of the replicas in the peer list."""
+        return self.warnings_for(len(self.peers))
+
+    def warnings_for(self, count: int) -> tuple[str, ...]:
+        """Return what is valid with `count` members, but probably a mistake. Sentences without a full stop."""
         found = [why for chain in self.chains if (why := chain.warning)]
         found += [why for chain in self.chains for addr in chain.validator_addrs if (why := addr.warning)]
-        count = len(self.peers)
         spare = (count - 1) // 2
         if count > 1 and spare == 0:
             message = f"{count} replicas are less available than one, because both must run to sign. Use one, or three"
@@ -239,4 +243,4 @@ class NodeConfig:
         if count > 1 and not self.raft_addr.reached_at(own):
             message = f"this replica listens at {self.raft_addr} (raft_addr), but the others connect to {own} (peer)"
             found.append(f"{message}. That works only with a redirection, such as NAT")
-        return tuple(found)
+        return tuple(dict.fromkeys(found))

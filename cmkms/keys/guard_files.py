@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
+from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, json
 from msgspec.structs import replace
 
 from cmkms.config.home import Home
@@ -18,9 +19,14 @@ from cmkms.core.files import read_bounded
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.initial_watermark import InitialWatermark, joined
 from cmkms.core.guard.record_format import GuardRecord
+from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import Member, key_hash
+from cmkms.core.json_text import read_json_as
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, SignState, initial_watermark, parse_state, render_state
 from cmkms.keys.types import signed_by
+
+_MAX_NOTE_BYTES: Final = 64 * 1024
+"""A roster of nine members with its starting vote takes about 3 KiB."""
 
 
 class GuardFiles(Struct, frozen=True):
@@ -83,6 +89,27 @@ class GuardFiles(Struct, frozen=True):
 
     def verify(self, sign_bytes: bytes, signature: bytes) -> bool:
         return signed_by(self.pub_key, sign_bytes, signature)
+
+
+class _JoinsNote(Struct, kw_only=True):
+    format: int = 1
+    note: str = "the guard of this home was given up: a new one joins by a change of members, and is never activated"
+    roster: Roster | None = None
+
+
+def write_joins_note(files: GuardFiles, disk: Disk, roster: Roster | None) -> None:
+    """Record that the guard was given up, with the roster that its successor is to join. Raises DiskError."""
+    disk.make_dir(files.joins_file.parent)
+    disk.create(files.joins_file, json.format(json.encode(_JoinsNote(roster=roster))) + b"\n")
+
+
+def roster_to_join(files: GuardFiles) -> Roster | None:
+    """Return the roster that was in force when the guard was given up; None if none was recorded."""
+    try:
+        roster = read_json_as(read_bounded(files.joins_file, _MAX_NOTE_BYTES), _JoinsNote).roster
+    except (FileNotFoundError, CmkmsError, ValueError):
+        return None
+    return roster if roster is not None and roster.key_hash == files.key_hash else None
 
 
 def load_released(files: GuardFiles) -> SignState | None:

@@ -297,7 +297,7 @@ def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...])
     return (
         f"the peer list names {files.member_id} only, and {', '.join(others)} may sign for chain {files.chain_id}, "
         f"too. The peer list is no way to change who signs: put the old peer list back, run `cmkms cluster change "
-        f"{files.chain_id} --member {files.member_id}`, and shorten the list after that"
+        f"{chain_of(files.chain_id)} --member {files.member_id}`, and shorten the list after that"
     )
 
 
@@ -341,20 +341,26 @@ def state_objection(files: GuardFiles, record: GuardRecord) -> str:
     whom, where = ("", "") if files.alone else (" and every replica", " (and the same on every other replica)")
     return (
         f"{files.state_file} says {state.hrs}, {why}: another signer has signed with this key since. Stop that "
-        f"signer{whom}, then: cmkms state import --home {quote(str(files.home.path))} {quote(files.chain_id)} "
-        f"{quote(str(files.state_file))}{where}"
+        f"signer{whom}, then: cmkms state import --home {quote(str(files.home.path))} "
+        f"{quote(chain_of(files.chain_id))} {quote(str(files.state_file))}{where}"
     )
 
 
 def recovery_hint(files: GuardFiles) -> str:
     home = quote(str(files.home.path))
     if files.alone:
-        command = f"cmkms guard replace --home {home} {quote(files.chain_id)}"
+        command = f"cmkms guard replace --home {home} {quote(chain_of(files.chain_id))}"
         return f"`{command} --above HEIGHT`, with a HEIGHT above the newest block of the chain"
     return (
         f"while this replica runs, run `cmkms cluster renew-guard --home {home} {files.member_id}` here. Until then "
         f"the others go on without this guard, as long as they are a majority"
     )
+
+
+def member_ids(files: GuardFiles) -> tuple[str, ...]:
+    """Return the members that this guard last signed with; before its activation, the ids in the peer list."""
+    marker = readable_expected_guard(files.marker_file)
+    return files.members if marker is None else tuple(member.id for member in marker.members)
 
 
 def others_that_sign(files: GuardFiles) -> tuple[str, ...]:
@@ -467,5 +473,5 @@ def _why_not_armed(files: GuardFiles, record: GuardRecord, successors: tuple[str
     if successors:
         return f"this replica was removed, and {', '.join(successors)} sign for {files.chain_id} without it"
     if record.roster_id == NO_ROSTER:
-        return f"not activated yet: run `cmkms cluster begin {files.chain_id}` on one replica, while all run"
+        return f"not activated yet: run `cmkms cluster begin {chain_of(files.chain_id)}` on one replica, while all run"
     return f"not activated yet: it waits for the other members of list {record.roster_id}"

@@ -10,7 +10,6 @@ import time
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -35,23 +34,19 @@ from cmkms.core.membership.files import keep_rosters, read_rosters, roster_of
 from cmkms.core.membership.rules import FIRST_BALLOT
 from cmkms.core.membership.signed_statements import MembershipProof, MembershipVote, Sign
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, end_of
+from cmkms.core.votes.names import chain_of
 from cmkms.keys.consensus import ConsensusKey
-from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, load_released, store_released
+from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, load_released, store_released, write_joins_note
 from cmkms.keys.state_file import SignState
 from cmkms.replica.guard_opening import (
     inspect_guard,
+    member_ids,
     new_record,
     open_guard,
     others_that_sign,
     reconstruct_marker,
     recovery_hint,
 )
-
-_JOINS_NOTE: Final = b"""{
-  "format": 1,
-  "note": "the guard of this home was given up: a new one joins by a change of roster, and is never activated"
-}
-"""
 
 # ------------------------------------------------------------------------------------------------- raise it, export it
 
@@ -70,7 +65,7 @@ def import_state(files: GuardFiles, disk: Disk, path: Path) -> WatermarkChange:
 
     Raises StateFileError, LowersWatermarkError, GuardRefusedError, HomeLockedError, DiskError.
     """
-    state = _read_state(files, path)
+    state = read_state(files, path)
     with _opened(files, disk, "cmkms state import") as guard:
         before = _record_of(guard).hrs
         moved = guard.raise_to(state.hrs, state.sign_bytes, elsewhere=True)
@@ -91,9 +86,10 @@ def explain_limits(files: GuardFiles) -> str:
     """Return the warning that one guard of several was changed alone; empty for a replica that signs alone."""
     if files.alone:
         return ""
+    members = member_ids(files)
     return (
-        f"This is ONE guard of {len(files.members)}, and by itself protects nothing: run the same command on every "
-        f"replica ({', '.join(files.members)}); it is done when {majority(len(files.members))} of them have it"
+        f"This is ONE guard of {len(members)}, and by itself protects nothing: run the same command on every "
+        f"replica ({', '.join(members)}); it is done when {majority(len(members))} of them have it"
     )
 
 
@@ -173,7 +169,7 @@ def _opened(files: GuardFiles, disk: Disk, command: str) -> Generator[Guard]:
 def _not_activated(files: GuardFiles) -> str:
     return (
         f"the guard of chain {files.chain_id} is not activated yet: start all replicas, and run `cmkms cluster begin "
-        f"{files.chain_id} --from FILE` on one. If others sign already, run `cmkms cluster renew-guard "
+        f"{chain_of(files.chain_id)} --from FILE` on one. If others sign already, run `cmkms cluster renew-guard "
         f"{files.member_id}` here instead, while all run"
     )
 
@@ -184,7 +180,8 @@ def _record_of(guard: Guard) -> GuardRecord:
     return guard.record
 
 
-def _read_state(files: GuardFiles, path: Path) -> SignState:
+def read_state(files: GuardFiles, path: Path) -> SignState:
+    """Read a state file of this key. Raises StateFileError, and OperatorError if it is missing."""
     state = home_state(files, path)
     if state is None:
         raise OperatorError(f"{path}: no such file")
@@ -217,20 +214,21 @@ def give_up_guard(files: GuardFiles, disk: Disk) -> tuple[Path, ...]:
         return set_guard_aside(files, disk)
 
 
-def set_guard_aside(files: GuardFiles, disk: Disk) -> tuple[Path, ...]:
+def set_guard_aside(files: GuardFiles, disk: Disk, roster: Roster | None = None) -> tuple[Path, ...]:
     """Rename the files of the guard. Returns their new paths. If it is killed, it can be repeated.
 
     The next start makes a new guard. If the old one may have signed, the new one answers nothing until a change of
     members has blocked it up to the last signed height. A note keeps it out of activations. The caller has the lock of
     the home. Raises GuardRefusedError for a replica that is alone and may have signed, GuardBusyError, DiskError.
+
+    `roster`: the members that the new guard is to join, if they are certain. The peer list may not name them.
     """
     _refuse_if_busy(files, disk)
     answered = may_have_answered(files)
     if files.alone and (answered or others_that_sign(files)):
         raise GuardRefusedError(_why_not_alone(files) or f"there is no other guard to join. Run {recovery_hint(files)}")
     if answered:
-        disk.make_dir(files.joins_file.parent)
-        disk.create(files.joins_file, _JOINS_NOTE)
+        write_joins_note(files, disk, roster)
     # The member lists last: if the marker says "alone", only they show that others may sign.
     fuse = files.home.fuse_file(files.chain_id)
     old = (files.path, fuse, files.marker_file, files.change_file, files.rosters_file)
@@ -299,7 +297,7 @@ def plan_replacement(files: GuardFiles, source: Path | int, *, lowers: bool = Fa
         raise GuardRefusedError(why)
     state = None
     if isinstance(source, Path):
-        state = _read_state(files, source)
+        state = read_state(files, source)
         seal, origin = state.hrs, f"{source.name} (at {state.hrs})"
     else:
         _check_height(source, lowest=0 if lowers else 1)

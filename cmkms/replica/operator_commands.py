@@ -6,6 +6,7 @@ An operator can never start a key below what any replica knows. A refused comman
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from typing import Any, Final, cast
 
 from msgspec import ValidationError, convert, to_builtins
@@ -14,24 +15,28 @@ from cmkms.cluster.peers.messages import MAX_MEMBERS
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, InitialWatermark, WatermarkKind, unusable
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
-from cmkms.core.guard.status import NO_NONCE, GuardPhase, GuardStatus, ObservedGuard
+from cmkms.core.guard.status import NO_NONCE, GuardPhase, GuardStatus
 from cmkms.core.membership.signed_statements import Machine
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, end_of
-from cmkms.keys.types import KEY_TYPES
+from cmkms.core.votes.names import chain_of
+from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.monitoring.can_sign import node_served_elsewhere
 from cmkms.monitoring.status import OnChain
+from cmkms.replica.approved_lists import explain_differences, list_differences
 from cmkms.replica.chain.chain import ReplicaChain
 from cmkms.replica.control import UNKNOWN_BEFORE, UNKNOWN_REQUEST
 from cmkms.replica.guard_recovery import lowering_objection
 from cmkms.replica.membership.activation import absent
 from cmkms.replica.replica import Replica
+from cmkms.replica.served_keys import current_keys, served_keys
 from cmkms.replica.status_report import guard_state_name
-from cmkms.signing.shares.sharing import Sharing
+from cmkms.signing.shares.sharing import Sharing, whole_key_status
 
 Reply = dict[str, Any]
 """Plain values for JSON: `ok`, and `why` if the command is refused."""
 
 _SHARE_COMMANDS: Final = frozenset({"shares", "renew shares", "set threshold", "share the key", "delete old shares"})
+_IS_WHOLE: Final = "each replica has the whole key; `cmkms cluster change --shares` puts it into shares"
 _MAX_SHOWN: Final = 80
 """Characters of the request in an answer."""
 
@@ -57,12 +62,20 @@ def _operate_guards(replica: Replica, request: dict[str, Any]) -> Reply:
     chain = replica.chains.get(chain_id) if isinstance(chain_id, str) else None
     if chain is None:
         asked = "which chain?" if chain_id is None else f"chain {_as_json(chain_id)} is not served here:"
-        return _refused(f"{asked} this replica serves {', '.join(replica.chains)}")
+        return _refused(f"{asked} this replica serves {_chains_of(replica.chains)}")
     if request.get("lower_to") is not None and (why := lowering_objection(chain.files.state_file)):
         return _refused(why)
+    return _operate_key(replica, chain, request)
+
+
+def _operate_key(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Reply:
     match request.get("do"):
         case "known":
             return _activation_status(replica, chain)
+        case "keys":
+            return {"ok": True, "keys": to_builtins(served_keys(replica, chain))}
+        case "check approvals":
+            return _check_approvals(replica, chain, request)
         case "begin":
             return _begin(replica, chain, request)
         case "open" | "leave" | "come back":
@@ -78,42 +91,77 @@ def _operate_guards(replica: Replica, request: dict[str, Any]) -> Reply:
 
 
 def _pause_or_resume(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Reply:
-    """Sign a skipped height, or stop signing because another signer gets the key, or take the key back."""
-    height = request.get("height")
+    """Sign a skipped height, or stop signing because another signer takes over, or resume: with all keys of a chain."""
+    height, current = request.get("height"), current_keys(replica, chain)
+    keys = [key for key in replica.keys_of(chain.chain_id) if key in current or (key.is_active and key.healthy)]
     match request.get("do"):
         case "leave":
             if served := chain.key_handover.served:
                 return {"ok": True, "left": chain.key_handover.gone, "served": served}
-            why = chain.key_handover.give_away()
+            if not all(key.healthy for key in current[1:]):
+                return _refused("the guard of a new key cannot be used here: run this on another replica")
+            refusals = [key.key_handover.give_away() for key in keys]
         case "come back":
-            rivals = chain.rivals.why_stopped
-            why = f"{rivals}: stop that first" if rivals else chain.key_handover.take_back()
+            rivals = [f"{key.rivals.why_stopped}: stop that first" for key in keys if key.rivals.why_stopped]
+            refusals = rivals or [key.key_handover.take_back() for key in keys]
+        case _ if isinstance(height, int):
+            skipping = [key for key in keys if key.witnesses.last == height] or [chain]
+            refusals = [key.witnesses.open(height) for key in skipping]
         case _:
-            why = chain.witnesses.open(height) if isinstance(height, int) else "expected a height"
+            refusals = ["expected a height"]
     replica.announce()
-    return _refused(why) if why else {"ok": True, "left": chain.key_handover.gone}
+    if why := next(filter(None, refusals), ""):
+        return _refused(why)
+    return {
+        "ok": True,
+        "left": chain.key_handover.gone,
+        "can_sign": any(key.key_handover.may_still_sign for key in current),
+        "stands": to_builtins(max(key.highest_vote for key in keys)),
+    }
+
+
+def _check_approvals(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Reply:
+    """Refuse, with the remedy, if the approved lists do not allow dealing shares to the members.
+
+    A membership change rewrites the local list, and names in `changing` the replicas that it adds or removes. It only
+    needs this machine's approval of the other members.
+    """
+    differences = list_differences(replica, chain)
+    if isinstance(changing := request.get("changing"), list):
+        differences = [
+            found for found in differences if found.is_local and any(one not in changing for one in found.unapproved)
+        ]
+    return _refused(explain_differences(differences)) if differences else {"ok": True}
 
 
 def _operate_shares(replica: Replica, request: dict[str, Any]) -> Reply:
     """Carry out a command about key shares. Their chain may not be served yet."""
-    chain_id, sharings = request.get("chain"), replica.sharings
-    if chain_id is None and len(sharings) == 1:
-        (chain_id,) = sharings
-    sharing = sharings.get(chain_id) if isinstance(chain_id, str) else None
+    chain_id, known = request.get("chain"), [*replica.chains, *replica.sharings]
+    if chain_id is None and len({*known}) == 1:
+        chain_id = known[0]
+    sharing, chain = replica.sharings.get(chain_id or ""), replica.chains.get(chain_id or "")
     if sharing is None:
-        for chain in replica.chains.values():
-            if chain_id in {None, chain.chain_id} and (why := KEY_TYPES[chain.key.type_name].why_not_in_shares):
-                return _refused(why)
-        return _refused(f"which chain? This replica shares the keys of {', '.join(sharings) or 'none: it is alone'}")
+        if chain is None:
+            return _refused(f"which chain? This replica serves {_chains_of(known)}")
+        return _without_sharing(chain, request)
     wants_whole = request["do"] == "share the key"
     if request["do"] != "shares" and sharing.is_whole != wants_whole:
-        return _refused(
-            "the key is in shares already"
-            if wants_whole
-            else "each replica has the whole key; `cmkms cluster change --shares` puts it into shares"
-        )
+        return _refused("the key is in shares already" if wants_whole else _IS_WHOLE)
     why = _do_with_shares(replica, sharing, request)
     return _refused(why) if why else {"ok": True, **sharing.status()}
+
+
+def _without_sharing(chain: ReplicaChain, request: dict[str, Any]) -> Reply:
+    """Answer for a whole key that cannot be split, or only after the replica has reopened its keys."""
+    if why := KEY_TYPES[chain.key.type_name].why_not_in_shares:
+        return _refused(why)
+    if chain.files.alone:
+        return _refused("a standalone replica has no key shares")
+    if request["do"] != "shares":
+        return _refused(_IS_WHOLE)
+    members = [part.replica for part in chain.availability.parts]
+    obstacle = {"needs_reopening": True} if isinstance(chain.key, WholeKey) else {"is_external": True}
+    return {"ok": True, **whole_key_status(chain.chain_id, chain.key.pub_key, members), **obstacle}
 
 
 def _do_with_shares(replica: Replica, sharing: Sharing, request: dict[str, Any]) -> str:
@@ -135,13 +183,16 @@ def _do_with_shares(replica: Replica, sharing: Sharing, request: dict[str, Any])
 
 
 def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Reply:
-    """Return the effect of a change, and on how many replicas it has to be approved."""
-    roster = chain.roster
+    """Return the effect of a change, and on how many replicas it has to be approved.
+
+    A change without effect on a whole key is refused, unless the request sets `may_be_done`.
+    """
+    roster, name = chain.roster, chain_of(chain.chain_id)
     if roster is None:
         armed = [member.member_id for member in chain.all_guards.values() if member.claim.phase is GuardPhase.ARMED]
         if armed:
             return _refused(f"this replica is no member yet: run this on {' or '.join(armed)}")
-        return _refused(f"chain {chain.chain_id} is not active yet: {chain.waiting_for}")
+        return _refused(f"chain {name} is not active yet: {chain.waiting_for}")
     if chain.key_handover.gone:
         return _refused("another signer has the key: take it back first, with `cmkms cluster begin`")
     lowers_to = _lowers_to(request)
@@ -151,15 +202,14 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
     if isinstance(machines, str):
         return _refused(machines)
     guards = chain.all_guards
-    connected = () if chain.sharing is None else {Machine(other.member, other.identity) for other in replica.others}
+    connected = {Machine(other.member, other.identity) for other in replica.others}
     statuses = {
-        machine.id: _join_status(machine, roster, guards.get(machine.id), gets_share=machine in connected)
-        for machine in machines
+        machine.id: _join_status(machine, chain, roster, is_connected=machine in connected) for machine in machines
     }
     unfit = [f"{member} {why}" for member, why in statuses.items() if why not in _JOIN_STATUSES]
     unfit += [
         f"{member} has a guard that signs with others, or did: if that is over, stop the replica, run "
-        f"`cmkms guard replace {chain.chain_id}` there, start it, and run this again"
+        f"`cmkms guard replace {name}` there, start it, and run this again"
         for member, status in statuses.items()
         if status == "new" and chain.roster_change.is_foreign(member)
     ]
@@ -172,9 +222,9 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
     changes = bool("new" in statuses.values() or dropped or needed != roster.needed)
     away = [member for member, status in statuses.items() if status == "away"]
     # With key shares the command also writes the list of this machine, even if the others have finished the change.
-    if lowers_to is None and not changes and chain.sharing is None:
+    if lowers_to is None and not changes and chain.sharing is None and not request.get("may_be_done"):
         gone = f"; {', '.join(away)} cannot be used or reached, and would stay so" if away else ""
-        return _refused(f"these replicas sign for chain {chain.chain_id} already: nothing to change{gone}")
+        return _refused(f"these replicas sign for chain {name} already: nothing to change{gone}")
     highest = max(guard.claim.hrs for guard in guards.values())
     if lowers_to is not None and (away or highest <= lowers_to):
         return _refused(
@@ -188,6 +238,7 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
         "changes": changes or lowers_to is not None,
         "from": roster.number,
         "members": [machine.id for machine in machines],
+        "identities": {machine.id: machine.identity.hex() for machine in machines},
         "before": [member.id for member in roster.members],
         "new": [member for member, status in statuses.items() if status == "new"],
         "away": away,
@@ -204,14 +255,13 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
 _JOIN_STATUSES: Final = {"kept", "new", "away"}
 
 
-def _join_status(machine: Machine, roster: Roster, guard: ObservedGuard | None, *, gets_share: bool) -> str:
-    """Return how a machine would join: "kept", "new" or "away"; or why it cannot.
-
-    `gets_share`: it is connected. With key shares it makes its guard after the change gave it a share.
-    """
+def _join_status(machine: Machine, chain: ReplicaChain, roster: Roster, *, is_connected: bool) -> str:
+    """Return how a machine would join: "kept", "new" or "away"; or why it cannot."""
     former = next((member for member in roster.members if Machine(member.id, member.identity) == machine), None)
-    if guard is None and former is None and gets_share:
-        return "new"
+    guard = chain.all_guards.get(machine.id)
+    if guard is None and former is None and is_connected:
+        # With key shares it creates its guard only after the change has given it a share.
+        return "new" if chain.sharing is not None else f"is connected, but lacks the key {chain.key.address}"
     if guard is None or guard.identity != machine.identity:
         if former:
             return "away"
@@ -315,7 +365,7 @@ def _ids(members: object) -> tuple[str, ...] | None:
 def _activation_status(replica: Replica, chain: ReplicaChain) -> Reply:
     """Return the progress of the activation: the connected replicas, what each one knows, and what a node requests."""
     others, on_chain = replica.others, chain.on_chain.newest_report or OnChain(trouble="no node is asked")
-    guards = chain.all_guards
+    guards, current = chain.all_guards, current_keys(replica, chain)
     chain.asked.note(chain.asked_now.height)
     waits = any((chain.asked_now.height, *(other.asked.get(chain.chain_id, NEVER).height for other in others)))
     armed = [member for member, guard in guards.items() if guard.claim.phase is GuardPhase.ARMED]
@@ -345,8 +395,8 @@ def _activation_status(replica: Replica, chain: ReplicaChain) -> Reply:
         "refused": {member: guard.claim.reason for member, guard in guards.items() if guard.claim.reason},
         "stands": to_builtins(chain.highest_vote),
         "state_file": str(chain.files.state_file),
-        "skipped": chain.witnesses.last,
-        "left": chain.key_handover.gone > 0,
+        "skipped": max(key.witnesses.last for key in current),
+        "left": any(key.key_handover.gone for key in current),
     }
 
 
@@ -398,6 +448,10 @@ def _progress(chain: ReplicaChain) -> Reply:
 def _describe_guard(claim: GuardStatus) -> str:
     why = f"; {claim.reason}" if claim.reason else ""
     return f"{guard_state_name(claim.phase, claim.roster_id)}, at {claim.hrs}{why}"
+
+
+def _chains_of(key_ids: Iterable[str]) -> str:
+    return ", ".join(dict.fromkeys(map(chain_of, key_ids))) or "no chain"
 
 
 def _as_json(value: object) -> str:

@@ -18,13 +18,14 @@ from cmkms.cli.terminal import confirm, print_json, printable
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.load import load_running_config
+from cmkms.config.rotation import RotatedKey, read_rotated_keys
 from cmkms.config.settings import CHAIN_ID
 from cmkms.config.syntax import parse_chain_id, parse_rpc, parse_validator_addr
 from cmkms.config.value_sources import Flags, given_outside_file, read_config_text
 from cmkms.config.writing import with_chain, without_chain, write_config
 from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
 from cmkms.core.files import make_private_dir
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import chain_of, keys_of
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.keys.types import ED25519, WholeKey
 from cmkms.monitoring.status import ChainStatus
@@ -83,8 +84,11 @@ def remove(chain: Chain, home: HomeDir = None, yes: Yes = False) -> None:
     """Stop signing for a chain on this machine. Its key and guard stay, and `cmkms chain add` continues with them."""
     at = home_at(home)
     before = _read_config(at)
-    content = without_chain(before, chain)
-    ids = [one.id for one in load_running_config(Flags(home=str(at.path)), os.environ).chains]
+    config = load_running_config(Flags(home=str(at.path)), os.environ)
+    ids = config.chain_ids
+    # A machine that was set up after a rotation may have the id of that key in its file.
+    names = (chain, *keys_of(chain, (*read_rotated_keys(at), *(key.id for key in config.chains))))
+    content = next((text for name in names if (text := without_chain(before, name)) is not None), None)
     if content is None and (chain in ids or chain not in _served(home)):
         raise OperatorError(f"{at.config_file} has no chain {chain} that can be removed; it has {', '.join(ids)}")
     if content is not None:
@@ -128,7 +132,8 @@ def _choose_key(home: Home, chain: str, key: str | None, *, new_key: bool) -> tu
             raise OperatorError(f"--generate-key: {key or own} exists already. To use that key, leave this option out")
         return reference, generate_key(ED25519)
     if key is None:
-        if is_missing(own):
+        has_later_key = any(key.key and not key.has_ended for key in _rotated_keys(home, chain))
+        if is_missing(own) and is_missing(home.shares_marker(chain)) and not has_later_key:
             raise OperatorError(
                 f"give the key of {chain} by --key FILE, the same on every machine. For a new validator, use "
                 f"--generate-key on the first machine"
@@ -145,6 +150,11 @@ def _choose_key(home: Home, chain: str, key: str | None, *, new_key: bool) -> tu
     if load_key_file(own).pub_key != whole.pub_key:
         raise OperatorError(f"{own}: is another key of {chain}, which may have signed here. Move it away first")
     return reference, None
+
+
+def _rotated_keys(home: Home, chain: str) -> list[RotatedKey]:
+    stored = read_rotated_keys(home)
+    return [stored[key_id] for key_id in keys_of(chain, stored)]
 
 
 def _read_config(home: Home) -> str:

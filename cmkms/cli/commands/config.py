@@ -22,12 +22,15 @@ from cmkms.config.settings import CHAIN_TABLE, RPC
 from cmkms.config.syntax import parse_rpc
 from cmkms.config.value_sources import EffectiveValue, Flags
 from cmkms.core.errors import CmkmsError, OperatorError
+from cmkms.core.votes.names import chain_of
 from cmkms.replica.chain_loading import LoadedChain
 from cmkms.replica.doctor import Finding
 from cmkms.replica.doctor.cluster import diagnose_cluster, diagnose_guard, diagnose_validators, diagnose_witnesses
 from cmkms.replica.doctor.home import diagnose_chains, diagnose_home, why_not_started
 from cmkms.replica.doctor.machine import diagnose_machine
 from cmkms.replica.doctor.network import diagnose_network
+from cmkms.replica.key_life import stored_key_in_use
+from cmkms.replica.stored_members import stored_members
 
 app = typer.Typer()
 
@@ -44,9 +47,10 @@ def check(flags: Flags) -> None:
     faults = dict.fromkeys(finding.text for finding in findings if finding.kind == "bad")
     if faults := faults | dict.fromkeys(filter(None, (why_not_started(chain.files) for chain in chains))):
         raise OperatorError("\n".join(faults))
-    count, members = len(config.peers), ", ".join(peer.id for peer in config.peers)
-    role = "the only signer of" if count == 1 else f"one of {count} replicas ({members}) that sign for"
-    typer.echo(f"The configuration is good: {config.id} is {role} {', '.join(chain.id for chain in config.chains)}.")
+    members = stored_members(config)
+    count, names = len(members), ", ".join(members)
+    role = "the only signer of" if count == 1 else f"one of {count} replicas ({names}) that sign for"
+    typer.echo(f"The configuration is good: {config.id} is {role} {', '.join(config.chain_ids)}.")
     for finding in findings:
         if finding.kind == "doubt":
             typer.echo(f"Warning: {finding.text}")
@@ -95,8 +99,8 @@ def doctor(
     harden_process()
     config = load_running_config(flags, os.environ)
     found = _diagnose(config, rpc)
-    if len(config.chains) > 1 and output is OutputFormat.TEXT:
-        found = worst_first(found, [*config.faulty, *(chain.id for chain in config.chains)])
+    if len(config.chain_ids) > 1 and output is OutputFormat.TEXT:
+        found = worst_first(found, [*config.faulty, *config.chain_ids])
     print_findings(found, output)
 
 
@@ -117,9 +121,10 @@ def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:
     else:
         yield from diagnose_cluster(running)
         disabled = {chain.chain_id for chain in running.chains if chain.guard.fuse and not running.peers}
-        yield from (diagnose_guard(chain) for chain in chains if chain.config.id in disabled)
+        yield from (diagnose_guard(chain) for chain in chains if chain_of(chain.config.id) in disabled)
     for chain in chains:
-        yield from diagnose_witnesses(chain)
-    given = [url for chain in config.chains for url in chain.rpc]
+        if chain.config == stored_key_in_use(config, chain.config.id):
+            yield from diagnose_witnesses(chain)
+    given = dict.fromkeys(url for chain in config.chains for url in chain.rpc)
     for url in given if rpc is None else filter(None, [parse_given("--rpc", rpc, parse_rpc)]):
         yield from diagnose_validators(url, chains)

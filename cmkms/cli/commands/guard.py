@@ -5,15 +5,16 @@ A guard forgets nothing unless the operator types the chain id.
 
 from __future__ import annotations
 
-import os
 from base64 import b64decode
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Annotated, Any, Final
 
 import typer
+from msgspec import convert
 
+from cmkms.cli.chain_keys import load_chains, load_keys, signer_of
 from cmkms.cli.migration.export import WHERE_TO, Signer, render_for
 from cmkms.cli.options import (
     Chain,
@@ -27,27 +28,25 @@ from cmkms.cli.options import (
     argument,
     flag,
 )
-from cmkms.cli.replica_client import ReplicaClient, ask_status, home_at, open_skipped, wait_for
+from cmkms.cli.replica_client import ReplicaClient, ask_status, open_skipped, wait_for
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, print_json, printable
-from cmkms.common.hardening import harden_process
 from cmkms.config.home import HomeLockedError
-from cmkms.config.load import load_config
-from cmkms.config.value_sources import Flags
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.files import create_durably
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.membership.signed_statements import signs
 from cmkms.core.votes.hrs import HRS, NEVER, Step
+from cmkms.core.votes.names import chain_of
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.identity import load_identity
 from cmkms.keys.state_file import SignState
 from cmkms.monitoring.status import describe_guard, rfc3339
 from cmkms.nodes.rpc import NodeRpc
 from cmkms.replica import guard_recovery
-from cmkms.replica.chain_loading import LoadedChain, load_chain
+from cmkms.replica.chain_loading import LoadedChain
 from cmkms.replica.control import Fields
-from cmkms.replica.guard_opening import GuardReport, inspect_guard, others_that_sign
+from cmkms.replica.guard_opening import GuardReport, inspect_guard, member_ids, others_that_sign
 
 _BLOCKED: Final = ", blocked: nothing is signed at or below it"
 _LEAVING_SECONDS: Final = 10.0
@@ -57,25 +56,6 @@ _TYPO_SIMILARITY: Final = 0.8
 
 guard = typer.Typer()
 state = typer.Typer()
-
-
-def _load(home: str | None, chain_id: str | None) -> list[LoadedChain]:
-    """Load one chain or all, with their keys. From here on, no debugger can read this process. Raises OperatorError."""
-    harden_process()
-    config = load_config(Flags(home=str(home_at(home).path)), os.environ)
-    chosen = [chain for chain in config.chains if chain_id in {None, chain.id}]
-    if not chosen:
-        ids = ", ".join(chain.id for chain in config.chains)
-        raise OperatorError(f"no chain {chain_id!r} in the configuration; it has {ids}")
-    return [load_chain(config, chain, ask=False) for chain in chosen]
-
-
-def load_one(home: str | None, chain_id: str | None) -> LoadedChain:
-    """Load one chain. `chain_id` can be None if only one is configured. Raises OperatorError."""
-    found, *more = _load(home, chain_id)
-    if more:
-        raise OperatorError(f"which chain? Name one of {', '.join(chain.config.id for chain in (found, *more))}")
-    return found
 
 
 # --------------------------------------------------------------------------------------------------------- show a guard
@@ -131,7 +111,7 @@ def _text_fields(report: GuardReport) -> Iterator[tuple[str, object]]:
 @guard.command(name="show")
 def show_guard(chain: MaybeChain = None, home: HomeDir = None, output: Output = OutputFormat.TEXT) -> None:
     """Show the guards. The replica may be running."""
-    all_files = [loaded.files for loaded in _load(home, chain)]
+    all_files = [loaded.files for loaded in load_chains(home, chain)]
     reports = [inspect_guard(files) for files in all_files]
     if output is OutputFormat.JSON:
         print_json([_fields(report) for report in reports])
@@ -153,7 +133,7 @@ def _fail_if_lost(all_files: list[GuardFiles], reports: list[GuardReport]) -> No
 @guard.command()
 def verify(chain: MaybeChain = None, home: HomeDir = None) -> None:
     """Check the guards. Exit code 0 if all can be used, else 1. The replica may be running."""
-    reports = [inspect_guard(loaded.files) for loaded in _load(home, chain)]
+    reports = [inspect_guard(loaded.files) for loaded in load_chains(home, chain)]
     for report in reports:
         good = [f"good, at {report.record.hrs}"] if report.record and not report.problems else []
         for line in (*good, *report.problems, *(f"damage: {damage}" for damage in report.damage)):
@@ -165,7 +145,7 @@ def verify(chain: MaybeChain = None, home: HomeDir = None) -> None:
 @state.command(name="show")
 def show_state(chain: MaybeChain = None, home: HomeDir = None, output: Output = OutputFormat.TEXT) -> None:
     """Show the last signed height of each chain. The replica may be running."""
-    all_files = [loaded.files for loaded in _load(home, chain)]
+    all_files = [loaded.files for loaded in load_chains(home, chain)]
     reports = [inspect_guard(files) for files in all_files]
     if output is OutputFormat.JSON:
         shown = ("chain_id", "height", "round", "step", "sealed", "problems")
@@ -206,40 +186,64 @@ def replace(
     One of several replicas: this gives up the old guard. Start the replica again, and run `cmkms cluster change` on a
     replica that signs.
     """
-    loaded = load_one(home, chain)
-    files = loaded.files
-    if lower and not files.alone:
+    keys = load_keys(home, chain)
+    in_use = keys[0].files
+    if lower and not in_use.alone:
         raise OperatorError(
             f"with several replicas, all guards are lowered together: run `cmkms cluster lower {chain} --to HEIGHT` "
             f"while all run"
         )
+    broken = [key for key in keys if _is_broken(key.files)]
     has_height = from_state is not None or above is not None or lower
-    if not has_height and not (files.alone and guard_recovery.may_have_answered(files)):
-        _give_up(files, confirm, yes=yes)
+    if not has_height and not (in_use.alone and guard_recovery.may_have_answered(in_use)):
+        chosen = broken or [key for key in keys if key is keys[0] or guard_recovery.may_have_answered(key.files)]
+        _give_up([key.files for key in chosen], confirm, yes=yes)
         return
     if (from_state is None) == (above is None):
         raise OperatorError("how far has the key signed? Add --from-state FILE or --above HEIGHT")
-    if above is not None and not lower and (newest := _newest_block(loaded)) > above:
+    if above is not None and not lower and (newest := _newest_block(keys[0])) > above:
         raise OperatorError(
             f"--above {above}: the chain is at height {newest}, and the key may have signed up to there. Give a height "
             f"above that"
         )
-    plan = guard_recovery.plan_replacement(files, from_state if from_state is not None else above or 0, lowers=lower)
-    typer.echo(
-        f"chain                    {chain}\n"
-        f"old guard, as readable   {plan.readable.hrs if plan.readable else 'nothing'}\n"
-        f"new guard                blocked up to {plan.seal}: nothing at or below it is ever signed again\n"
-        f"by                       {plan.origin}",
-        err=True,
-    )
+    plans = _plan_replacements(keys, broken, from_state or above or 0, lowers=lower)
+    for _, plan in plans:
+        typer.echo(
+            f"chain                    {chain}\n"
+            f"old guard, as readable   {plan.readable.hrs if plan.readable else 'nothing'}\n"
+            f"new guard                blocked up to {plan.seal}: nothing at or below it is ever signed again\n"
+            f"by                       {plan.origin}",
+            err=True,
+        )
     if lower:
         typer.echo("THE GUARD IS LOWERED: the key can sign the heights above again, with other content.", err=True)
     typer.echo("It signs alone. Continue only if no other replica or node signs with this key.", err=True)
     what = "let its guard forget what it has signed" if lower else "replace its guard"
-    confirm_by_chain_id(chain, confirm, what, yes=yes)
-    sign = signs(load_identity(files.home.identity_file).seed)
-    record = guard_recovery.replace_guard(files, Disk(), plan, sign)
-    typer.echo(f"{chain}: has a new guard, blocked up to {record.hrs}. The old guard's file is kept")
+    confirm_by_chain_id(in_use.chain_id, confirm, what, yes=yes)
+    sign = signs(load_identity(in_use.home.identity_file).seed)
+    for files, plan in plans:
+        record = guard_recovery.replace_guard(files, Disk(), plan, sign)
+        typer.echo(f"{files.chain_id}: has a new guard, blocked up to {record.hrs}. The old guard's file is kept")
+
+
+def _is_broken(files: GuardFiles) -> bool:
+    report = inspect_guard(files)
+    return bool(report.problems) and (report.disabled is not None or guard_recovery.may_have_answered(files))
+
+
+def _plan_replacements(
+    keys: Sequence[LoadedChain], broken: Sequence[LoadedChain], source: Path | int, *, lowers: bool
+) -> list[tuple[GuardFiles, guard_recovery.Replacement]]:
+    """Plan a new guard for each broken one, and in a reset for each one above it. Otherwise for the key in use."""
+    signer = signer_of(source, keys) if isinstance(source, Path) else keys[0]
+    height = source if isinstance(source, int) else guard_recovery.read_state(signer.files, source).hrs.height
+    records = ((key, inspect_guard(key.files).record) for key in keys if lowers)
+    too_high = [key for key, record in records if record is not None and record.hrs.height > height]
+    chosen = [key for key in keys if key in broken or key in too_high] or [signer]
+    return [
+        (key.files, guard_recovery.plan_replacement(key.files, source if key is signer else height, lowers=lowers))
+        for key in chosen
+    ]
 
 
 def _newest_block(loaded: LoadedChain) -> int:
@@ -247,35 +251,37 @@ def _newest_block(loaded: LoadedChain) -> int:
     return max((node.height for node in nodes), default=0)
 
 
-def _give_up(files: GuardFiles, confirm: str | None, *, yes: bool) -> None:
-    report, answered = inspect_guard(files), guard_recovery.may_have_answered(files)
-    _print_guard(files, report)
-    if answered and not others_that_sign(files):
-        typer.echo(
-            "This home knows no other guard that signs, so a new guard could join none. If this replica signed alone, "
-            "write only its own line into `peer`, and run this with --above HEIGHT.",
-            err=True,
-        )
-    elif not report.problems:
-        typer.echo(
-            "The guard looks healthy. Give it up only if you are sure that it is not. Until it is replaced, the others "
-            "sign without it, and may stop if one more fails.",
-            err=True,
-        )
-    confirm_by_chain_id(files.chain_id, confirm, "give up this replica's guard", yes=yes)
-    for path in guard_recovery.give_up_guard(files, Disk()):
-        typer.echo(f"kept: {path}")
-    then = (
-        f"; then, where one signs: cmkms cluster change {files.chain_id}" if answered else ": a new guard is activated"
-    )
-    typer.echo(f"{files.chain_id}: given up. Start this replica{then}")
+def _give_up(guards: Sequence[GuardFiles], confirm: str | None, *, yes: bool) -> None:
+    answered = any(map(guard_recovery.may_have_answered, guards))
+    for files in guards:
+        report = inspect_guard(files)
+        _print_guard(files, report)
+        if guard_recovery.may_have_answered(files) and not others_that_sign(files):
+            typer.echo(
+                "This home knows no other guard that signs, so a new guard could join none. If this replica signed "
+                "alone, write only its own line into `peer`, and run this with --above HEIGHT.",
+                err=True,
+            )
+        elif not report.problems:
+            typer.echo(
+                "The guard looks healthy. Give it up only if you are sure that it is not. Until it is replaced, the "
+                "others sign without it, and may stop if one more fails.",
+                err=True,
+            )
+    confirm_by_chain_id(guards[0].chain_id, confirm, "give up this replica's guard", yes=yes)
+    for files in guards:
+        for path in guard_recovery.give_up_guard(files, Disk()):
+            typer.echo(f"kept: {path}")
+    chain = chain_of(guards[0].chain_id)
+    then = f"; then, where one signs: cmkms cluster change {chain}" if answered else ": a new guard is activated"
+    typer.echo(f"{chain}: given up. Start this replica{then}")
 
 
 def _print_guard(files: GuardFiles, report: GuardReport) -> None:
     last = f", at {report.record.hrs}" if report.record else ""
     typer.echo(
         f"chain     {files.chain_id}\n"
-        f"replica   {files.member_id}, of {', '.join(files.members)}\n"
+        f"replica   {files.member_id}, of {', '.join(member_ids(files))}\n"
         f"guard     {describe_guard(report.state)}{last}: {report.path}",
         err=True,
     )
@@ -297,7 +303,8 @@ def birth(
     Use it only if the log or `cmkms status` shows this command, and if no replica has a ready guard. Run it on every
     replica that the message names, then start them all.
     """
-    files = load_one(home, chain).files
+    guards = [key.files for key in load_keys(home, chain)]
+    files = next((files for files in guards if not guard_recovery.may_have_answered(files)), guards[0])
     report = inspect_guard(files)
     if not restart:
         for line in (describe_guard(report.state), *report.problems):
@@ -329,12 +336,15 @@ def allow_height(
     It also refuses heights more than ten million above the last signed one, because a broken node may ask for them. To
     allow these, stop each replica in turn, and run the command there.
     """
-    files = load_one(home, chain).files
+    files, *others = (key.files for key in load_keys(home, chain))
     try:
         ceiling = guard_recovery.allow_height(files, Disk(), height)
     except HomeLockedError:
-        open_skipped(ReplicaClient(home, chain), chain, height, confirm, yes=yes)
+        open_skipped(ReplicaClient(home, chain), files.chain_id, height, confirm, yes=yes)
         return
+    for other in others:
+        if not inspect_guard(other).problems:
+            guard_recovery.allow_height(other, Disk(), height)
     typer.echo(
         f"{chain}: heights up to {ceiling} are allowed now" if ceiling else f"{chain}: any first height is allowed"
     )
@@ -348,7 +358,7 @@ def import_state(
     home: HomeDir = None,
 ) -> None:
     """Raise the guard to the height in a state file. It is never lowered. Stop the replica first."""
-    files = load_one(home, chain).files
+    files = signer_of(file, load_keys(home, chain)).files
     done = guard_recovery.import_state(files, Disk(), file)
     _warn_of_limits(files)
     if done.moved:
@@ -384,24 +394,25 @@ def export(
         if "." not in to and (meant := get_close_matches(to.lower(), tuple(Signer), 1, _TYPO_SIMILARITY)):
             raise OperatorError(f"--to {to}: did you mean {meant[0]}? A file of that name is --out {to}")
         out = Path(to)  # as in the first release
-    loaded = load_one(home, chain)
-    guard_recovery.refuse_export(loaded.files)
+    in_use, *others = load_keys(home, chain, all_keys=True)
+    keys = [in_use, *(key for key in others if guard_recovery.may_have_answered(key.files))]
+    for key in keys:
+        guard_recovery.refuse_export(key.files)
     running = False
     try:
-        last = guard_recovery.export_state(loaded.files, loaded.key)
-        guard_recovery.give_away(loaded.files, Disk())
+        last = _stop_signing_here(keys)
     except HomeLockedError:
-        last, running = _stop_signing_everywhere(home, loaded.config.id), True
+        last, running = _stop_signing_everywhere(home, chain_of(in_use.config.id)), True
     content = render_for(signer, last)
     if out is None:
         typer.echo(content.decode(), nl=False)
     else:
         create_durably(out, content)
         typer.echo(f"Wrote {out}", err=True)
-    if not running and not loaded.files.alone:
+    if not running and not in_use.files.alone:
         typer.echo(
-            f"This is the height of ONE guard of {len(loaded.files.members)}. Start the replicas again, without the "
-            f"node, and run this while they run. Then it is the height of a majority.",
+            f"This is the height of ONE guard of {len(member_ids(in_use.files))}. Start the replicas again, without "
+            f"the node, and run this while they run. Then it is the height of a majority.",
             err=True,
         )
     if last.sign_bytes is None and last.hrs != NEVER:
@@ -410,13 +421,25 @@ def export(
             f"there. Let the node sign another block, stop it, and export again.",
             err=True,
         )
+    if any(key.config.is_rotated for key in keys):
+        typer.echo(
+            printable("The key was rotated. Give that signer the one that `cmkms key show` lists as signing."), err=True
+        )
     typer.echo(
         f"Copy it {WHERE_TO[signer]}. Before that signer starts, stop every replica and remove its key.", err=True
     )
 
 
+def _stop_signing_here(keys: Sequence[LoadedChain]) -> SignState:
+    """Stop the guards of a stopped replica, and return the highest of their states. Raises HomeLockedError."""
+    states = [guard_recovery.export_state(key.files, key.key) for key in keys]
+    for key in keys:
+        guard_recovery.give_away(key.files, Disk())
+    return max(states, key=lambda state: state.hrs)
+
+
 def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
-    """Stop signing on all replicas, and return the state of their guards.
+    """Stop signing with all keys of a chain on all replicas, and return the highest state of their guards.
 
     Raises UnavailableError if a node stays connected, or if no majority answers.
     """
@@ -428,9 +451,11 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
             return f"a node is connected to {served}, and may request more signatures. Stop the node"
         progress = replica.ask("progress")
         stopped, members = answer["left"], len(progress["members"])
-        return "" if members - stopped < progress["together"] else f"only {stopped} of {members} replicas stopped"
+        if members - stopped >= progress["together"]:
+            return f"only {stopped} of {members} replicas stopped"
+        return "too few replicas have stopped signing with the new key" if answer.get("can_sign") else ""
 
-    wait_for(_LEAVING_SECONDS, lambda: replica.ask("leave"), missing)
+    left = wait_for(_LEAVING_SECONDS, lambda: replica.ask("leave"), missing)
     status = ask_status(home)
     chain = next(chain for chain in status.chains if chain.chain_id == chain_id)
     watermarks = [
@@ -445,7 +470,8 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
         raise UnavailableError(
             f"only {len(watermarks)} of {len(members)} guards answer, and the others may have accepted a later vote"
         )
-    hrs, last = max(watermarks), chain.last_signed
+    of_all_keys = convert(left["stands"], HRS) if "stands" in left else NEVER  # An earlier release has one key.
+    hrs, last = max(of_all_keys, *watermarks), chain.last_signed
     if last is None or (last.height, last.round, last.step) != (hrs.height, hrs.round, hrs.step):
         return SignState(hrs)
     return SignState(hrs, bytes.fromhex(last.signbytes), b64decode(last.signature))

@@ -17,7 +17,7 @@ from cmkms.cli.options import flag, parse_given, takes_settings
 from cmkms.cli.terminal import print_steps
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
-from cmkms.config.load import foreign_pin
+from cmkms.config.load import foreign_pin, load_unfinished
 from cmkms.config.model import Peer
 from cmkms.config.settings import ALLOW_UNSAFE_DISK
 from cmkms.config.value_sources import SERVICE_HOME, Flags, find_home, read_config_file, read_config_text
@@ -87,12 +87,16 @@ def _parse_public_key(text: str) -> bytes:
 
 def _set_public_key(home: Home, chain_id: str, key: bytes) -> None:
     """Write the public key that the others share into a home. A running replica finds it there."""
-    marker = read_key_marker(home, chain_id)
-    if marker is None:
+    configured = load_unfinished(Flags(home=str(home.path)), os.environ).keys_of(chain_id)
+    # The home may have been set up with the id of a rotated key, or may have adopted one.
+    markers = {name: read_key_marker(home, name) for name in (chain_id, *(live.id for live in configured))}
+    known = (name for name, marker in markers.items() if marker is not None and marker.key == key)
+    key_id = next(known, None) or next((name for name, marker in markers.items() if marker is not None), chain_id)
+    if (marker := markers[key_id]) is None:
         raise OperatorError(f"{home.path}: waits for no key share of chain {chain_id}. Nothing was changed")
     if marker.key not in {b"", key}:
         raise OperatorError(f"{home.path}: has a share of another key, {marker.key.hex()}. Nothing was changed")
-    write_key_marker(home, chain_id, replace(marker, key=key))
+    write_key_marker(home, key_id, replace(marker, key=key))
     typer.echo(f"This replica accepts a share of the key {key.hex()}, and of no other key")
 
 

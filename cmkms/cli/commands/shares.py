@@ -4,33 +4,41 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import typer
 from nacl.public import PrivateKey
 
-from cmkms.cli.commands.cluster.approve_change import approve, pending_shares, show_plan
+from cmkms.cli.chain_keys import select_keys
+from cmkms.cli.commands.cluster.approval import approve
+from cmkms.cli.commands.cluster.approve_change import show_plan
 from cmkms.cli.migration.export import key_for_tmkms
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, argument, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient, wait_for
 from cmkms.cli.terminal import print_json, printable
 from cmkms.common.hardening import harden_process
-from cmkms.config.home import HomeLock, check_private_dir
+from cmkms.config.home import Home, HomeLock, check_private_dir
 from cmkms.config.load import load_config, load_unfinished
 from cmkms.config.model import NodeConfig
+from cmkms.config.rotation import RotatedKey, read_rotated_keys, write_rotated_key
 from cmkms.config.settings import RECOVERY, SEALED_BY, SHARES_TABLE
 from cmkms.config.syntax import parse_chain_id, parse_secret_source
 from cmkms.config.value_sources import Flags, read_config_text
 from cmkms.config.writing import with_table_value, write_setting
-from cmkms.core.errors import OperatorError
+from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.files import create_durably
+from cmkms.core.guard.record_file import readable_record
+from cmkms.core.votes.names import KeyId, chain_of, keys_of, next_name, number_of
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.file import write_key_file
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.sealed import EitherSealer, OwnSealer
 from cmkms.replica.control import Fields
+from cmkms.replica.key_life import key_in_use, key_states, stored_heights
+from cmkms.replica.served_keys import ServedKey
 from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import interpolate, usual_threshold
@@ -42,24 +50,44 @@ app = typer.Typer()
 @app.command()
 def show(chain: OnlyChain = None, home: HomeDir = None, output: Output = OutputFormat.TEXT) -> None:
     """Show which replicas have a key share, since when, and how many sign together."""
-    info = ReplicaClient(home, chain).ask("shares")
+    replica = ReplicaClient(home, chain)
+    in_use = replica.ask("shares")
+    others = [replica.for_key(key).ask("shares") for key in _keys_in_shares(replica) if key.id != in_use["chain"]]
     if output is OutputFormat.JSON:
-        print_json(info)
+        print_json(in_use | {"other_keys": others})
     else:
-        _show(info)
+        _show_all([in_use, *others])
 
 
 @app.command()
 def renew(chain: OnlyChain = None, home: HomeDir = None, seconds: Timeout = 30) -> None:
     """Renew all shares now. Shares stolen before are then worthless. The key stays the same, and signing continues."""
     replica = ReplicaClient(home, chain)
-    before = replica.ask("shares")
-    replica.ask("renew shares")
+    keys = _keys_in_shares(replica)
+    for key in keys:
+        replica.require_approved(key)
+    _show_all([_renew(client, seconds) for client in [*map(replica.for_key, keys)] or [replica]])
+
+
+def _renew(key: ReplicaClient, seconds: float) -> Fields:
+    before = key.ask("shares")
+    key.ask("renew shares")
 
     def pending(info: Fields) -> str:
-        return "" if info["epoch"] != before["epoch"] else pending_shares(info)
+        if info["epoch"] != before["epoch"]:
+            return ""
+        if not info["under_way"] and info["why"]:
+            raise UnavailableError(f"nothing was changed: {info['why']}")
+        return info["why"] or "new shares are being made"
 
-    _show(wait_for(seconds, partial(replica.ask, "shares"), pending, "`cmkms shares show` shows the progress"))
+    return wait_for(seconds, partial(key.ask, "shares"), pending, "`cmkms shares show` shows the progress")
+
+
+def _keys_in_shares(replica: ReplicaClient) -> list[ServedKey]:
+    """Return the chain's keys in shares that sign or may come to sign, the one in use first."""
+    if not replica.ask("shares")["key"]:
+        return []  # The first key does not exist yet, so the chain is not served.
+    return [key for key in replica.served_keys() if key.in_shares and not key.is_outgoing]
 
 
 @app.command()
@@ -77,21 +105,24 @@ def threshold(
     """
     replica = ReplicaClient(home, chain)
     info = replica.ask("shares")
-    if info["whole"]:
-        raise OperatorError("each replica has the whole key. `cmkms cluster change --shares` splits it into shares")
     if not info["key"]:
         replica.ask("set threshold", threshold=number, why=why)
         typer.echo(f"{replica.ask('shares')['next_threshold']} sign together when this replica has a share")
         return
-    progress = replica.ask("progress")
-    replica.chain, members = progress["chain"], progress["members"]
+    keys = _keys_in_shares(replica)
+    if not keys:
+        raise OperatorError("each replica has the whole key. `cmkms cluster change --shares` splits it into shares")
+    first = replica.for_key(keys[0])
+    replica.require_approved(keys[0], changing=())
+    members = first.ask("progress")["members"]
     wanted = number or usual_threshold(len(members))
-    plan = replica.ask("plan", members=members, threshold=wanted)
+    request = {"members": members, "threshold": wanted}
+    plan = first.ask("plan", **request)
     if plan.get("changes", True):
         show_plan(plan)
-    approve(replica, plan, seconds, members=members, threshold=wanted)
-    if why:
-        replica.ask("set threshold", threshold=wanted, why=why)
+    approve([ReplicaClient(home, keys[0].id)], lambda key: request if key.in_shares else None, seconds, confirmed=plan)
+    for key in keys if why else ():
+        replica.for_key(key).ask("set threshold", threshold=wanted, why=why)
     typer.echo(f"{wanted} of {len(members)} replicas sign together")
 
 
@@ -102,7 +133,10 @@ def delete_old(chain: OnlyChain = None, home: HomeDir = None) -> None:
     cmkms keeps old shares while all replicas must sign together, because then one lost machine costs the key. A thief
     of enough machines could use the old shares.
     """
-    ReplicaClient(home, chain).ask("delete old shares")
+    replica = ReplicaClient(home, chain)
+    shared = [replica.for_key(key) for key in replica.served_keys() if key.in_shares]
+    for key in [key for key in shared if key.ask("shares").get("keeps_old")] or shared[:1] or [replica]:
+        key.ask("delete old shares")  # If there is nothing to delete, the replica says why.
     typer.echo("done: this machine has no old share")
 
 
@@ -164,19 +198,53 @@ def rename(
     stores = KeyStores(config.home.path, config.key_stores)
     check_private_dir(config.home.priv_dir)  # The service could not read files that root writes there.
     with HomeLock(config.home, "cmkms shares rename"):
-        marker, existing = (read_key_marker(config.home, chain) for chain in (old, new))
-        if marker is None:
+        moves = [_plan_move(config, stores, *ids) for ids in _renamed_keys(config.home, old, new)]
+        if not moves:
             raise OperatorError(f"{config.home.path}: has no key shares of chain {old}")
-        if existing not in {None, marker}:
-            raise OperatorError(f"{config.home.path}: has shares of another key for chain {new} already")
-        before, after = (_open_store(config, stores, chain, marker) for chain in (old, new))
-        if before.damage:
-            raise OperatorError(
-                f"nothing was changed: {before.damage[0]}. Remove the file of the damaged share. The next renewal "
-                f"makes a new share"
-            )
-        after.take_from(before)
+        for move in moves:
+            if move.new_id != new:
+                write_rotated_key(config.home, move.new_id, read_rotated_keys(config.home)[move.old_id])
+            move.target.take_from(move.source)
     typer.echo(f"Chain {new} uses the key of chain {old} here. Write the new id into {config.home.config_file}.")
+
+
+class _Move(NamedTuple):
+    old_id: str
+    new_id: str
+    source: ShareStore
+    target: ShareStore
+
+
+def _renamed_keys(home: Home, old: str, new: str) -> list[tuple[str, str]]:
+    """Return the old and new id of each key that has yet to move. config.toml may name either chain.
+
+    The key in use becomes the first key of the new chain, and comes last. Later keys that have not signed follow it.
+    """
+    stored = read_rotated_keys(home)
+    ids = keys_of(old, {old, *stored}) if old == chain_of(old) else [KeyId(old)]
+    records = {key: readable_record(home.guard_file(key)) for key in ids if not stored.get(key, RotatedKey()).has_ended}
+    heights = {key: 0 if record is None else record.hrs.height for key, record in records.items()}
+    if not heights:
+        return []
+    in_use = key_in_use(heights, key_states(old, heights, stored))
+    renamed: list[tuple[str, str]] = [(in_use, new)]
+    for key, height in heights.items():
+        if number_of(key) > number_of(in_use) and not height:
+            renamed.append((key, next_name(renamed[-1][1])))
+    return [pair for pair in reversed(renamed) if read_key_marker(home, pair[0]) is not None]
+
+
+def _plan_move(config: NodeConfig, stores: KeyStores, old: str, new: str) -> _Move:
+    marker = read_key_marker(config.home, old) or KeyMarker()
+    if read_key_marker(config.home, new) not in {None, marker}:
+        raise OperatorError(f"{config.home.path}: has shares of another key for chain {chain_of(new)} already")
+    source, target = (_open_store(config, stores, key, marker) for key in (old, new))
+    if source.damage:
+        raise OperatorError(
+            f"nothing was changed: {source.damage[0]}. Remove the file of the damaged share. The next renewal makes a "
+            f"new share"
+        )
+    return _Move(old, new, source, target)
 
 
 def _open_store(config: NodeConfig, stores: KeyStores, chain: str, marker: KeyMarker) -> ShareStore:
@@ -184,8 +252,15 @@ def _open_store(config: NodeConfig, stores: KeyStores, chain: str, marker: KeyMa
     return ShareStore(config.home, chain, marker, sealer=sealer)
 
 
+def _show_all(keys: Sequence[Fields]) -> None:
+    typer.echo(f"chain       {printable(chain_of(keys[0]['chain']))}")
+    for info in keys:
+        if info is not keys[0]:
+            typer.echo()
+        _show(info)
+
+
 def _show(info: Fields) -> None:
-    typer.echo(f"chain       {printable(info['chain'])}")
     typer.echo(f"public key  {info['key'] or 'none yet: the replicas make it when all are connected'}")
     if info["whole"]:
         typer.echo("shares      none: each replica has the whole key")
@@ -231,7 +306,9 @@ def recovery_key(out: Annotated[Path, flag("--out FILE", "File for the private h
 def combine(
     homes: Annotated[list[Path], argument("HOME...", "The homes of enough stopped replicas.")],
     out: Annotated[Path, flag("--out FILE", "Where the key is written.")],
-    chain: Annotated[str | None, flag("--chain-id CHAIN", "Of several.")] = None,
+    chain: Annotated[
+        str | None, flag("--chain-id CHAIN", "Of several. A key id selects that key, not the one in use.")
+    ] = None,
     recovery: Annotated[
         Path | None, flag("--recovery FILE", "The private half of the recovery key: then one home is enough.")
     ] = None,
@@ -243,7 +320,9 @@ def combine(
     """
     harden_process()
     epochs: dict[tuple[int, bytes], dict[int, Epoch]] = {}
-    for epoch in [epoch for home in homes for epoch in _shares_in(home, chain, recovery)]:
+    configs = [load_config(Flags(home=str(home)), {}) for home in homes]
+    key_id, *others = _keys_to_combine(configs, chain)
+    for epoch in [epoch for config in configs for epoch in _shares_in(config, key_id, recovery)]:
         epochs.setdefault((epoch.number, epoch.id), {})[epoch.index] = epoch
     if not epochs:
         raise OperatorError("there is no share of a key in these homes")
@@ -267,18 +346,28 @@ def combine(
     reader = "cmkms, as `key` in config.toml" if cmkms else "softsign of tmkms 0.15"
     typer.echo(f"{out} is the key of validator {key.address}, for {reader}.")
     typer.echo("Start none of these replicas again: two signers of one key sign twice.")
+    for other in others:
+        typer.echo(f"The chain has a further key in shares. `--chain-id {other}` rebuilds that one.")
 
 
-def _shares_in(path: Path, chain: str | None, recovery: Path | None) -> list[Epoch]:
+def _keys_to_combine(configs: Sequence[NodeConfig], chain: str | None) -> list[str]:
+    """Return the key to rebuild, then the chain's other keys in shares. The home that has signed furthest decides."""
+    candidates: list[tuple[int, list[str]]] = []
+    for config in configs:
+        if chain is None and len(config.chain_ids) > 1:
+            names = ", ".join(config.chain_ids)
+            raise OperatorError(f"{config.home.path}: which chain? Add --chain-id with one of {names}")
+        first, *others = (key.id for key in select_keys(config, chain))
+        shared = [key for key in others if read_key_marker(config.home, key) is not None]
+        candidates.append((stored_heights(config, first)[KeyId(first)], [first, *shared]))
+    return max(candidates, key=lambda candidate: candidate[0])[1]
+
+
+def _shares_in(config: NodeConfig, key_id: str, recovery: Path | None) -> list[Epoch]:
     """Return the shares in a home, also those that it keeps for others. Raises UnavailableError if its replica runs."""
-    config = load_config(Flags(home=str(path)), {})
-    configured = [chain.id for chain in config.chains]
-    ids = [name for name in configured if chain in {None, name}]
-    if len(ids) != 1:
-        raise OperatorError(f"{path}: which chain? Add --chain-id with one of {', '.join(configured)}")
     with HomeLock(config.home, "cmkms shares combine"):
-        marker = read_key_marker(config.home, ids[0])
-        store = _open_store(config, KeyStores(config.home.path, config.key_stores), ids[0], marker or KeyMarker())
+        marker = read_key_marker(config.home, key_id)
+        store = _open_store(config, KeyStores(config.home.path, config.key_stores), key_id, marker or KeyMarker())
         for damage in store.damage:
             typer.echo(printable(damage), err=True)
         opened = open_kept(store, ED25519, recovery) if recovery else []

@@ -199,6 +199,11 @@ class PeerNetwork:
         """Connected replicas that announce no contacts: their release connects only to its own peer list."""
         return [link.id for link in self._links.values() if link.session is not None and link.id not in self._announced]
 
+    @property
+    def contacts(self) -> tuple[Contact, ...]:
+        """This replica, the connected ones, and the offline members whose identity keys are known."""
+        return self._contacts.known
+
     def lines(self) -> dict[str, str]:
         return {link.id: f"{link.id}={link.peer.addr}" for link in self._links.values()}
 

@@ -28,7 +28,7 @@ from cmkms.core.membership.signed_statements import MembershipProof, Sign
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.core.votes.names import chain_of
 from cmkms.keys.consensus import AsyncKey, trouble_of
-from cmkms.keys.guard_files import home_state
+from cmkms.keys.guard_files import home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
 from cmkms.monitoring.can_sign import NOWHERE, ChainView, NodeSeen, Place, Verdict, judge
 from cmkms.replica.chain.catch_up import CatchUp
@@ -315,7 +315,7 @@ class ReplicaChain(ChainState):
             if guard.closed is not None:
                 self.signer.pause("who signs is being changed")
         elif guard.joins:
-            if newest is not None:
+            if (newest := newest or roster_to_join(self.files)) is not None:
                 self._apply_roster(newest)
             why = (
                 f"this guard is new, and no member yet: run `cmkms cluster renew-guard {self._info.me}` here, or "

@@ -54,6 +54,12 @@ class KeyHandover:
         return self.is_gone + sum(claim.is_gone for claim in self._claims)
 
     @property
+    def may_still_sign(self) -> bool:
+        """Whether the members that are not known to have stopped are enough for a signature."""
+        roster = self._chain.roster
+        return roster is not None and len(roster.members) - self.gone >= roster.needed
+
+    @property
     def _claims(self) -> list[GuardStatus]:
         roster = self._chain.roster
         claims = [guard.claim for guard in self._chain.peer_guards.values()]

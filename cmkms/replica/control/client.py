@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+import time
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -17,6 +18,7 @@ TIMEOUT_SECONDS: Final = 5.0
 MAX_ANSWER_BYTES: Final = 4 * 1024 * 1024
 """A status of a thousand chains has about 2 MiB."""
 _CHUNK: Final = 65536
+_RETRY_SECONDS: Final = 0.05
 _OTHER_RELEASE: Final = "the running replica is of another release, and"
 _REMEDY: Final = "Use the cmkms that started it, or restart it with this one"
 
@@ -25,11 +27,29 @@ class NotRunningError(UnavailableError):
     """No replica listens on the control socket, as opposed to one that does not respond."""
 
 
+class UnknownRequestError(OperatorError):
+    """The running replica is of a release that does not know the request."""
+
+
 class _Answer(Fields):
     """The answer of a replica. One of another release may lack fields that a command needs."""
 
     def __missing__(self, name: str) -> NoReturn:
         raise UnavailableError(f"{_OTHER_RELEASE} does not report {name!r}. {_REMEDY}")
+
+
+def _connect(sock: socket.socket, name: str) -> None:
+    """Connect to the socket file, and wait for a replica that is restarting within its process. Raises OSError."""
+    try:
+        sock.connect(name)
+    except ConnectionRefusedError:
+        if not 0 <= time.time() - Path(name).stat().st_mtime < TIMEOUT_SECONDS:
+            raise
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while sock.connect_ex(name):
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(_RETRY_SECONDS)
 
 
 def control(path: Path, request: Fields) -> Fields:
@@ -40,7 +60,7 @@ def control(path: Path, request: Fields) -> Fields:
     try:
         with short_name(path) as name, socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
             sock.settimeout(TIMEOUT_SECONDS)
-            sock.connect(name)
+            _connect(sock, name)
             sock.sendall(encode_line(request))
             while len(answer) <= MAX_ANSWER_BYTES and (more := sock.recv(_CHUNK)):
                 answer += more
@@ -66,6 +86,6 @@ def control(path: Path, request: Fields) -> Fields:
     if fields.get("ok") is not True:
         why = str(fields.get("why", "the replica refused, and gave no reason"))
         if fields.get("code") == UNKNOWN_REQUEST or why.endswith(UNKNOWN_BEFORE):
-            why = f"{_OTHER_RELEASE} does not know this command. {_REMEDY}"
+            raise UnknownRequestError(f"{_OTHER_RELEASE} does not know this command. {_REMEDY}")
         raise OperatorError(why)
     return _Answer(fields)

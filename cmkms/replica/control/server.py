@@ -47,6 +47,7 @@ class ControlServer:
                 self._path.unlink(missing_ok=True)
                 sock.bind(name)
             self._path.chmod(0o600)
+            os.utime(self._path, (0, 0))  # See `stop`: if this process is killed, nobody is to wait for it.
             sock.listen(BACKLOG)
             sock.setblocking(False)  # noqa: FBT003 - the socket's own interface
             self._server = await asyncio.start_unix_server(self._serve, sock=sock, limit=MAX_LINE_BYTES)
@@ -54,11 +55,15 @@ class ControlServer:
             sock.close()
             raise
 
-    async def stop(self) -> None:
+    async def stop(self, *, is_restarting: bool = False) -> None:
+        """Stop listening. A restart within the process leaves a fresh socket file, so that clients wait for it."""
+        with contextlib.suppress(OSError):
+            if is_restarting:
+                os.utime(self._path)
+            else:
+                self._path.unlink()
         if self._server is not None:
             self._server.close()
-        with contextlib.suppress(OSError):
-            self._path.unlink()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._open += 1

@@ -33,6 +33,7 @@ from cmkms.config.model import HostPort, NodeConfig
 from cmkms.core.errors import CmkmsError, OperatorError, RefusedError
 from cmkms.core.files import make_private_dir
 from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.roster import Roster
 from cmkms.core.limits import explain_limit
 from cmkms.core.votes.names import chain_of
 from cmkms.keys.identity import load_identity
@@ -99,7 +100,7 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
     configure_logging(config.log_level, config.log_format)
     log: Log = ChainsLog()
     log_unraisable(log)
-    unknown = never_signed - {chain.id for chain in config.chains}
+    unknown = never_signed - {*config.chain_ids, *(key.id for key in config.chains)}
     if unknown:
         raise OperatorError(f"--never-signed {', '.join(sorted(unknown))}: no such chain in the configuration")
     for warning in check_home(config):
@@ -122,7 +123,7 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
             config, former = replica.config, replica.opened
             for chain in replica.opened.values():
                 if chain.files.chain_id in replica.lost_guards:
-                    _give_up_guard(chain, log)
+                    _give_up_guard(chain, replica.lost_guards[chain.files.chain_id], log)
     except RefusedError:
         time.sleep(REFUSED_SECONDS)
         raise
@@ -130,10 +131,10 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
         lock.close()
 
 
-def _give_up_guard(chain: LoadedChain, log: Log) -> None:
+def _give_up_guard(chain: LoadedChain, roster: Roster | None, log: Log) -> None:
     """Set a lost guard aside, as an operator asked. A new one is created, and joins by the next membership change."""
     try:
-        what = f"set aside as {', '.join(map(str, set_guard_aside(chain.files, Disk())))}"
+        what = f"set aside as {', '.join(map(str, set_guard_aside(chain.files, Disk(), roster)))}"
     except CmkmsError as error:
         what = f"it cannot be given up: {error}"
     log.warning("the lost guard is replaced, as an operator asked", chain=chain.files.chain_id, what=what)
@@ -187,8 +188,8 @@ class _Replica:
         """Whether everything has to be opened again, because there is a new key or another peer list."""
         self._storing: dict[str, asyncio.Task[None]] = {}
         """The tasks that write a key, by the key's name."""
-        self.lost_guards: set[str] = set()
-        """The chains for which an operator has asked for a new guard."""
+        self.lost_guards: dict[str, Roster | None] = {}
+        """The keys for which an operator has asked for a new guard, each with the roster that it is to join."""
         self.made_keys: frozenset[str] = frozenset()
         """The chains whose key the replicas have made since the start. It has signed nothing."""
         chains = [*dict.fromkeys(chain_of(chain.id) for chain in config.chains)]
@@ -281,7 +282,7 @@ class _Replica:
         try:
             await asyncio.Future[None]()
         finally:
-            await server.stop()
+            await server.stop(is_restarting=self.is_restarting)
 
     async def _watch_config(self) -> None:
         """Follow changes of config.toml: chains come and go without a restart. A faulty file changes nothing."""
@@ -324,7 +325,8 @@ class _Replica:
             self._log.info("config.toml has changed", chains=", ".join(self._chains.served))
 
     def _take_command(self, request: dict[str, Any]) -> dict[str, Any]:
-        request = request | {"chain": self._chains.key_name(request.get("chain"))}
+        is_exact = request.get("exact") is True  # The command is going through the keys of a chain.
+        request = request if is_exact else request | {"chain": self._chains.key_name(request.get("chain"))}
         match request:
             case {"do": "status"}:
                 return {"ok": True, "status": status_json(self.status())}
@@ -338,22 +340,25 @@ class _Replica:
                 return self._runner.machines()
             case {"do": "renew guard", "chain": str(chain_id), "member": self._config.id}:
                 return {"ok": True, "asked": self._runner.replica.give_up_guard(chain_id)}
+            case {"do": "reopen"}:
+                asyncio.get_running_loop().call_soon(self._restart)
+                return {"ok": True}
             case {"do": "list replicas", "lines": [*lines]}:
                 return self._list_replicas([str(line) for line in lines])
             case {"do": "maintenance", "seconds": int(seconds)}:
-                if seconds > MAINTENANCE_SECONDS:
-                    return {
-                        "ok": False,
-                        "why": "a maintenance takes 24h at most: longer, and a fault would pass for one",
-                    }
-                self._history.announce(seconds)
-                return {"ok": True, "until": self._history.maintained_until}
+                return self._announce_maintenance(seconds)
             case _:
                 answer = operate(self._runner.replica, request)
                 name = chain_of(str(answer.get("chain")))
                 if request.get("do") == "known" and name in self._chains.nodes:
                     answer["node_troubles"] = self._chains.nodes[name].troubles
                 return answer
+
+    def _announce_maintenance(self, seconds: int) -> dict[str, Any]:
+        if seconds > MAINTENANCE_SECONDS:
+            return {"ok": False, "why": "a maintenance takes 24h at most: longer, and a fault would pass for one"}
+        self._history.announce(seconds)
+        return {"ok": True, "until": self._history.maintained_until}
 
     def _command_failed(self, request: dict[str, Any], error: Exception) -> str:
         """Report an error as a problem of the chain that the command named, if any. Returns its description."""
@@ -525,7 +530,7 @@ class _Replica:
             self._storing[name] = begin_job(write(), self._faults.reporter(chain_of(name)))
 
     def _give_up_guard(self, chain_id: str) -> None:
-        self.lost_guards.add(chain_id)
+        self.lost_guards[chain_id] = self._runner.replica.chains[chain_id].roster_change.confirmed_roster
         self._restart()
 
     def _restart(self) -> None:
@@ -584,7 +589,7 @@ class _Replica:
             alone,
             is_leader=leadership.leads,
             leader_id=holder,
-            leader_addr=next((str(peer.addr) for peer in config.peers if peer.id == holder), ""),
+            leader_addr=runner.address_of(holder),
             term=leadership.term,
             lease=lease,
             peers=tuple(map(self._chains.as_chains, runner.peers())),

@@ -111,6 +111,7 @@ class ReplicaRunner:
             observer=observer,
             nodes=process.count_nodes,
             seen=process.seen,
+            contacts=lambda: self.network.contacts,
             node_info=process.node_info,
             report=lambda member, reported: recent.heard(member, reported.sync_seconds, reported.events),
             lost=recent.lost,
@@ -176,6 +177,11 @@ class ReplicaRunner:
         known = self.replica.leadership.lease
         remaining = known.until - boottime() if known is not None and known.holder == leader else 0.0
         return LeaseStatus(leader, term, round(max(0.0, remaining), 3))
+
+    def address_of(self, member: str) -> str:
+        """Return the address of a replica, which need not be in the peer list; empty if it is not known."""
+        addresses = {link.id: link.address for link in self.network.statuses()}
+        return (addresses | {peer.id: str(peer.addr) for peer in self._config.peers}).get(member, "")
 
     def peers(self) -> tuple[PeerStatus, ...]:
         """Return the other replicas. Omits removed ones that are still in a peer list."""

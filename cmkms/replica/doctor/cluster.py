@@ -45,15 +45,16 @@ def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
 
 def diagnose_guard(loaded: LoadedChain) -> Finding:
     report = inspect_guard(loaded.files)
+    chain = chain_of(report.chain_id)
     if not report.problems:
-        return Finding("good", report.chain_id, "its guard is ready")
+        return Finding("good", chain, "its guard is ready")
     why = "; ".join(report.problems)
     if report.disabled is None and not may_have_answered(loaded.files):
-        return Finding("doubt", report.chain_id, f"its guard: {why}")
+        return Finding("doubt", chain, f"its guard: {why}")
     if report.successors:
-        return Finding("doubt", report.chain_id, f"{why}: stop it, and remove its key")
+        return Finding("doubt", chain, f"{why}: stop it, and remove its key")
     hint = recovery_hint(loaded.files)
-    return Finding("bad", report.chain_id, f"its guard: {why}" + f". What to do: {hint}" * (hint not in why))
+    return Finding("bad", chain, f"its guard: {why}" + f". What to do: {hint}" * (hint not in why))
 
 
 def _diagnose_peer(peer: PeerStatus, notes: str) -> Finding:
@@ -70,7 +71,8 @@ def diagnose_validators(rpc: str, chains: list[LoadedChain]) -> Iterator[Finding
         network = str(status["node_info"]["network"])
         keys = [chain for chain in chains if signs_for(chain.config.id, network)]
         if not keys:
-            ours = ", ".join(chain.config.id for chain in chains) or "no chain, because no key is ready"
+            ours = ", ".join(dict.fromkeys(chain_of(key.config.id) for key in chains))
+            ours = ours or "no chain, because no key is ready"
             yield Finding("bad", "validator", f"{node.name} is a node of {network}; this replica signs for {ours}")
             return
         if status["sync_info"]["catching_up"]:

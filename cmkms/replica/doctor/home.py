@@ -14,6 +14,7 @@ from cmkms.config.load import foreign_pin
 from cmkms.config.model import NodeConfig
 from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
 from cmkms.core.guard.expected_guard import readable_expected_guard
+from cmkms.core.votes.names import chain_of
 from cmkms.keys.guard_files import GuardFiles, missing_state
 from cmkms.keys.identity import load_identity
 from cmkms.replica.chain_loading import KeyToComeError, LoadedChain, load_chain
@@ -21,6 +22,7 @@ from cmkms.replica.doctor import Finding
 from cmkms.replica.guard_opening import inspect_guard
 from cmkms.replica.guard_recovery import may_have_answered
 from cmkms.replica.key_deletion import is_key_file_in_use
+from cmkms.replica.stored_members import stored_members
 
 
 def check_home(config: NodeConfig) -> list[str]:
@@ -47,7 +49,8 @@ def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
         except OperatorError as error:
             faults[str(error)] = None
     yield from (Finding("bad", "home", fault) for fault in faults)
-    yield from (Finding("doubt", "configuration", warning) for warning in config.warnings)
+    warnings = config.warnings_for(len(stored_members(config)))
+    yield from (Finding("doubt", "configuration", warning) for warning in warnings)
     for chain in config.chains:
         path = chain.key.path
         if path is None or is_missing(path) or is_missing(home.shares_marker(chain.id)):
@@ -57,7 +60,7 @@ def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
                 f"{path} is the whole key, though the cluster uses key shares. Keep one copy offline, then run "
                 f"`shred -u {path}`"
             )
-            yield Finding("doubt", chain.id, text)
+            yield Finding("doubt", chain_of(chain.id), text)
     if not faults:
         yield Finding("good", "home", f"{home.path} is private")
         yield from _file_systems(config)
@@ -77,13 +80,13 @@ def diagnose_chains(config: NodeConfig, loaded: list[LoadedChain]) -> Iterator[F
             loaded.append(opened := load_chain(config, chain))
             missing = "" if may_have_answered(opened.files) else missing_state(opened.files)
         except KeyToComeError as error:
-            yield Finding("doubt", chain.id, str(error))
+            yield Finding("doubt", chain_of(chain.id), str(error))
         except (OperatorError, UnavailableError) as error:
-            yield Finding("bad", chain.id, str(error))
+            yield Finding("bad", chain_of(chain.id), str(error))
         else:
-            yield Finding("good", chain.id, f"the key of validator {opened.key.address} is there")
+            yield Finding("good", chain_of(chain.id), f"the key of validator {opened.key.address} is there")
             if missing:
-                yield Finding("bad", chain.id, missing)
+                yield Finding("bad", chain_of(chain.id), missing)
 
 
 def why_not_started(files: GuardFiles) -> str:

@@ -21,6 +21,7 @@ from cmkms.core.errors import UnavailableError
 from cmkms.nodes.connection_errors import from_lost_connection, from_os_error
 from cmkms.privval.secret_connection import EPHEMERAL_PREFIX
 from cmkms.replica.doctor import Finding
+from cmkms.replica.stored_members import stored_members
 
 _DIAL_SECONDS: Final = 3.0
 _DISTANCE_SECONDS: Final = 2.0
@@ -33,12 +34,13 @@ _FIRST_BYTES_SECONDS: Final = 1.0
 
 async def diagnose_network(config: NodeConfig) -> list[Finding]:
     """Check everything in parallel, for a stopped replica."""
-    others = [peer for peer in config.peers if peer.id != config.id]
+    others = [peer for peer in stored_members(config).values() if peer is not None and peer.id != config.id]
+    nodes = dict.fromkeys(address for key in config.chains for address in key.validator_addrs)
     return await asyncio.gather(
         _check_port("http_addr", config.http_addr),
         *([_check_port("raft_addr", config.raft_addr, others)] if others else []),
         *map(_check_peer, others),
-        *(_check_node(address) for chain in config.chains for address in chain.validator_addrs),
+        *map(_check_node, nodes),
     )
 
 

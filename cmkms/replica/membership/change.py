@@ -11,7 +11,7 @@ checked.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -216,10 +216,26 @@ class RosterChange:
         return any(typed.get(member.id) in {b"", member.identity} for member in roster.members)
 
     def _is_reported_by_most(self, roster: Roster) -> bool:
-        """Return whether most replicas of the own peer list report this member list, and it lacks the own guard."""
-        others = [member.id for member in self._info.members if member.id != self._info.me]
-        same = sum(self.is_followed_by(other, roster) for other in others)
-        return 2 * same > len(others) and not roster.has(self._chain.own_guard.member)
+        """Return whether a member list lacks the local guard, and most of the replicas known here report it.
+
+        Those are the peer list or, since that may be outdated, the members of this replica's other keys. With key
+        shares only the peer list counts, because one stolen replica can change the members of a whole key.
+        """
+
+        def report_it(replicas: Iterable[str]) -> bool:
+            others = {*replicas} - {self._info.me}
+            return 2 * sum(self.is_followed_by(other, roster) for other in others) > len(others)
+
+        is_whole = self._chain.sharing is None
+        is_reported = report_it(self._info.ids) or (is_whole and report_it(self._chain.others.leadership.members))
+        return is_reported and not roster.has(self._chain.own_guard.member)
+
+    @property
+    def confirmed_roster(self) -> Roster | None:
+        """The member list in force here, if a connected member reports the same one."""
+        roster = self._chain.roster
+        is_confirmed = roster is not None and any(self.is_followed_by(member.id, roster) for member in roster.members)
+        return roster if is_confirmed else None
 
     def is_foreign(self, member: str) -> bool:
         """Return whether a connected replica has another member list that this one cannot verify."""

@@ -23,6 +23,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.core.errors import DiskError
+from cmkms.core.votes.names import chain_of
 from cmkms.monitoring.logs import Log
 from cmkms.signing.shares.dealing_session import DealingPlan, plan_first, plan_next
 from cmkms.signing.shares.epoch import Epoch
@@ -73,7 +74,7 @@ class Dealing:
     @property
     def joining(self) -> str:
         """The command that a new holder needs."""
-        return f"type it on {self._me}: cmkms init --shares --chain-id {self.chain_id} --public-key KEY"
+        return f"type it on {self._me}: cmkms init --shares --chain-id {chain_of(self.chain_id)} --public-key KEY"
 
     @property
     def key(self) -> bytes:

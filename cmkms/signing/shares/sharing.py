@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -38,6 +38,7 @@ from cmkms.signing.shares.messages import (
 )
 from cmkms.signing.shares.recipients import Dealing, SharingPorts
 from cmkms.signing.shares.saved_peers import SavedPeers
+from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.store import ShareStore
 
 AGAIN_SECONDS: Final = 2.0
@@ -113,7 +114,8 @@ class Sharing(Dealing):
     @property
     def is_new(self) -> bool:
         """Whether the replicas made the key together, so that it never existed as a whole."""
-        return self.current is not None and self.current.number == 1 and self.current.since > 0
+        was_split = any(epoch.number == 0 for epoch in self._store.epochs)
+        return self.current is not None and self.current.number == 1 and self.current.since > 0 and not was_split
 
     @property
     def is_whole(self) -> bool:
@@ -174,6 +176,8 @@ class Sharing(Dealing):
             "next_threshold": self.listed.threshold(len(guards)),
             "why_threshold": marker.why if marker.threshold else "",
             "renew_seconds": self.renew_seconds,
+            "keeps_old": self._held.kept is not None,
+            "splitting": self.leaves_whole_key and self.is_whole,
             "under_way": self.under_way or bool(self._store.staged),
             # Only the replica that starts the next session knows the reason.
             "why": self.why or (self._absent(guards) if overdue else ""),
@@ -576,3 +580,25 @@ class Sharing(Dealing):
 
     def _send(self, member: str, message: Message) -> None:
         self._ports.send(member, MESSAGES.write(message))
+
+
+def whole_key_status(key_id: str, pub_key: bytes, members: Sequence[str]) -> dict[str, Any]:
+    """Return the fields of `Sharing.status` for a whole key that has no `Sharing` yet."""
+    return {
+        "chain": key_id,
+        "key": pub_key.hex(),
+        "whole": True,
+        "epoch": 0,
+        "since": 0,
+        "overdue": 0,
+        "threshold": 1,
+        "shares": len(members),
+        "next_threshold": usual_threshold(len(members)),
+        "why_threshold": "",
+        "renew_seconds": 0.0,
+        "keeps_old": False,
+        "splitting": False,
+        "under_way": False,
+        "why": "",
+        "holders": dict.fromkeys(members, "no share"),
+    }

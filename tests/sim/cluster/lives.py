@@ -269,6 +269,7 @@ class Process:
             observer=self.measured,
             nodes=lambda: self.nodes,
             seen=self._seen,
+            contacts=lambda: self.network.contacts,
             node_info=lambda: NodeInfo(nodes=self._seen(CHAIN)),
             signing=lambda identities: self.later(0.0, lambda: self.network.set_signers(identities)),
         )

@@ -13,6 +13,7 @@ from tests.unit.signing.messages import CHAIN, prevote
 
 COMMANDS = (
     "known", "begin", "progress", "plan", "change", "shares", "renew shares", "set threshold", "share the key", "?",
+    "keys", "check approvals",
     "hand over", "rotate key",
 )  # fmt: skip
 FIELDS = {

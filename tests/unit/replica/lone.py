@@ -47,6 +47,7 @@ class Lone:
             observer=Measured(),
             nodes=lambda: 0,
             seen=lambda _chain_id: (),
+            contacts=tuple,
         )
         self.replica = Replica(who, ports, signs(bytes(32)), opened)
 

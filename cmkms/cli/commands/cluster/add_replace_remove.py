@@ -5,13 +5,13 @@ The command rewrites the peer list of this replica. The others learn the new add
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Annotated, Final
 
 import typer
 
-from cmkms.cli.commands.cluster.approve_change import approve
+from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.home_set import command_for_home
 from cmkms.cli.options import HomeDir, Timeout, Yes, argument, parse_given
 from cmkms.cli.replica_client import ReplicaClient, wait_for
@@ -20,12 +20,11 @@ from cmkms.config.model import Peer
 from cmkms.config.syntax import parse_peer, parse_replica_id
 from cmkms.config.value_sources import SERVICE_HOME
 from cmkms.core.errors import OperatorError, UnavailableError
+from cmkms.core.votes.names import chain_of
 from cmkms.replica.control import Fields
+from cmkms.replica.served_keys import ServedKey
 
-_CONTINUE: Final = (
-    "What you typed is saved. Run the command again to continue. The log shows why a replica is not reached (`peer "
-    "unreachable`)"
-)
+_IS_MEMBER: Final = "signs already"
 
 
 def add(
@@ -38,28 +37,32 @@ def add(
 
     Start the new replicas first, and run this on a replica that signs. Nothing restarts, and the nodes stay connected.
     If it is interrupted, run it again to continue.
+
+    With the lines of current members, it approves them on this machine to hold key shares.
     """
     new = {peer.id: peer for peer in map(_parse_line, line)}
     replica = ReplicaClient(home)
-    cluster = _find_members(replica)
+    cluster, chains = _find_members(home, changing=new)
     if cluster["me"] in new:
         raise OperatorError(f"{cluster['me']} is this replica. Change its line in `peer`, then restart it")
     for peer in new.values():
         typer.echo(f"{peer.id:<12} {_describe_new(peer, cluster)}; key {peer.pin}")
-        if any(_is_running(peer, members, cluster["troubles"][chain]) for chain, members in cluster["signing"].items()):
+        if any(_is_running(peer, members, cluster["troubles"][key]) for key, members in cluster["signing"].items()):
             raise OperatorError(f"{peer.id} is online, and signs: stop it first, or give the new machine another id")
     confirm("Continue?", yes=yes)
     _save_peers(replica, cluster, new, (), seconds)
     if why := _why_no_member(cluster):
         raise OperatorError(f"{cluster['me']} is connected to {', '.join(new)} now. But {why}")
-    for chain_id in cluster["signing"]:
-        _show_key(ReplicaClient(home, chain_id), new)
-        _change(chain_id, home, new, (), seconds)
+    if joining := [peer.id for peer in new.values() if _describe_new(peer, cluster) != _IS_MEMBER]:
+        for chain in chains:
+            _show_key(chain, joining, seconds)
+    request = {"members": [f"+{name}" for name in new], "identities": {one: new[one].identity.hex() for one in new}}
+    approve(chains, lambda _: request, seconds)
 
 
-def _show_key(replica: ReplicaClient, new: Collection[str]) -> None:
+def _show_key(replica: ReplicaClient, new: Collection[str], seconds: float) -> None:
     """Print the command that lets a new replica accept a share. It accepts only the key that its operator types."""
-    if replica.ask("progress")["in_shares"]:
+    if wait_for(seconds, replica.served_keys, lambda _: "")[0].in_shares:
         key = replica.ask("shares")["key"]
         typer.echo(f"{', '.join(new)}: accepts a share only of the key that was typed there. If none was, run there:")
         typer.echo(
@@ -77,9 +80,9 @@ def renew_guard(
 
     Fix the cause first, start the replica, and run this on its own machine. A healthy guard is never replaced.
     """
-    name, replica = parse_given("ID", member, parse_replica_id), ReplicaClient(home)
-    cluster = _find_members(replica)
-    lost = {chain_id: why[name] for chain_id, why in cluster["troubles"].items() if name in why}
+    name = parse_given("ID", member, parse_replica_id)
+    cluster, chains = _find_members(home, changing=())
+    lost = {key: why[name] for key, why in cluster["troubles"].items() if name in why}
     if not lost:
         if all(name not in members for members in cluster["signing"].values()):
             raise OperatorError(
@@ -87,31 +90,27 @@ def renew_guard(
             )
         typer.echo(f"the guard of {name} is healthy: nothing to replace")
         return
-    for chain_id, why in lost.items():
-        typer.echo(f"{chain_id:<12} {printable(why)}")
-    is_here = name == cluster["me"]
-    if not is_here and not all(
-        name in _plan_of(ReplicaClient(home, chain_id), name).get("new", ()) for chain_id in lost
-    ):
+    for chain, why in {chain_of(key): why for key, why in reversed(lost.items())}.items():
+        typer.echo(f"{chain:<12} {printable(why)}")
+    keys, is_here = [ReplicaClient(home, chain_of(key), key) for key in lost], name == cluster["me"]
+    if not is_here and not all(name in _plan_of(key, name).get("new", ()) for key in keys):
         # Only the operator of a replica may give up its guard. Then this command may be needed here, too.
         raise OperatorError(
             f"{name} needs the command on its own machine. The others sign meanwhile. Run `cmkms cluster renew-guard "
             f"{name}` there"
         )
     confirm(f"Give {name} a new guard?", yes=yes)
-    for chain_id in lost:
-        client = ReplicaClient(home, chain_id)
-        plan: Fields = {}
 
-        def pending(_: Fields, client: ReplicaClient = client) -> str:
-            nonlocal plan
-            plan = _plan_of(client, name)
-            return plan.get("why", "") or ("" if name in plan["new"] else f"{name} has its old guard")
+    def pending(plan: Fields) -> str:
+        return plan.get("why", "") or ("" if name in plan["new"] else f"{name} has its old guard")
 
-        if is_here:
-            client.ask("renew guard", member=name)
-        wait_for(seconds, partial(client.ask, "progress"), pending, "Run this again")
-        approve(client, plan, seconds, members=[f"+{name}"])
+    # Each guard that is given up restarts the replica, which then forgets its approvals. So those come last.
+    for key in keys:
+        if is_here and pending(_plan_of(key, name)):
+            wait_for(seconds, partial(key.ask, "renew guard", member=name), lambda _: "")
+        wait_for(seconds, partial(_plan_of, key, name), pending, "Run this again")
+    affected = [chain for chain in chains if chain.chain in {*map(chain_of, lost)}]
+    approve(affected, lambda key: {"members": [f"+{name}"]} if key.id in lost else None, seconds)
 
 
 def _plan_of(client: ReplicaClient, name: str) -> Fields:
@@ -131,7 +130,7 @@ def remove(
     """Remove replicas. Run this on a replica that stays, and stop the removed ones when it is done."""
     removed = {parse_given("ID", name, parse_replica_id) for name in member}
     replica = ReplicaClient(home)
-    cluster = _find_members(replica, removed)
+    cluster, chains = _find_members(home, changing=removed, leaving=removed)
     if cluster["me"] in removed:
         raise OperatorError(f"{cluster['me']} is this replica. Run the command on a replica that stays")
     if why := _why_no_member(cluster):
@@ -139,12 +138,11 @@ def remove(
     if unknown := removed - cluster["lines"].keys():
         names = ", ".join(sorted(unknown))
         raise OperatorError(f"{names}: no such replica, or removed already; {_members_are(cluster)}")
-    for chain_id, members in cluster["signing"].items():
-        typer.echo(f"{chain_id:<12} will be signed for by {', '.join(name for name in members if name not in removed)}")
+    for chain, members in {chain_of(key): members for key, members in reversed(cluster["signing"].items())}.items():
+        typer.echo(f"{chain:<12} will be signed for by {', '.join(name for name in members if name not in removed)}")
     confirm("Continue?", yes=yes)
-    for chain_id in cluster["signing"]:
-        _change(chain_id, home, {}, removed, seconds)
-    _save_peers(replica, replica.ask("machines"), {}, removed, seconds)
+    approve(chains, lambda _: {"members": [f"!{name}" for name in removed]}, seconds)
+    _save_peers(replica, _with_current_keys(replica.ask("machines"), _current_keys(chains)), {}, removed, seconds)
     typer.echo(f"Now stop {', '.join(sorted(removed))}, and remove the key there.")
 
 
@@ -157,18 +155,44 @@ def _parse_line(text: str) -> Peer:
     return peer
 
 
-def _find_members(replica: ReplicaClient, removed: Collection[str] = ()) -> Fields:
-    """Return the members as the replica knows them. Raises OperatorError if they cannot change now.
+def _find_members(
+    home: str | None, *, changing: Collection[str], leaving: Collection[str] = ()
+) -> tuple[Fields, list[ReplicaClient]]:
+    """Return the members of each key that signs or may come to sign, and a client for each active chain.
 
-    A replica of an older release prevents a change, unless it is to be `removed`.
+    Args:
+        home: The home of the replica to ask.
+        changing: The replicas that the command adds or removes.
+        leaving: Those that it removes. Any other replica of an older release prevents a change.
+
+    Raises:
+        OperatorError: The members cannot change now.
     """
+    replica = ReplicaClient(home)
     cluster = replica.ask("machines")
     if not cluster["signing"]:
         raise OperatorError("this replica signs for no chain yet. Run the command on a replica that signs")
-    if older := [name for name in cluster["older"] if name not in removed]:
+    if older := [name for name in cluster["older"] if name not in leaving]:
         raise OperatorError(
             f"{', '.join(older)}: runs an older release, which accepts no change of the peer list. Upgrade it first"
         )
+    chains = [ReplicaClient(home, chain) for chain in dict.fromkeys(map(chain_of, cluster["signing"]))]
+    keys = _current_keys(chains)
+    if exported := next((chain_of(key.id) for key in keys if key.is_exported), None):
+        raise OperatorError(f"another signer has the key: take it back first, with `cmkms cluster begin {exported}`")
+    if shared := next((key for key in keys if key.in_shares), None):
+        replica.require_approved(shared, changing)
+    return _with_current_keys(cluster, keys), chains
+
+
+def _current_keys(chains: Iterable[ReplicaClient]) -> list[ServedKey]:
+    return [key for chain in chains for key in chain.served_keys() if key.is_current]
+
+
+def _with_current_keys(cluster: Fields, keys: Sequence[ServedKey]) -> Fields:
+    """Drop the other keys from a replica's answer. One that is about to be retired may have outdated members."""
+    for field in ("signing", "troubles"):
+        cluster[field] = {key.id: cluster[field][key.id] for key in keys if key.id in cluster[field]}
     return cluster
 
 
@@ -187,7 +211,7 @@ def _describe_new(peer: Peer, cluster: Fields) -> str:
     signing = [members[peer.id] for members in cluster["signing"].values() if peer.id in members]
     if not signing:
         return "is new"
-    return "signs already" if {*signing} == {peer.identity.hex()} else "replaces the machine that signs with this id"
+    return _IS_MEMBER if {*signing} == {peer.identity.hex()} else "replaces the machine that signs with this id"
 
 
 def _is_running(peer: Peer, members: Fields, troubles: Fields) -> bool:
@@ -208,55 +232,3 @@ def _save_peers(
         partial(replica.ask, "machines"),
         lambda now: "" if now["listed"] == wanted else "this replica is loading the new peer list",
     )
-
-
-def _change(
-    chain: str, home: str | None, new: Mapping[str, Peer], removed: Collection[str], seconds: float, tries: int = 2
-) -> None:
-    """Approve the change of one chain, unless it is done: operators may run the command on several replicas."""
-    replica = ReplicaClient(home, chain)
-    # The replica that makes the change applies these to its members, which may have changed by then.
-    wanted = [f"+{name}" for name in new] + [f"!{name}" for name in removed]
-    identities = {one: peer.identity.hex() for one, peer in new.items()}
-    plan: Fields = {}
-
-    def pending(members: Fields) -> str:
-        """Return what it waits for: new replicas must be connected."""
-        nonlocal plan
-        if _is_done(members, new, removed):
-            return ""
-        try:
-            plan = replica.ask("plan", members=wanted, identities=identities)
-        except OperatorError as error:
-            unreached = replica.ask("machines")["unreached"]
-            return "; ".join([str(error), *(f"{one}: {unreached[one]}" for one in new if one in unreached)])
-        return ""
-
-    members = wait_for(seconds, partial(_members_of, replica, chain), pending, _CONTINUE)
-    if _is_done(members, new, removed):
-        typer.echo(f"{chain:<12} is signed for by {', '.join(members)}")
-        if not replica.ask("progress")["in_shares"]:
-            return
-        plan = replica.ask("plan", members=wanted, identities=identities)
-    if plan["approvals"] > 1:
-        typer.echo(f"{chain:<12} needs this command on {plan['approvals']} of {', '.join(plan['before'])}")
-    try:
-        approve(replica, plan, seconds, members=wanted, identities=identities)
-    except (OperatorError, UnavailableError):
-        if not tries or replica.ask("progress")["generation"] == plan["from"]:
-            raise
-        # Another operator's change came first. Approve this change on top of it.
-        _change(chain, home, new, removed, seconds, tries - 1)
-
-
-def _members_of(replica: ReplicaClient, chain: str) -> Fields:
-    """Return the members of a chain with their identities. Raises UnavailableError while the replica restarts."""
-    signing: dict[str, Fields] = replica.ask("machines")["signing"]
-    if chain not in signing:
-        raise UnavailableError(f"this replica has not opened chain {chain} yet")
-    return signing[chain]
-
-
-def _is_done(members: Fields, new: Mapping[str, Peer], removed: Collection[str]) -> bool:
-    are_added = all(members.get(peer.id) == peer.identity.hex() for peer in new.values())
-    return are_added and members.keys().isdisjoint(removed)

@@ -5,22 +5,19 @@ A command only approves a change. The replicas make it by themselves after enoug
 
 from __future__ import annotations
 
-import time
-from base64 import b64decode
-from collections.abc import Mapping
-from functools import partial
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
 
+from cmkms.cli.commands.cluster.approval import approve
+from cmkms.cli.commands.cluster.split import split_keys
 from cmkms.cli.options import ChainAgain, HomeDir, OnlyChain, Timeout, Yes, flag
-from cmkms.cli.replica_client import ReplicaClient, read_status, wait_for
-from cmkms.cli.terminal import confirm, confirm_by_chain_id, printable
-from cmkms.core.errors import OperatorError, UnavailableError
+from cmkms.cli.replica_client import ReplicaClient
+from cmkms.cli.terminal import confirm, confirm_by_chain_id
+from cmkms.core.errors import OperatorError
+from cmkms.core.votes.names import chain_of
 from cmkms.replica.control import Fields
-
-_FOLLOW_SECONDS: Final = 2.0
-"""How long to wait for the last members after the change is in force. Each needs one heartbeat."""
+from cmkms.replica.served_keys import ServedKey
 
 
 def change(
@@ -41,66 +38,24 @@ def change(
     `cmkms cluster add` and `remove` do both. Run this on a replica that signs, while all run. The nodes stay connected,
     and wait for a moment. If you interrupt the command, the change continues.
     """
-    replica = ReplicaClient(home, chain)
     if shares:
-        _split_key(replica, seconds, yes=yes, plan_only=plan_only)
+        split_keys(home, chain, seconds, yes=yes, plan_only=plan_only)
         return
-    plan = replica.ask("plan", members=member)
-    replica.chain = plan["chain"]
+    replica = ReplicaClient(home, chain)
+    in_use, *others = replica.served_keys()
+    plan = replica.for_key(in_use).ask("plan", members=member, may_be_done=any(key.is_current for key in others))
     show_plan(plan)
     if plan_only:
         return
     confirm("Continue?", yes=yes)
-    approve(replica, plan, seconds, members=member)
 
+    def request(key: ServedKey) -> Fields:
+        if key.id == in_use.id:
+            return {"members": member}
+        # The other keys follow the one in use. Shares still go only to identities that were approved here.
+        return {"members": plan["members"], "identities": None if key.in_shares else plan.get("identities")}
 
-def approve(
-    replica: ReplicaClient,
-    plan: Fields,
-    seconds: float,
-    *,
-    members: list[str] | None = None,
-    identities: Mapping[str, str] | None = None,
-    lower_to: int | None = None,
-    threshold: int | None = None,
-) -> None:
-    """Approve a planned change on this replica, and wait until it is in force.
-
-    Raises UnavailableError after `seconds`, with what it waits for, such as other approvals.
-    """
-    request = {"members": members, "identities": identities, "lower_to": lower_to, "threshold": threshold}
-    replica.ask("change", **{"from": plan["from"]}, **request)
-    if not plan.get("changes", True):
-        sign = f"{plan['together']} of {', '.join(plan['members'])} sign together"
-        typer.echo(f"done: {sign}, as before. Earlier approvals on this replica are void")
-        return
-    follow_until = 0.0
-
-    def pending(progress: Fields) -> str:
-        nonlocal follow_until
-        if progress["generation"] == plan["from"]:
-            return progress["why"] or "the members vote"
-        if ({*progress["members"]}, progress["together"]) != ({*plan["members"]}, plan["together"]):
-            raise UnavailableError(
-                f"nothing was changed: {', '.join(progress['members'])} sign, {progress['together']} together. A new "
-                f"member may have been offline. Run the command again"
-            )
-        follow_until = follow_until or time.monotonic() + _FOLLOW_SECONDS
-        behind = ", ".join(progress["left_behind"])
-        return f"in force; not ready yet: {behind}" if behind and time.monotonic() < follow_until else ""
-
-    late = "Your approval counts for a day. Run this again to see how far the change is"
-    done = wait_for(seconds, partial(replica.ask, "progress"), pending, late)
-    typer.echo(
-        f"done: chain {done['chain']} is signed for by {', '.join(done['members'])}; member list {done['generation']}"
-    )
-    for member in done["left_behind"]:
-        typer.echo(f"{member} has not followed yet: {printable(done['guards'].get(member, 'not connected'))}")
-    if done["in_shares"] and done["together"] == len(done["members"]):
-        typer.echo(
-            "If one machine is lost now, the key is lost. So each machine keeps its old share until you add a replica, "
-            "or run `cmkms shares delete-old` there"
-        )
+    approve([ReplicaClient(home, in_use.id)], request, seconds, confirmed=plan)
 
 
 def lower(
@@ -118,9 +73,9 @@ def lower(
     """
     replica = ReplicaClient(home, chain)
     plan = replica.ask("plan", lower_to=height)
-    replica.chain = plan["chain"]
+    replica.chain = name = chain_of(plan["chain"])
     typer.echo(
-        f"chain        {replica.chain}, signed up to {plan['at']}\n"
+        f"chain        {name}, signed up to {plan['at']}\n"
         f"becomes      signed up to {plan['lowers_to']}: the guards forget everything above it\n"
         f"needs        this command on each of {', '.join(plan['members'])}"
     )
@@ -128,14 +83,14 @@ def lower(
     confirm_by_chain_id(plan["chain"], confirm, what, yes=yes)
     if replica.ask("plan", lower_to=height)["at"] != plan["at"]:
         raise OperatorError(
-            f"chain {replica.chain} continues: the key has signed more since you were asked. Nothing was changed. If "
-            f"the chain was really reset, stop its old nodes, and run this again"
+            f"chain {name} continues: the key has signed more since you were asked. Nothing was changed. If the chain "
+            f"was really reset, stop its old nodes, and run this again"
         )
-    approve(replica, plan, seconds, lower_to=height)
+    approve([replica], lambda key: {"lower_to": height} if key.height > height else None, seconds, confirmed=plan)
 
 
 def show_plan(plan: Fields) -> None:
-    typer.echo(f"chain        {plan['chain']}, signed up to {plan['at']}")
+    typer.echo(f"chain        {chain_of(plan['chain'])}, signed up to {plan['at']}")
     typer.echo(f"members      {', '.join(plan['before'])} (member list {plan['from']})")
     typer.echo(f"becomes      {', '.join(plan['members'])}; {plan['together']} sign together")
     for what, text in (
@@ -147,40 +102,3 @@ def show_plan(plan: Fields) -> None:
             typer.echo(f"  {member}   {text}")
     if plan["approvals"] > 1:
         typer.echo(f"needs        this command on {plan['approvals']} of {', '.join(plan['before'])}")
-
-
-def pending_shares(info: Fields) -> str:
-    """Return what new shares wait for. Raises UnavailableError if no session makes them any more."""
-    if not info["under_way"] and info["why"]:
-        raise UnavailableError(f"nothing was changed: {info['why']}")
-    return info["why"] or "new shares are being made"
-
-
-def _split_key(replica: ReplicaClient, seconds: float, *, yes: bool, plan_only: bool) -> None:
-    """Split the key that each replica has now, and print what the operator has to delete."""
-    info = replica.ask("shares")
-    if not info["whole"]:
-        raise OperatorError(f"the key of chain {info['chain']} has shares already: `cmkms shares show`")
-    names = ", ".join(info["holders"])
-    typer.echo(f"{names} get a share each of the key of chain {info['chain']}; {info['next_threshold']} sign together.")
-    typer.echo("Run the same command on each of them. Each then continues with its share.")
-    if plan_only:
-        return
-    confirm("Continue?", yes=yes)
-    # Ask now, because the replica reopens its control socket after the split.
-    chains = read_status(str(replica.ask("status")["status"]), "the replica").chains
-    users = [chain for chain in chains if b64decode(chain.pub_key.value).hex() == info["key"]]
-    replica.ask("share the key")
-    info = wait_for(
-        seconds,
-        partial(replica.ask, "shares"),
-        lambda info: "" if info["epoch"] else info["why"] or "new shares are being made",
-        "`cmkms shares show` shows the progress",
-    )
-    typer.echo(f"done: {info['threshold']} of {len(info['holders'])} replicas sign together")
-    if len(users) > 1:
-        typer.echo("Another chain signs with the same key. Keep the whole key until that chain uses shares too.")
-        typer.echo("`cmkms key check` lists the copies that no chain needs.")
-        return
-    typer.echo("Keep one copy of the whole key offline. Then remove it from every machine, and from its backups:")
-    typer.echo("  shred -u priv_validator_key.json")

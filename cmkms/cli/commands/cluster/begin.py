@@ -44,8 +44,8 @@ from cmkms.core.files import write_durably
 from cmkms.core.guard.initial_watermark import InitialWatermark
 from cmkms.core.json_text import read_json_as
 from cmkms.core.votes.hrs import MAX_ROUND, Step
-from cmkms.core.votes.names import signs_for
-from cmkms.keys.state_file import render_state
+from cmkms.core.votes.names import chain_of, signs_for
+from cmkms.keys.state_file import SignState, render_state
 from cmkms.keys.types import address_of
 from cmkms.monitoring.status import group_by_text, name_some, summarise_troubles
 from cmkms.nodes.rpc import NodeRpc
@@ -203,7 +203,7 @@ def _why_no_request_yet(given: _Options, deadline: float, history: KeyHistory) -
         return (
             f"the node has waited for over {UNATTENDED_SECONDS:.0f} s, and another signer may have signed more. "
             f"Restart the node now, and this command continues. If every other signer was stopped before, add "
-            f"--confirm {history.chain}"
+            f"--confirm {chain_of(history.chain)}"
         )
     is_late, is_there = time.monotonic() >= deadline, history.nodes or history.elsewhere
     # Replicas report once a second which nodes they serve, so `elsewhere` may be older than the request.
@@ -332,7 +332,7 @@ def _confirm_doubts(chain: str, point: StartingPoint, given: _Options) -> None:
         return
     why = ". ".join(point.doubts[doubt] for doubt in doubts)
     if given.is_unattended:
-        raise OperatorError(f"{why}. To begin all the same, give --confirm {chain}, too")
+        raise OperatorError(f"{why}. To begin all the same, give --confirm {chain_of(chain)}, too")
     typer.echo(printable(why), err=True)
     confirm_by_chain_id(chain, given.confirm, "begin all the same")
 
@@ -340,7 +340,7 @@ def _confirm_doubts(chain: str, point: StartingPoint, given: _Options) -> None:
 def _leave_out_doubtful(chains: PendingChains, points: Mapping[str, StartingPoint], given: _Options) -> None:
     for chain, point in points.items():
         if doubts := ", ".join(doubt.value for doubt in _open_doubts(point, given)):
-            chains.troubles[chain] = f"{doubts}. `cmkms cluster begin {chain}` shows more, and begins it"
+            chains.troubles[chain] = f"{doubts}. `cmkms cluster begin {chain_of(chain)}` shows more, and begins it"
 
 
 def _open_doubts(point: StartingPoint, given: _Options) -> list[Doubt]:
@@ -411,16 +411,18 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
     """Raise the guards if another signer has used the key since, and sign a skipped height if nobody has signed it."""
     if history.left:
         history = _reclaim_key(replica, history, seconds, given.confirm)
-    chain, last, above = history.chain, history.stands, given.above
+    state = None
+    if given.source:
+        history, state = _read_state(replica, history, given.source)
+    chain, last, above = chain_of(history.chain), history.stands, given.above
     if above is not None and above != NOW and parse_above(above, 0) > last:
         raise OperatorError(
             f"chain {chain} is active already, after {last.words}, and --above does not raise that. If another signer "
             f"has used the key since, give its state with --from"
         )
-    state = last_signature(history, given.source).state if given.source else None
     if state is None or state.hrs <= last:
         if history.skipped and above is None:
-            open_skipped(replica, chain, history.skipped, given.confirm)
+            open_skipped(replica, history.chain, history.skipped, given.confirm)
         else:
             typer.echo(f"chain {chain} is active already, after {last.words}: nothing was changed")
         return
@@ -444,8 +446,21 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
         is_known = not file.exists() and history.stands >= signed
         return "" if is_known else history.why or "not all guards know of it"
 
-    history = wait_for(seconds, partial(_ask_history, replica, history.chain), pending, "Start no node before")
+    ask = partial(_ask_history, replica, history.chain, exact=True)
+    history = wait_for(seconds, ask, pending, "Start no node before")
     typer.echo(f"done: {', '.join(history.signing)} continue from there")
+
+
+def _read_state(replica: ReplicaClient, in_use: KeyHistory, source: list[str]) -> tuple[KeyHistory, SignState]:
+    """Read the other signer's state, and find the key that signed it: that signer may have completed a rotation."""
+    try:
+        return in_use, last_signature(in_use, source).state
+    except OperatorError:
+        for key in replica.served_keys()[1:]:
+            with suppress(OperatorError):
+                history = _ask_history(replica, key.id, exact=True)
+                return history, last_signature(history, source).state
+        raise
 
 
 def _reclaim_key(replica: ReplicaClient, history: KeyHistory, seconds: float, confirm: str | None) -> KeyHistory:
@@ -470,8 +485,9 @@ def _reclaim_key(replica: ReplicaClient, history: KeyHistory, seconds: float, co
 _Found = TypeVar("_Found")
 
 
-def _ask_history(replica: ReplicaClient, chain: str) -> KeyHistory:
-    return convert(replica.ask("known", chain=chain), KeyHistory)
+def _ask_history(replica: ReplicaClient, chain: str, *, exact: bool = False) -> KeyHistory:
+    """Ask about the key in use on a chain or, if `exact`, about the key with this id."""
+    return convert(replica.ask("known", chain=chain, exact=exact), KeyHistory)
 
 
 class _ChainSummary(Struct):

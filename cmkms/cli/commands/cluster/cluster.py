@@ -48,6 +48,7 @@ from cmkms.keys.guard_files import state_at
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, parse_state
 from cmkms.keys.types import ED25519, WholeKey, signed_by
 from cmkms.monitoring.status import NodeStatus
+from cmkms.replica.key_life import stored_key_in_use
 from cmkms.signing.shares.shamir import usual_threshold
 
 _HANDOVER_SECONDS: Final = 10.0
@@ -238,12 +239,11 @@ def _newer_states(home: str | None, status: NodeStatus) -> list[str]:
     except (ConfigError, OSError):
         # The settings may be flags of `cmkms start`, or the home may be on another machine or belong to another user.
         return []
-    files = {chain.id: chain.state_file for chain in config.chains}
     newer: list[str] = []
     for chain in status.chains:
-        guard, path = chain.guard, files.get(chain.chain_id)
-        if path is None:
+        if chain.chain_id not in config.chain_ids:
             continue
+        guard, path = chain.guard, stored_key_in_use(config, chain.chain_id).state_file
         try:
             state = state_at(path, chain.chain_id, partial(signed_by, b64decode(chain.pub_key.value)))
         except OperatorError as error:

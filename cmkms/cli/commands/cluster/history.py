@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final
 import typer
 from msgspec.structs import replace
 
-from cmkms.cli.commands.guard import load_one
+from cmkms.cli.chain_keys import load_keys
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, flag, parse_given
 from cmkms.cli.terminal import EXIT_OPERATOR, print_json, printable
 from cmkms.config.syntax import parse_replica_id
@@ -17,6 +17,7 @@ from cmkms.core.guard.expected_guard import read_expected_guard
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.membership.files import read_rosters, roster_of
+from cmkms.core.votes.names import chain_of
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.monitoring.status import rfc3339, to_second
 from cmkms.replica.membership.history import KeptRoster, check_history, roster_history
@@ -42,10 +43,10 @@ def history(
     """Show which replicas signed for a chain, since when, and who approved it.
 
     The replica may be running or stopped. With --verify, exit code 2 means that a proof is wrong. `cmkms history` shows
-    what else happened.
+    what else happened. Each key has its own history, and this is that of the key in use.
     """
     identities = dict(parse_given("--verify", line, _parse_key) for text in verify or () for line in text.split())
-    files = load_one(home, chain).files
+    files = load_keys(home, chain)[0].files
     rosters = roster_history(read_rosters(files), _current_roster(files))
     if not rosters:
         raise OperatorError(
@@ -56,7 +57,7 @@ def history(
     if output is OutputFormat.JSON:
         print_json([_fields(*roster) for roster in found])
     else:
-        typer.echo(f"chain {printable(files.chain_id)}")
+        typer.echo(f"chain {printable(chain_of(files.chain_id))}")
         for roster in found:
             _show(*roster)
     if any(why for _, why in found):

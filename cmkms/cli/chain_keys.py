@@ -1,0 +1,78 @@
+"""Finds the keys that a command acts on in a home, whether or not its replica is running.
+
+A chain id selects all live keys of the chain. The id of a rotated key, such as `testnet-1#2`, selects only that key.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from cmkms.cli.replica_client import home_at
+from cmkms.common.hardening import harden_process
+from cmkms.config.load import load_config
+from cmkms.config.model import ChainConfig, NodeConfig
+from cmkms.config.value_sources import Flags
+from cmkms.core.errors import OperatorError
+from cmkms.core.votes.names import chain_of
+from cmkms.keys.guard_files import home_state
+from cmkms.keys.state_file import StateFileError
+from cmkms.replica.chain_loading import KeyToComeError, LoadedChain, load_chain
+from cmkms.replica.key_life import stored_key_in_use
+
+
+def select_keys(config: NodeConfig, name: str | None) -> list[ChainConfig]:
+    """Return the keys of one chain, the one in use first. None selects the only chain. Raises OperatorError."""
+    chains = config.chain_ids
+    if name is None:
+        if len(chains) > 1:
+            raise OperatorError(f"which chain? Name one of {', '.join(chains)}")
+        (name,) = chains
+    if name in chains:
+        in_use = stored_key_in_use(config, name)
+        return [in_use, *(key for key in config.keys_of(name) if key != in_use)]
+    if exact := [key for key in config.chains if key.id == name]:
+        return exact
+    raise OperatorError(f"no chain {name!r} in the configuration; it has {', '.join(chains)}")
+
+
+def load_keys(home: str | None, name: str | None, *, all_keys: bool = False) -> list[LoadedChain]:
+    """Load the keys of one chain, the one in use first. Raises OperatorError.
+
+    With `all_keys`, a key id stands for its chain.
+    """
+    config = _load_config(home)
+    keys = select_keys(config, name)
+    return _load(config, select_keys(config, chain_of(keys[0].id)) if all_keys else keys)
+
+
+def load_chains(home: str | None, name: str | None) -> list[LoadedChain]:
+    """Load the keys of one chain, or of every chain for None. Raises OperatorError."""
+    config = _load_config(home)
+    names = config.chain_ids if name is None else (name,)
+    return [key for chain in names for key in _load(config, select_keys(config, chain))]
+
+
+def signer_of(state_file: Path, keys: Sequence[LoadedChain]) -> LoadedChain:
+    """Return the key that signed a state file. A file without a valid signature goes to the first key."""
+    for key in keys:
+        with suppress(StateFileError):
+            home_state(key.files, state_file)
+            return key
+    return keys[0]
+
+
+def _load_config(home: str | None) -> NodeConfig:
+    harden_process()  # The keys are about to be in memory.
+    return load_config(Flags(home=str(home_at(home).path)), os.environ)
+
+
+def _load(config: NodeConfig, keys: Iterable[ChainConfig]) -> list[LoadedChain]:
+    first, *others = keys
+    loaded = [load_chain(config, first, ask=False)]
+    for key in others:
+        with suppress(KeyToComeError):  # The replicas are still generating it, so it has no guard.
+            loaded.append(load_chain(config, key, ask=False))
+    return loaded

@@ -1,0 +1,95 @@
+"""`cmkms cluster change --shares`: splits the whole keys of a chain into key shares while they sign."""
+
+from __future__ import annotations
+
+import os
+from base64 import b64decode
+from collections.abc import Collection
+from functools import partial
+from shlex import quote
+from typing import Final
+
+import typer
+
+from cmkms.cli.replica_client import ReplicaClient, ask_status, wait_for
+from cmkms.cli.terminal import confirm, printable
+from cmkms.config.load import load_running_config
+from cmkms.config.value_sources import Flags
+from cmkms.core.errors import ConfigError, OperatorError
+from cmkms.core.votes.names import chain_of
+from cmkms.monitoring.status import NodeStatus
+from cmkms.replica.control import Fields
+
+_RESTART_SECONDS: Final = 10.0
+"""How long a replica may be missing because the same command is restarting it."""
+
+
+def split_keys(home: str | None, chain: str | None, seconds: float, *, yes: bool, plan_only: bool) -> None:
+    """Split the key in use and every whole key that may follow it, and print what the operator has to delete."""
+    replica = ReplicaClient(home, chain)
+    in_use, *others = replica.served_keys()
+    chain = chain_of(in_use.id)
+    whole = [key for key in (in_use, *(key for key in others if key.is_current)) if not key.in_shares]
+    if not whole:
+        raise OperatorError(f"the key of chain {chain} has shares already: `cmkms shares show`")
+    before = [replica.for_key(key).ask("shares") for key in whole]
+    if any(info.get("is_external") for info in before):
+        raise OperatorError(
+            f"the key of chain {chain} is in a store or device that has given this replica no copy to split. "
+            f"`cmkms key rotate {chain} --shares` generates a new key in shares"
+        )
+    for key in whole:
+        replica.require_approved(key)
+    what = "the key" if len(whole) == 1 else f"the {len(whole)} keys"
+    holders, threshold = before[0]["holders"], before[0]["next_threshold"]
+    typer.echo(f"{', '.join(holders)} get a share each of {what} of chain {chain}; {threshold} sign together.")
+    typer.echo("Run the same command on each of them. Each then continues with its share.")
+    if plan_only:
+        return
+    confirm("Continue?", yes=yes)
+    status = wait_for(min(seconds, _RESTART_SECONDS), partial(ask_status, home), _offline, "Every replica must run")
+    if any(info.get("needs_reopening") for info in before):
+        replica.ask("reopen")
+    # One key after the other, because the restart that follows a split would interrupt the next one.
+    *_, done = [_split(replica.for_key(key), seconds) for key in whole]
+    typer.echo(f"done: {done['threshold']} of {len(done['holders'])} replicas sign together")
+    elsewhere = {b64decode(other.pub_key.value).hex() for other in status.chains if other.chain_id != chain}
+    if any(info["key"] in elsewhere for info in before):
+        typer.echo("Another chain signs with the same key. Keep the whole key until that chain uses shares too.")
+        typer.echo("`cmkms key check` lists the copies that no chain needs.")
+        return
+    typer.echo(f"Keep one whole copy of {what} offline. Then remove all others from every machine and its backups:")
+    for step in _removal_steps(home, [key.id for key in whole]):
+        typer.echo(printable(f"  {step}"))
+
+
+def _offline(status: NodeStatus) -> str:
+    return "; ".join(f"{peer.id}: {peer.absence}" for peer in status.peers if not peer.connected)
+
+
+def _split(key: ReplicaClient, seconds: float) -> Fields:
+    """Order the split of one key, again after each restart of the replica, and return the state of its shares."""
+    refusal = ""
+
+    def order() -> Fields:
+        nonlocal refusal
+        info = key.ask("shares")
+        if info["whole"] and not info.get("splitting") and not info.get("needs_reopening"):
+            try:
+                key.ask("share the key")
+            except OperatorError as error:
+                refusal = str(error)  # The order stands, and the session starts as soon as it can.
+        return info
+
+    def pending(info: Fields) -> str:
+        return "" if info["epoch"] else info["why"] or refusal or "new shares are being made"
+
+    return wait_for(seconds, order, pending, "`cmkms shares show` shows the progress")
+
+
+def _removal_steps(home: str | None, key_ids: Collection[str]) -> list[str]:
+    try:
+        places = [key.key for key in load_running_config(Flags(home=home), os.environ).chains if key.id in key_ids]
+    except ConfigError:  # The settings are flags of `cmkms start`.
+        return ["shred -u priv_validator_key.json"]
+    return [f"shred -u {quote(str(place.path))}" if place.path else f"delete {place.place}" for place in places]

@@ -1,0 +1,93 @@
+"""Compares each machine's approved list with the membership of a key.
+
+Key shares go only to the replicas whose fingerprints an operator entered on each machine: its peer list. The roster
+cannot take that list's place, because a single stolen replica can change the roster of a whole key. The two drift apart
+whenever the membership is changed on another machine, so a command that deals shares compares them first.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from msgspec import Struct
+
+from cmkms.cluster.peers.messages import Contact
+from cmkms.common.binary import quoted
+from cmkms.config.model import HostPort, Peer
+from cmkms.core.guard.roster_id import Member
+from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.replica.replica import Replica
+
+_NOT_APPROVED: Final = (
+    "key shares go only to replicas that an operator has approved on each machine, and these approvals do not match "
+    "the members. Compare each fingerprint below with the one on its own machine, approve the members, and try again:"
+)
+_SHELL_WORD: Final = re.compile(r"[\w.:=#\[\]-]+")
+"""An address may come from another replica, and operators paste the line into a shell."""
+
+
+class ListDifference(Struct, frozen=True):
+    """How the approved list of one machine differs from the membership.
+
+    Attributes:
+        replica: The replica on that machine.
+        is_local: Whether it is this replica.
+        unapproved: Members that the list lacks, or has without their fingerprint.
+        surplus: Replicas in the list that are not members.
+        lines: The other members' lines, which approve them there.
+    """
+
+    replica: str
+    is_local: bool
+    unapproved: tuple[str, ...]
+    surplus: tuple[str, ...]
+    lines: tuple[str, ...]
+
+    def __str__(self) -> str:
+        problems = {"has not approved": self.unapproved, "still lists": self.surplus}
+        found = " and ".join(f"{problem} {', '.join(map(quoted, ids))}" for problem, ids in problems.items() if ids)
+        where = f"this replica, {self.replica}" if self.is_local else self.replica
+        return f"{self.replica} {found}. Run `cmkms cluster add {' '.join(self.lines)}` on {where}"
+
+
+def list_differences(replica: Replica, chain: ReplicaChain) -> list[ListDifference]:
+    """Return the members whose approved list is not the membership of this key, the local one first.
+
+    Other members are judged by their own reports, so offline ones are omitted. A key that is not active has no
+    membership to differ from.
+    """
+    if chain.roster is None:
+        return []
+    members, me = chain.roster.members, replica.others.me
+    lists: dict[str, Mapping[str, bytes]] = {me: replica.listed, **{one.member: one.listed for one in replica.others}}
+    if chain.sharing is not None:
+        # A membership change updates these lists in place, whereas the others date from the last connection.
+        lists |= {me: chain.sharing.listed.typed, **chain.sharing.listed.lists}
+    lines = {member.id: _line_of(member, replica.contacts) for member in members}
+    differences: list[ListDifference] = []
+    for owner, approved in lists.items():
+        others = [member for member in members if member.id != owner]
+        unapproved = tuple(member.id for member in others if approved.get(member.id) != member.identity)
+        surplus = tuple(sorted(approved.keys() - lines.keys()))
+        if owner in lines and others and (unapproved or surplus):
+            remedy = tuple(lines[member.id] for member in others)
+            differences.append(ListDifference(owner, owner == me, unapproved, surplus, remedy))
+    return differences
+
+
+def explain_differences(differences: Iterable[ListDifference]) -> str:
+    """Return the refusal of a command that deals shares, with one remedy for each machine."""
+    return "\n  ".join((_NOT_APPROVED, *map(str, differences)))
+
+
+def _line_of(member: Member, contacts: Iterable[Contact]) -> str:
+    """Return a member's peer line, or a placeholder if this replica has never seen its identity key."""
+    for contact in contacts:
+        line = str(Peer(contact.id, HostPort(contact.host, contact.port), contact.key.hex()))
+        is_member = (contact.id, hashlib.sha256(contact.key).digest()) == (member.id, member.identity)
+        if is_member and _SHELL_WORD.fullmatch(line):
+            return line
+    return f"{quoted(member.id)}=HOST:PORT#FINGERPRINT"

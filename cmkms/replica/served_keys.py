@@ -1,0 +1,69 @@
+"""The keys that a replica serves for a chain, so that a command which names the chain reaches all of them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec import Struct
+
+from cmkms.core.votes.hrs import NEVER
+from cmkms.core.votes.names import KeyId
+
+if TYPE_CHECKING:
+    from cmkms.replica.chain.chain import ReplicaChain
+    from cmkms.replica.replica import Replica
+
+
+class ServedKey(Struct, frozen=True):
+    """One live key, as the control socket reports it.
+
+    Attributes:
+        id: The key id.
+        is_outgoing: Whether the key is on its way out, so that no command waits for it.
+        is_active: Whether it has members.
+        in_shares: Whether it is in key shares.
+        is_exported: Whether a member has stopped signing with it for another signer.
+        height: The highest height that a guard reports for it.
+    """
+
+    id: KeyId
+    is_outgoing: bool = False
+    is_active: bool = True
+    in_shares: bool = False
+    is_exported: bool = False
+    height: int = 0
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the key signs now, or will as soon as its transaction is in a block."""
+        return self.is_active and not self.is_outgoing
+
+
+def served_keys(replica: Replica, in_use: ReplicaChain) -> list[ServedKey]:
+    """Return the live keys of a chain: the one in use, then the others, the oldest first."""
+    others = (key for key in replica.keys_of(in_use.chain_id) if key is not in_use)
+    return [
+        ServedKey(
+            KeyId(key.chain_id),
+            is_outgoing=key is not in_use and _is_outgoing(key),
+            is_active=key.is_active,
+            in_shares=key.sharing is not None,
+            is_exported=key.key_handover.gone > 0,
+            height=key.highest_vote.height,
+        )
+        for key in (in_use, *others)
+    ]
+
+
+def current_keys(replica: Replica, in_use: ReplicaChain) -> list[ReplicaChain]:
+    """Return the key in use, and the activated keys that may follow it."""
+    return [in_use, *(replica.chains[key.id] for key in served_keys(replica, in_use)[1:] if key.is_current)]
+
+
+def _is_outgoing(key: ReplicaChain) -> bool:
+    """Return whether a key that is not in use has been replaced, or was deleted on too many members to sign."""
+    if key.roster is None:
+        return False
+    peers = (key.others.get(member.id) for member in key.roster.members)
+    without = sum(peer is not None and key.chain_id not in peer.guards for peer in peers)
+    return key.highest_vote > NEVER or len(key.roster.members) - without < key.roster.needed
