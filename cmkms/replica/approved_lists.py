@@ -68,7 +68,7 @@ def list_differences(replica: Replica, chain: ReplicaChain) -> list[ListDifferen
         lists |= {me: chain.sharing.listed.typed, **chain.sharing.listed.lists}
     lines = {member.id: _line_of(member, replica.contacts) for member in members}
     differences: list[ListDifference] = []
-    for owner, approved in lists.items():
+    for owner, approved in sorted(lists.items(), key=lambda item: (item[0] != me, item[0])):
         others = [member for member in members if member.id != owner]
         unapproved = tuple(member.id for member in others if approved.get(member.id) != member.identity)
         surplus = tuple(sorted(approved.keys() - lines.keys()))

@@ -1,5 +1,7 @@
 """Keys in shares by command, without a running replica: they are laid out, shown, and put together again."""
 
+from dataclasses import replace
+
 import pytest
 from nacl.public import PrivateKey, SealedBox
 
@@ -10,7 +12,7 @@ from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.file import load_key_file
 from cmkms.monitoring.logs import Log
 from cmkms.replica.operator_commands import operate
-from cmkms.signing.shares.epoch import encode_epoch, whole_key
+from cmkms.signing.shares.epoch import encode_epoch, split_key, whole_key
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.saved_peers import SavedPeers
 from cmkms.signing.shares.sharing import Sharing, SharingPorts
@@ -204,3 +206,15 @@ def test_no_whole_key_is_made_beside_shares(operator, homes):
     for words in (("generate",), ("move", "--to", "file:priv/other.json")):
         assert "uses key shares" in operator.run("key", *words, *home).refused
     assert not (homes / "a" / "priv" / "priv_validator_key.json").exists()
+
+
+def test_a_key_that_was_split_does_not_count_as_never_having_signed(tmp_path):
+    secret = ED25519.random_scalar()
+    store = ShareStore(Home(tmp_path), "x", KeyMarker(), whole_key(ED25519.base(secret), secret, "abc", "a"))
+    Home(tmp_path).data_dir.mkdir()
+    Home(tmp_path).priv_dir.mkdir()
+    store.stage(first := replace(split_key(ED25519, secret, 2, "abc")["a"], since=1_800_000_000))
+    store.use(first.id)
+    sharing = by_itself(store)
+    sharing.current = first
+    assert not sharing.is_new

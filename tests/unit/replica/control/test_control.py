@@ -111,3 +111,11 @@ async def test_another_user_is_not_answered(served):
     _, status = await asyncio.to_thread(os.waitpid, pid, 0)
     assert os.waitstatus_to_exitcode(status) == 0
     assert served.asked == []
+
+
+async def test_a_request_waits_for_a_restart_within_the_process(served):
+    await served.server.stop(is_restarting=True)
+    answer = asyncio.create_task(served.ask({"do": "it"}))
+    await asyncio.sleep(0.2)
+    await served.server.start()
+    assert (await answer)["asked"] == {"do": "it"}

@@ -1,0 +1,90 @@
+"""After a membership change, the other machines still have their old peer lists."""
+
+import re
+
+import pytest
+
+from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.status import GuardPhase
+from cmkms.keys.guard_files import write_joins_note
+from cmkms.replica.approved_lists import list_differences
+from cmkms.replica.operator_commands import operate
+from tests.sim.cluster.machines import Machines
+from tests.sim.cluster.operators import give_up_guard
+from tests.unit.signing.messages import CHAIN, prevote
+
+THREE = ("node-0", "node-1", "node-2")
+FIVE = (*THREE, "node-3", "node-4")
+
+
+@pytest.fixture
+def machines(tmp_path, monkeypatch):
+    return Machines(tmp_path, 1, monkeypatch)
+
+
+@pytest.fixture
+def shrunk(machines):
+    """Five replicas have become three. Only node-0 knows that in its peer list."""
+    cluster = machines.cluster
+    machines.found(FIVE)
+    assert machines.change("node-0", THREE)["ok"]
+    cluster.run(3)
+    cluster.kill("node-0", "node-3", "node-4")
+    machines.list_at(("node-0",), THREE)
+    cluster.start("node-0")
+    cluster.run(3)
+    return machines
+
+
+def differences(machines, name):
+    process = machines.cluster.process(name)
+    return list_differences(process.replica, process.chain)
+
+
+def check(machines, name, **request):
+    return operate(machines.cluster.process(name).replica, {"do": "check approvals", "chain": CHAIN, **request})
+
+
+def test_founders_have_approved_each_other(machines):
+    machines.found(THREE)
+    assert differences(machines, "node-0") == []
+
+
+def test_removed_replicas_are_reported_for_each_machine_that_still_lists_them(shrunk):
+    found = [(one.replica, one.is_local, one.unapproved, one.surplus) for one in differences(shrunk, "node-1")]
+    assert found == [("node-1", True, (), FIVE[3:]), ("node-2", False, (), FIVE[3:])]
+
+
+def test_refusal_names_one_complete_command_for_each_machine(shrunk):
+    remedies = re.findall(r"`cmkms cluster add (.+)` on (.+)", check(shrunk, "node-0")["why"])
+    assert [where for _, where in remedies] == ["node-1", "node-2"]
+    pins = [(line.partition("=")[0], line.partition("#")[2]) for line in remedies[0][0].split()]
+    assert pins == [(name, shrunk.hosts[name].key.public_key.hex()) for name in ("node-0", "node-2")]
+
+
+def test_member_that_was_added_elsewhere_is_not_approved(machines):
+    cluster, four = machines.cluster, FIVE[:4]
+    machines.found(THREE)
+    cluster.kill("node-0")
+    machines.list_at(("node-0", "node-3"), four)
+    cluster.start("node-0", "node-3")
+    cluster.run(3)
+    assert machines.change("node-0", four)["ok"]
+    cluster.run(5)
+    assert differences(machines, "node-1")[0].unapproved == ("node-3",)
+    assert not check(machines, "node-1", changing=[])["ok"]
+    assert check(machines, "node-1", changing=["node-3"])["ok"]
+
+
+def test_renewed_guard_rejoins_although_most_of_its_peer_list_is_gone(shrunk):
+    cluster, host = shrunk.cluster, shrunk.hosts["node-1"]
+    roster = cluster.process("node-1").chain.roster_change.confirmed_roster
+    cluster.kill("node-1")
+    give_up_guard(host)
+    write_joins_note(host.files, Disk(), roster)
+    cluster.start("node-1")
+    cluster.run(3)
+    assert shrunk.change("node-1", ("+node-1",)).get("why", "") == ""
+    assert cluster.run(10, until=lambda: cluster.process("node-1").chain.phase is GuardPhase.ARMED)
+    cluster.kill("node-0")
+    assert cluster.ask(prevote(101), within=30).signed
