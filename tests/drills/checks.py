@@ -1,6 +1,8 @@
 """The promises that must hold after every step."""
 
 import asyncio
+import contextlib
+import re
 
 from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, require, until
 from tests.drills.terminal import together
@@ -9,6 +11,7 @@ _STREAK = 3
 """Consecutive blocks with our precommit that count as signing. Isolated misses are normal on a busy machine."""
 _SELF_HEALING_SECONDS = DEADLINE_SECONDS / 5
 """How long the operator lets a degraded cluster recover by itself before following the advice in its status."""
+_DRASTIC_ADVICE = re.compile(r"cmkms (cluster (add|begin|remove|renew-guard)|guard replace)")
 
 
 def check_safety(site):
@@ -17,6 +20,7 @@ def check_safety(site):
         node = network.node
         require(not node.conflicts, f"DOUBLE-SIGN on {network.id} at {[str(vote.hrs) for vote in node.conflicts]}")
         require(not node.oracle.violations, f"the oracle objects: {[*map(str, node.oracle.violations[:1])]}")
+    require("Traceback" not in (site.directory / "transcript.txt").read_text(), "traceback in the output of a command")
     for service in site.services:
         log = service.log.read_text() if service.log.exists() else ""
         require("Traceback" not in log, f"traceback in {service.log.relative_to(site.directory)}")
@@ -56,11 +60,20 @@ async def settle(site):
     try:
         await until(problem, _SELF_HEALING_SECONDS)
     except DrillError:
-        for machine in site.machines:
-            advice = (await machine.status() or {}).get("advice", "")
-            if await _discrepancy(site, machine) and await site.terminal.follow(advice, machine):
-                break
+        # The advice may fail because the cluster is about to heal by itself. Only the outcome counts.
+        with contextlib.suppress(DrillError):
+            await _follow_advice(site)
         await until(problem)
+
+
+async def _follow_advice(site):
+    for machine in site.machines:
+        if await _discrepancy(site, machine):
+            printed = (await site.terminal.attempt(machine, "status")).out
+            advice = "\n".join(re.findall(r"^What to do.*", printed, re.MULTILINE))
+            # No step loses a guard or stops the signing without repairing it, so such advice reveals a fault.
+            if not _DRASTIC_ADVICE.search(advice) and await site.terminal.follow(advice, machine):
+                return
 
 
 async def _discrepancy(site, machine):
@@ -68,9 +81,9 @@ async def _discrepancy(site, machine):
     if code != 200:
         return f"not ready: {reasons.strip()}"
     layout, names = site.layout, sorted(member.name for member in site.machines)
+    chains = await machine.chain_statuses()
     for network in site.networks:
-        status = await machine.chain_status(network.id)
-        if status is None:
+        if (status := chains.get(network.id)) is None:
             return f"{network.id} is missing from the status"
         if status["address"] != network.key.address:
             return f"{network.id} has key {status['address'][:8]}, but the chain uses {network.key.address[:8]}"
@@ -80,11 +93,10 @@ async def _discrepancy(site, machine):
         if status["spare"] != spare:
             troubles = [part for part in status["parts"] if any(part[field] for field in ("guard", "key", "node"))]
             return f"{network.id} tolerates {status['spare']} failures, not {spare}: {troubles or status['roster']}"
-    return await _key_state_discrepancy(site, machine) if machine.program.has_key_states else ""
+    return _key_state_discrepancy(site, _states_in(chains[site.main.id])) if machine.program.has_key_states else ""
 
 
-async def _key_state_discrepancy(site, machine):
-    states = await key_states(site, machine)
+def _key_state_discrepancy(site, states):
     expected = [(site.main.key, "signing"), (site.pending, "pending")]
     # A machine that joined later need not hold a discarded key until the chain uses it.
     if site.discarded and site.discarded.address in states:
@@ -98,7 +110,10 @@ async def _key_state_discrepancy(site, machine):
 
 
 async def key_states(site, machine):
-    status = await machine.chain_status(site.main.id) or {}
+    return _states_in(await machine.chain_status(site.main.id) or {})
+
+
+def _states_in(status):
     return {key["address"]: key["state"] for key in status.get("keys", ())}
 
 

@@ -19,7 +19,7 @@ from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, NotApplicableErr
 from tests.drills.plans import Plan, layout_after, parse_step
 from tests.drills.program import program_at
 from tests.drills.site import Site
-from tests.drills.steps import STEPS, discarding
+from tests.drills.steps import discarding
 
 _STEP_SECONDS = 10 * DEADLINE_SECONDS
 
@@ -135,9 +135,7 @@ class _Drill:
             raise DrillError("the step does not finish") from None
         if missing := set(step.commands) - site.terminal.ran:
             raise AssertionError(f"{step.name} declares {sorted(missing)}, but did not run it")
-        if site.terminal.disturbance and during in STEPS:
-            await STEPS[during].perform(site)
-        site.layout, site.terminal.disturbance = after, None
+        site.layout = after
         await _track_keys(site, step)
 
         self._enter(site, f"checks after {prefix}{text}")

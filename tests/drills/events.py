@@ -4,16 +4,20 @@ import asyncio
 import contextlib
 import signal
 
+from tests.drills.checks import check_signing
+from tests.drills.procedures.membership import renew_guard
 from tests.drills.steps import STEPS, Need, sets, step
 
 INTERRUPT = "interrupt"
 DURING = (INTERRUPT, "kill", "reboot", "restore", "node-restart", "sentry-silent", "sentry-behind")
 """The events that can strike during a procedure, as in `rotate+kill`."""
+RESTORE_DURING = ("prepare", "rotate", "rotate-shares", "renew", "handover")
+"""During other procedures, a restore would undo the operator's work on that machine or cost a second guard."""
 
 _SOUND_SENTRIES = Need(lambda layout: not layout.faulty_sentry, "one sentry has failed already")
 _RESTORABLE = Need(
-    lambda layout: not layout.in_shares or layout.fault_tolerance,
-    "every share is needed, so an outdated one loses the key",
+    lambda layout: layout.replicas == 1 or layout.fault_tolerance,
+    "a restore disables a guard, and no replica may fail",
 )
 _POLL_SECONDS = 0.002
 _MAX_DELAY_SECONDS = 0.5
@@ -35,14 +39,31 @@ async def reboot(site, machine=None):
     await machine.start()
 
 
-@step(is_event=True, needs=(_RESTORABLE,))
-async def restore(site, machine=None):
-    """A machine comes back from its snapshot, which dates from the last time that an operator reconfigured it."""
-    if machine is None or not machine.snapshot.exists():
-        machine = site.random.choice([machine for machine in site.machines if machine.snapshot.exists()])
+async def _roll_back(machine):
     await machine.power_off()
     machine.restore_snapshot()
     await machine.start()
+
+
+async def _renew_disabled_guards(site, machine):
+    """If the others have noticed the restore, renew the guard as the manual says. Return whether they had."""
+    await check_signing(site, f"after {machine.name} was restored")
+    # The restored replica may decline to serve the node, but if it serves, blocks must be signed.
+    for _ in site.machines:
+        await site.main.node.next_signer()
+        await check_signing(site, f"after {machine.name} was restored and the node changed replicas", [site.main])
+    is_disabled = any(chain["guard"]["state"] == "fused" for chain in (await machine.chain_statuses()).values())
+    if is_disabled:
+        await renew_guard(site, machine)
+    return is_disabled
+
+
+@step(is_event=True, needs=(_RESTORABLE,), may_discard=True)
+async def restore(site):
+    """A machine comes back from its snapshot, which dates from the last time that an operator reconfigured it."""
+    machine = site.any_machine()
+    await _roll_back(machine)
+    await _renew_disabled_guards(site, machine)
 
 
 @step(is_event=True, reconfigures=True)
@@ -91,6 +112,7 @@ class Disturbance:
         self.command = command
         self._site = site
         self._event = event
+        self._restored = None
 
     async def strike(self, process):
         site = self._site
@@ -104,8 +126,15 @@ class Disturbance:
         site.note(f"{self._event} strikes" + (f" at {victim.name}" if victim else ""))
         if self._event == INTERRUPT:
             process.send_signal(site.random.choice((signal.SIGINT, signal.SIGKILL)))
-        elif victim and victim.is_started:
+        elif self._event == "restore":
+            self._restored = victim
+            await _roll_back(victim)
+        elif (victim and victim.is_started) or self._event not in {"kill", "reboot"}:
             await STEPS[self._event].perform(site, victim)
+
+    async def repair(self):
+        """Do what the event requires of the operator once the command has ended. Return whether there was anything."""
+        return bool(self._restored) and await _renew_disabled_guards(self._site, self._restored)
 
     async def _await_writes(self, process, writes):
         """Return the machine on which that many changes were seen, unless the command ends first."""

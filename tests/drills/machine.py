@@ -127,10 +127,13 @@ class Machine(Service):
         for note in self._notes:
             note.unlink(missing_ok=True)
 
+    async def chain_statuses(self):
+        status = await self.status() or {"chains": []}
+        return {chain["chain_id"]: chain for chain in status["chains"]}
+
     async def chain_status(self, chain_id):
         """Return a chain's part of the status, or None."""
-        status = await self.status() or {"chains": []}
-        return next((chain for chain in status["chains"] if chain["chain_id"] == chain_id), None)
+        return (await self.chain_statuses()).get(chain_id)
 
     def take_snapshot(self):
         """Copy the disk at one instant, as a hypervisor does."""

@@ -66,8 +66,8 @@ def layout_after(text, layout, *, has_key_states):
     if during in STEPS:
         STEPS[during].layout_after(layout)
         after = replace(STEPS[during].layout_after(after), steps_taken=after.steps_taken)
-    if during == "restore" and (step.reconfigures or layout.replicas == 1):
-        raise NotApplicableError(f"{text}: the restore would undo the operator's own work on that machine")
+    if during == "restore" and (step.name not in events.RESTORE_DURING or layout.replicas == 1 or layout.pending):
+        raise NotApplicableError(f"{text}: the manual does not say how to continue after a restore at this point")
     return replace(after, has_key_states=has_key_states) if step.upgrades_from else after
 
 

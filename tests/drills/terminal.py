@@ -16,6 +16,8 @@ _MAX_REMEDY_ROUNDS = 3
 """One refusal may uncover the next, for example on a second machine."""
 _PROMPT_SECONDS = DEADLINE_SECONDS / 2
 """A refusal that takes longer is a timeout in disguise."""
+_TYPING_SECONDS = 0.5
+"""No operator repeats a command before the replicas have had time to exchange a heartbeat."""
 _RUN_AGAIN = re.compile(r"[Rr]un (the command|this command|this|it) again")
 """A valid remedy only in a prompt refusal, and only if it then works."""
 
@@ -73,7 +75,8 @@ class Terminal:
         if disturbance and disturbance.command == self._program(machine).command_in(words):
             self.disturbance = None
             result = await self._execute(machine, words, disturbance)
-            if not result.status:
+            was_repaired = await disturbance.repair()
+            if not result.status and not was_repaired:
                 return result
             result = await self._execute(machine, words)
             if done and re.search(done, result.refusal):
@@ -86,6 +89,7 @@ class Terminal:
             self._require_prompt(result)
             has_remedy = machine and await self.follow(result.refusal, machine)
             require(has_remedy or _RUN_AGAIN.search(result.refusal), f"no usable remedy: {result}")
+            await asyncio.sleep(_TYPING_SECONDS)
             result = await self._execute(machine, words)
         require(not result.status, f"the remedy does not help: {result}")
         return result
@@ -107,7 +111,7 @@ class Terminal:
 
     async def follow(self, message, here):
         """Run the commands that a message names. Return whether it names any."""
-        machines = {machine.name: machine for machine in self._site.machines}
+        machines = {machine.name: machine for machine in (*self._site.machines, here)}
         remedies = remedies_in(message, here.name, list(machines))
 
         async def apply(name):
@@ -135,7 +139,8 @@ class Terminal:
         title = f"`cmkms {shlex.join(words)}`" + (f" on {machine.name}" if machine else "")
         title = re.sub(r"([0-9a-f]{8})[0-9a-f]{56}", r"\1...", title)
         if "--timeout" in program.options(command):
-            words += ["--timeout", f"{DEADLINE_SECONDS:.0f}"]
+            # A disturbed command may give up, so there is no point in letting it wait long.
+            words += ["--timeout", f"{DEADLINE_SECONDS / (4 if disturbance else 1):.0f}"]
         if machine:
             words += ["--home", machine.home]
         began = time.monotonic()

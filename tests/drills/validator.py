@@ -46,17 +46,22 @@ class Validator:
     async def stop(self):
         if self._task is None:
             return
-        task, self._task = self._task, None
         self.chain.has_node = False
+        await self._end_task()
+        await self._node.stop()
+
+    async def _end_task(self):
+        task, self._task = self._task, None
         task.cancel()
         await asyncio.wait([task])
-        await self._node.stop()
         if not task.cancelled():
             task.result()
 
     async def next_signer(self):
-        """Close the connection, so that the node accepts the replica that has waited longest."""
+        """Begin again with the replica that has waited longest. To that replica, the node has just started."""
+        await self._end_task()
         await self._node.endpoint.hang_up()
+        self._task = asyncio.create_task(self._run())
 
     def challenge(self):
         """Request a conflicting vote before the next regular one."""
@@ -85,6 +90,8 @@ class Validator:
 
     async def _take_part(self, height, address):
         expected = self.chain.validator_at(height)
+        if self.last_vote and self.last_vote.height >= height:
+            return  # It restarted in the middle of this height, and its write-ahead log has the vote.
         if address != expected:
             self._report(f"at height {height} the node was given key {address[:8]}, but {str(expected)[:8]} votes")
             return

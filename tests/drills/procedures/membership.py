@@ -1,5 +1,6 @@
 """OPERATING and KEYS: "Replace, add or remove a replica", and "Backups"."""
 
+import asyncio
 import dataclasses
 import shutil
 from itertools import count, islice
@@ -7,8 +8,11 @@ from itertools import count, islice
 from tests.drills.homes import prepare_joining
 from tests.drills.steps import CLUSTER, SPARE, WHOLE_KEY, Need, discarding, step
 from tests.drills.terminal import together
+from tests.patience import within
 
 _MAX_REPLICAS = 5
+_NEXT_MACHINE_SECONDS = within(1.0)
+"""If a command waits this long for other approvals, the operator moves on to the other machines."""
 
 
 def _resized(size):
@@ -26,6 +30,19 @@ def _smaller(replicas):
 def _approvers(site, sponsor):
     """With shares, every replica that stays approves a change; otherwise one does."""
     return list(site.machines) if site.layout.in_shares else [sponsor]
+
+
+async def renew_guard(site, machine):
+    """Run `cluster renew-guard` on the replica's own machine and then, with shares, on the others."""
+    words = ("cluster", "renew-guard", machine.name, "--yes")
+
+    own = asyncio.ensure_future(site.terminal.run(machine, *words))
+
+    async def approve_elsewhere():
+        await asyncio.wait([own], timeout=_NEXT_MACHINE_SECONDS)
+        await site.terminal.run_on([other for other in _approvers(site, machine) if other is not machine], *words)
+
+    await together([asyncio.wait_for(own, None), approve_elsewhere()])
 
 
 async def _join(site, new):
@@ -93,7 +110,7 @@ async def backup(site):
     await restored.power_off()
     shutil.rmtree(restored.home / "data")
     await restored.start()
-    await site.terminal.run_on(_approvers(site, restored), "cluster", "renew-guard", restored.name, "--yes")
+    await renew_guard(site, restored)
 
 
 @step("cluster add", needs=(CLUSTER,), is_rare=True, reconfigures=True, may_discard=True)
