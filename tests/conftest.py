@@ -38,8 +38,10 @@ ending.take_all_along()
 # Tests start replicas and commands from a process that has loaded the modules.
 signer_process.launch = nursery.launch
 
-TURNS = 6
+TURNS = 10
 """After this many CI runs, every long test has run once."""
+_SPREAD_OVER_TURNS = {"test_what_a_guard_forgot.py"}
+"""Files that take too long for one turn, and need only the default node."""
 
 
 @pytest.fixture(autouse=True)
@@ -60,7 +62,8 @@ def pytest_collection_modifyitems(config, items):
         return
 
     def unit(item):
-        return item.path if item.path.parent.name in {"realnode", "packaging"} else item.nodeid
+        builds = item.path.parent.name in {"realnode", "packaging"} and item.path.name not in _SPREAD_OVER_TURNS
+        return item.path if builds else item.nodeid
 
     chosen = {*[*dict.fromkeys(map(unit, items))][turn % TURNS :: TURNS]}
     config.hook.pytest_deselected(items=[item for item in items if unit(item) not in chosen])
