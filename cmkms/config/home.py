@@ -77,6 +77,8 @@ class Home(Struct, frozen=True):
     """The history of the cluster. May be deleted at any time."""
     contacts_file = _HomePath("data/@contacts")
     """The addresses of the members, as they announced them. May be deleted at any time."""
+    contacts_backup_file = _HomePath("priv/born/@contacts")
+    """A copy of `contacts_file` that backups include, since the peer list may name none of the current members."""
     public_keys_file = _HomePath("data/@keys")
     """The public half of each key that was read from a store. May be deleted at any time."""
     key_servers_file = _HomePath("data/operators.json")

@@ -221,7 +221,7 @@ def set_guard_aside(files: GuardFiles, disk: Disk, roster: Roster | None = None)
     members has blocked it up to the last signed height. A note keeps it out of activations. The caller has the lock of
     the home. Raises GuardRefusedError for a replica that is alone and may have signed, GuardBusyError, DiskError.
 
-    `roster`: the members that the new guard is to join, if they are certain. The peer list may not name them.
+    `roster`: the members that the new guard is to join. The peer list may not name them.
     """
     _refuse_if_busy(files, disk)
     answered = may_have_answered(files)

@@ -224,7 +224,9 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
     # With key shares the command also writes the list of this machine, even if the others have finished the change.
     if lowers_to is None and not changes and chain.sharing is None and not request.get("may_be_done"):
         gone = f"; {', '.join(away)} cannot be used or reached, and would stay so" if away else ""
-        return _refused(f"these replicas sign for chain {name} already: nothing to change{gone}")
+        unlisted = " ".join(member for member in away if member not in replica.listed)
+        hint = f". Editing `peer` removes no member: run `cmkms cluster remove {unlisted}`" if unlisted else ""
+        return _refused(f"these replicas sign for chain {name} already: nothing to change{gone}{hint}")
     highest = max(guard.claim.hrs for guard in guards.values())
     if lowers_to is not None and (away or highest <= lowers_to):
         return _refused(

@@ -210,7 +210,7 @@ class PeerNetwork:
     @property
     def trouble(self) -> str:
         """Why the others cannot connect to this replica, if the cause is on this machine; else empty."""
-        if self._listener is None:
+        if self._listener is None or self._stopping:  # A request for the status may outlast the socket.
             return self._listen_error
         others = [link.host.known for link in self._links.values()]
         why = why_only_here(self._address, self._listener.sock, others)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from cmkms.cluster.peers.messages import Contacts, decode, encode
@@ -27,8 +28,10 @@ class TrustOnFirstUse:
     def __init__(self, home: Home, authorities: tuple[Identity, ...]) -> None:
         self.authorities = authorities
         self._home = home
-        self.contacts = self._written = self._read_contacts()
+        stored, copy = map(self._read_contacts, (home.contacts_file, home.contacts_backup_file))
+        self.contacts = stored or copy or Contacts(())
         """The last known addresses of the members of rosters."""
+        self._written = self.contacts if stored == copy else None
 
     def known(self, member: str) -> bytes | None:
         """Return the stored identity key of this member. Raises OperatorError if the file is damaged."""
@@ -62,11 +65,13 @@ class TrustOnFirstUse:
         if self.contacts != self._written:
             with suppress(DiskError):
                 write_durably(self._home.contacts_file, encode(self.contacts))
+                make_private_dir(self._home.contacts_backup_file.parent)
+                write_durably(self._home.contacts_backup_file, encode(self.contacts))
                 self._written = self.contacts
 
-    def _read_contacts(self) -> Contacts:
+    def _read_contacts(self, path: Path) -> Contacts | None:
         with suppress(FileNotFoundError, CmkmsError):
-            stored = decode(read_bounded(self._home.contacts_file, _MAX_FILE_BYTES))
+            stored = decode(read_bounded(path, _MAX_FILE_BYTES))
             if isinstance(stored, Contacts):
                 return stored
-        return Contacts(())  # The others send them again.
+        return None  # The others send them again.

@@ -52,18 +52,26 @@ def _connect(sock: socket.socket, name: str) -> None:
             time.sleep(_RETRY_SECONDS)
 
 
+def _exchange(path: Path, request: Fields) -> bytes:
+    answer = b""
+    with short_name(path) as name, socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
+        sock.settimeout(TIMEOUT_SECONDS)
+        _connect(sock, name)
+        sock.sendall(encode_line(request))
+        while len(answer) <= MAX_ANSWER_BYTES and (more := sock.recv(_CHUNK)):
+            answer += more
+    return answer
+
+
 def control(path: Path, request: Fields) -> Fields:
     """Send a request and return the answer. Raises UnavailableError if no replica answers, OperatorError if it
     refuses.
     """
-    answer = b""
     try:
-        with short_name(path) as name, socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
-            sock.settimeout(TIMEOUT_SECONDS)
-            _connect(sock, name)
-            sock.sendall(encode_line(request))
-            while len(answer) <= MAX_ANSWER_BYTES and (more := sock.recv(_CHUNK)):
-                answer += more
+        try:
+            answer = _exchange(path, request)
+        except (ConnectionResetError, BrokenPipeError):
+            answer = _exchange(path, request)  # The replica closed the socket without reading, as when it restarts.
     except (FileNotFoundError, ConnectionRefusedError):
         raise NotRunningError(
             f"no replica is running in this home directory, or its release is too old ({path} does not answer). Run "

@@ -530,7 +530,7 @@ class _Replica:
             self._storing[name] = begin_job(write(), self._faults.reporter(chain_of(name)))
 
     def _give_up_guard(self, chain_id: str) -> None:
-        self.lost_guards[chain_id] = self._runner.replica.chains[chain_id].roster_change.confirmed_roster
+        self.lost_guards[chain_id] = self._runner.replica.chains[chain_id].roster
         self._restart()
 
     def _restart(self) -> None:

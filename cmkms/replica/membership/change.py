@@ -22,6 +22,7 @@ from cmkms.cluster.environment import Environment, ReplicaInfo
 from cmkms.cluster.peers.messages import RosterMessage
 from cmkms.core.errors import DiskError, PeerError
 from cmkms.core.guard.roster import Roster
+from cmkms.core.guard.status import GuardPhase
 from cmkms.core.json_text import unpack
 from cmkms.core.membership.files import keep_rosters
 from cmkms.core.membership.rules import RosterError, bound_to, plan_of
@@ -189,15 +190,21 @@ class RosterChange:
             if missed := missed or self.proofs[-1:]:
                 self._send(member, Install(missed))
         theirs = theirs or mine
-        if theirs is None or (mine is not None and mine.id != theirs.id):
+        if theirs is None:
             return
-        if mine is None:
+        if mine is None or mine.id != theirs.id:
+            # A renewed guard remembers the members, but perhaps from a backup that no proof at hand connects to.
+            is_renewed = self._chain.guard.joins and self._chain.phase is GuardPhase.UNBOUND
+            if mine is not None and not (is_renewed and theirs.number >= mine.number):
+                return
             if not self._introduces(member, theirs):
                 return
             if self._is_reported_by_most(theirs):
                 # This replica is new, and now knows the members.
                 self._chain.follow(theirs)
                 self.on_roster()
+            elif mine is not None:
+                return
         other = self._chain.others.get(member)
         wanted = None if other is None else self.approvals.store_news(other.identity, theirs, news)
         if wanted is not None and self.approvals.sign_join(theirs, wanted):
@@ -229,13 +236,6 @@ class RosterChange:
         is_whole = self._chain.sharing is None
         is_reported = report_it(self._info.ids) or (is_whole and report_it(self._chain.others.leadership.members))
         return is_reported and not roster.has(self._chain.own_guard.member)
-
-    @property
-    def confirmed_roster(self) -> Roster | None:
-        """The member list in force here, if a connected member reports the same one."""
-        roster = self._chain.roster
-        is_confirmed = roster is not None and any(self.is_followed_by(member.id, roster) for member in roster.members)
-        return roster if is_confirmed else None
 
     def is_foreign(self, member: str) -> bool:
         """Return whether a connected replica has another member list that this one cannot verify."""

@@ -78,7 +78,7 @@ def test_member_that_was_added_elsewhere_is_not_approved(machines):
 
 def test_renewed_guard_rejoins_although_most_of_its_peer_list_is_gone(shrunk):
     cluster, host = shrunk.cluster, shrunk.hosts["node-1"]
-    roster = cluster.process("node-1").chain.roster_change.confirmed_roster
+    roster = cluster.process("node-1").chain.roster
     cluster.kill("node-1")
     give_up_guard(host)
     write_joins_note(host.files, Disk(), roster)

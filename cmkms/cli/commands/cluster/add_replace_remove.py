@@ -5,6 +5,7 @@ The command rewrites the peer list of this replica. The others learn the new add
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Annotated, Final
@@ -25,6 +26,8 @@ from cmkms.replica.control import Fields
 from cmkms.replica.served_keys import ServedKey
 
 _IS_MEMBER: Final = "signs already"
+_GREETING_SECONDS: Final = 1.0
+"""A replica that has just connected looks like an older release until its first messages arrive."""
 
 
 def add(
@@ -170,6 +173,9 @@ def _find_members(
     """
     replica = ReplicaClient(home)
     cluster = replica.ask("machines")
+    if cluster["older"]:
+        time.sleep(_GREETING_SECONDS)
+        cluster = replica.ask("machines")
     if not cluster["signing"]:
         raise OperatorError("this replica signs for no chain yet. Run the command on a replica that signs")
     if older := [name for name in cluster["older"] if name not in leaving]:

@@ -23,7 +23,7 @@ from cmkms.replica.served_keys import ServedKey
 def change(
     chain: OnlyChain = None,
     member: Annotated[
-        list[str] | None, flag("--member ID", "A replica to keep or add. Repeat. Default: the whole peer list.")
+        list[str] | None, flag("--member ID", "A replica to keep or add. Repeat. Default: members and peers.")
     ] = None,
     home: HomeDir = None,
     yes: Yes = False,
@@ -43,11 +43,7 @@ def change(
         return
     replica = ReplicaClient(home, chain)
     in_use, *others = replica.served_keys()
-    plan = replica.for_key(in_use).ask("plan", members=member, may_be_done=any(key.is_current for key in others))
-    show_plan(plan)
-    if plan_only:
-        return
-    confirm("Continue?", yes=yes)
+    plan = replica.for_key(in_use).ask("plan", members=member, may_be_done=True)
 
     def request(key: ServedKey) -> Fields:
         if key.id == in_use.id:
@@ -55,6 +51,18 @@ def change(
         # The other keys follow the one in use. Shares still go only to identities that were approved here.
         return {"members": plan["members"], "identities": None if key.in_shares else plan.get("identities")}
 
+    def lags(key: ServedKey) -> bool:
+        try:
+            return bool(replica.for_key(key).ask("plan", may_be_done=True, **request(key))["changes"])
+        except OperatorError:
+            return True  # A new member has yet to receive this key.
+
+    if not plan.get("changes", True) and not any(lags(key) for key in others if key.is_current):
+        plan = replica.for_key(in_use).ask("plan", members=member)  # This explains why there is nothing to do.
+    show_plan(plan)
+    if plan_only:
+        return
+    confirm("Continue?", yes=yes)
     approve([ReplicaClient(home, in_use.id)], request, seconds, confirmed=plan)
 
 
