@@ -43,13 +43,15 @@ class Availability:
             if self._chain.sharing is None
             else [member_id for member_id in ids if not self._why_unavailable(member_id)]
         )
-        return len(there) >= roster.needed
+        return len(there) >= self.needed
 
     @property
     def needed(self) -> int:
-        """How many guards must answer."""
-        roster = self._chain.roster
-        return majority(len(self._others.members)) if roster is None else roster.needed
+        """How many members must take part. Right after a split, the shares may need more than the guards do."""
+        roster, sharing = self._chain.roster, self._chain.sharing
+        if roster is None:
+            return majority(len(self._others.members))
+        return max(roster.needed, 0 if sharing is None or sharing.current is None else sharing.current.threshold)
 
     @property
     def parts(self) -> tuple[ReplicaHealth, ...]:

@@ -91,9 +91,9 @@ class ServedShares(Served):
         self._replica = replica
 
     def _answer(self, request):
-        assert request["do"] in {"shares", "keys", "check approvals"}
+        assert request["do"] in {"shares", "keys", "check approvals", "progress"}
         key = {"id": self._replica.chain_id, "in_shares": not self._replica.is_whole}
-        return {"ok": True, "keys": [key], **self._replica.status()}
+        return {"ok": True, "keys": [key], "together": 2, **self._replica.status()}
 
 
 def test_it_shows_the_holders_and_what_they_wait_for(operator, tmp_path):

@@ -11,6 +11,7 @@ from typing import Final
 
 import typer
 
+from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.replica_client import ReplicaClient, ask_status, wait_for
 from cmkms.cli.terminal import confirm, printable
 from cmkms.config.load import load_running_config
@@ -19,6 +20,7 @@ from cmkms.core.errors import ConfigError, OperatorError
 from cmkms.core.votes.names import chain_of
 from cmkms.monitoring.status import NodeStatus
 from cmkms.replica.control import Fields
+from cmkms.replica.served_keys import ServedKey
 
 _RESTART_SECONDS: Final = 10.0
 """How long a replica may be missing because the same command is restarting it."""
@@ -31,6 +33,10 @@ def split_keys(home: str | None, chain: str | None, seconds: float, *, yes: bool
     chain = chain_of(in_use.id)
     whole = [key for key in (in_use, *(key for key in others if key.is_current)) if not key.in_shares]
     if not whole:
+        if _needs_threshold(replica) and not plan_only:
+            confirm(f"The split of chain {chain} was interrupted. Finish it?", yes=yes)
+            _adopt_threshold(ReplicaClient(home, chain), seconds)
+            return
         raise OperatorError(f"the key of chain {chain} has shares already: `cmkms shares show`")
     before = [replica.for_key(key).ask("shares") for key in whole]
     if any(info.get("is_external") for info in before):
@@ -52,6 +58,7 @@ def split_keys(home: str | None, chain: str | None, seconds: float, *, yes: bool
         replica.ask("reopen")
     # One key after the other, because the restart that follows a split would interrupt the next one.
     *_, done = [_split(replica.for_key(key), seconds) for key in whole]
+    _adopt_threshold(ReplicaClient(home, chain), seconds)
     typer.echo(f"done: {done['threshold']} of {len(done['holders'])} replicas sign together")
     elsewhere = {b64decode(other.pub_key.value).hex() for other in status.chains if other.chain_id != chain}
     if any(info["key"] in elsewhere for info in before):
@@ -85,6 +92,27 @@ def _split(key: ReplicaClient, seconds: float) -> Fields:
         return "" if info["epoch"] else info["why"] or refusal or "new shares are being made"
 
     return wait_for(seconds, order, pending, "`cmkms shares show` shows the progress")
+
+
+def _needs_threshold(replica: ReplicaClient) -> bool:
+    """Return whether the guards of a key still go by a majority, although its shares have a higher threshold."""
+    keys = (replica.for_key(key) for key in replica.served_keys() if key.is_current and key.in_shares)
+    return any(key.ask("progress")["together"] < key.ask("shares")["threshold"] for key in keys)
+
+
+def _adopt_threshold(replica: ReplicaClient, seconds: float) -> None:
+    """Raise the quorum of the guards to the threshold of the new shares.
+
+    A first roster does that by itself, but one that a membership change elected has its quorum signed into it.
+    """
+
+    def pending(keys: list[ServedKey]) -> str:
+        return "" if all(key.in_shares for key in keys if key.is_current) else "this replica is loading its share"
+
+    wait_for(seconds, replica.served_keys, pending)
+    if _needs_threshold(replica):
+        request = {"members": replica.ask("progress")["members"], "threshold": replica.ask("shares")["threshold"]}
+        approve([replica], lambda key: request if key.is_current else None, seconds)
 
 
 def _removal_steps(home: str | None, key_ids: Collection[str]) -> list[str]:
