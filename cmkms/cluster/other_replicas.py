@@ -13,7 +13,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from cmkms.cluster.leadership import Leadership
-from cmkms.cluster.peers.messages import Hello, NodeInfo, RelayedStatus, Status
+from cmkms.cluster.peers.messages import Hello, KeyTable, NodeInfo, RelayedStatus, Status
 from cmkms.common.binary import quoted
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.votes.hrs import HRS
@@ -50,10 +50,10 @@ class OtherReplica(Struct):
     too_far: float = 0.0
     """See `LatencyWarning`."""
     accepts_watermark_updates: bool = False
-    accepts_new_keys: bool = False
-    """See `NewKey`."""
     listed: dict[str, bytes] = field(default_factory=dict)
     """Its peer list when it connected: the identities by id, empty without a fingerprint."""
+    key_tables: dict[str, KeyTable] = field(default_factory=dict)
+    """By chain. Empty if its release sends none."""
 
     def update_node_info(self, node_info: NodeInfo) -> frozenset[str]:
         """Store what it reports about its keys and nodes. Returns the chains that it began or ceased to serve."""
@@ -246,15 +246,15 @@ class OtherReplicas(Struct):
                 yield member, other.status
 
 
-def differences(hello: Hello, ours: Mapping[str, bytes]) -> tuple[str, ...]:
-    """Return how the chains of another replica differ from `ours`, which are given with their key hashes."""
-    other = hello.member_id
-    theirs = {claim.chain_id: claim.key_hash for claim in hello.guards}
-    found = [f"chain {chain_id} is not configured at {other}" for chain_id in ours.keys() - theirs.keys()]
-    found += [f"chain {quoted(chain_id)} is configured only at {other}" for chain_id in theirs.keys() - ours.keys()]
+def differences(other: OtherReplica, ours: Mapping[str, bytes]) -> tuple[str, ...]:
+    """Return how the chains of another replica differ from ours. `ours` has the hash of each key, by key id."""
+    theirs = {claim.chain_id: claim.key_hash for claim in other.guards.values()}
+    here, there = {*map(chain_of, ours)}, {*map(chain_of, theirs)}
+    found = [f"chain {chain} is not configured at {other.member}" for chain in here - there]
+    found += [f"chain {quoted(chain)} is configured only at {other.member}" for chain in there - here]
     found += [
-        f"chain {chain_id} has another consensus key at {other}: every replica needs the same key file"
-        for chain_id in ours.keys() & theirs.keys()
-        if ours[chain_id] != theirs[chain_id]
+        f"chain {chain_of(key_id)} has another consensus key at {other.member}: every replica needs the same key file"
+        for key_id in ours.keys() & theirs.keys()
+        if ours[key_id] != theirs[key_id]
     ]
     return tuple(sorted(found))

@@ -18,6 +18,15 @@ def is_missing(path: Path) -> bool:
     return False
 
 
+def file_state(path: Path) -> tuple[int, ...]:
+    """Return values that change when the file is written or replaced; an empty tuple if there is no file."""
+    try:
+        found = path.stat()
+    except OSError:
+        return ()
+    return found.st_ino, found.st_mtime_ns, found.st_size
+
+
 def read_text_file(path: Path, max_bytes: int) -> str:
     """Read a text file without secrets. Raises as `read_bounded`, and UnicodeDecodeError."""
     return normalise_utf8(read_bounded(path, max_bytes)).decode()

@@ -1,11 +1,15 @@
-"""The keys that replaced others: where each one is, and which of them sign nothing any more.
+"""`priv/keys.json`: the keys that rotations have created, where each one is, and which have ended.
 
-config.toml has a chain's first key. Each later one is a chain of its own to the replicas (`core/votes/names.py`), with
-the same settings. So a new key needs no change of config.toml, which may be read-only.
+config.toml names a chain's first key. Later keys inherit that chain's settings, so a rotation never has to edit
+config.toml, which may be read-only. `replica/key_life.py` derives the state of each key from this file.
 """
 
 from __future__ import annotations
 
+import fcntl
+import os
+from collections.abc import Generator
+from contextlib import contextmanager
 from typing import Final
 
 import msgspec
@@ -14,37 +18,54 @@ from msgspec import Struct, structs
 from cmkms.config.home import Home
 from cmkms.config.key_reference import parse_key_reference
 from cmkms.config.model import ChainConfig
-from cmkms.core.errors import ConfigError, OperatorError
+from cmkms.core.errors import ConfigError, DiskError, OperatorError
 from cmkms.core.files import read_bounded, write_durably
 from cmkms.core.json_text import read_json_as
-from cmkms.core.votes.names import chain_of, number_of
+from cmkms.core.votes.names import keys_of
 
+IN_SHARES: Final = "in-shares"
+"""The reference of a key that exists only as shares."""
 _MAX_FILE_BYTES: Final = 1024 * 1024
 
 
 class RotatedKey(Struct, frozen=True, omit_defaults=True):
-    """One key. `key`: its reference, as in config.toml; empty for a first key.
+    """One entry of `keys.json`.
 
-    The others are of a retired key. `last_height`: the last one that it signed. Until `evidence_height` and
-    `evidence_until` (Unix seconds), two votes by it still cost the stake; 0: not known.
+    Attributes:
+        key: The key's reference, in the syntax of config.toml. Empty for the key that config.toml names.
+        made_for: A digest of the members for which the key was created. Cleared once it has replaced its predecessor.
+        is_discarded: The key is never offered for a transaction again.
+        is_foreign: Someone else signs with the key on the chain, so it never replaces this validator's key.
+        pub_key: The public key in hex. Set only when the key is no longer served.
+        last_height: The last height that a retired key signed.
+        evidence_height: The height up to which a double-sign by a retired key is slashed, or 0 if unknown.
+        evidence_until: The same limit in Unix seconds.
+        is_deleted: This machine has no copy of the key.
     """
 
     key: str = ""
+    made_for: str = ""
+    is_discarded: bool = False
+    is_foreign: bool = False
     pub_key: str = ""
     last_height: int = 0
     evidence_height: int = 0
     evidence_until: float = 0.0
     is_deleted: bool = False
-    is_discarded: bool = False
 
     @property
     def has_ended(self) -> bool:
         """Whether the key is retired or deleted, and so is no longer served."""
         return bool(self.pub_key) or self.is_deleted
 
+    @property
+    def is_candidate(self) -> bool:
+        """Whether the key was created as a successor, and has not replaced its predecessor."""
+        return bool(self.made_for) or self.is_discarded
+
 
 def read_rotated_keys(home: Home) -> dict[str, RotatedKey]:
-    """Return the keys of this home by name. Raises ConfigError for a damaged file."""
+    """Return the entries by key id. Raises ConfigError for a damaged file."""
     path = home.rotated_keys_file
     try:
         return read_json_as(read_bounded(path, _MAX_FILE_BYTES), dict[str, RotatedKey])
@@ -56,30 +77,56 @@ def read_rotated_keys(home: Home) -> dict[str, RotatedKey]:
         raise _damaged(home) from None
 
 
-def write_rotated_key(home: Home, name: str, key: RotatedKey) -> None:
-    """Add or update a key. Raises DiskError, ConfigError."""
-    keys = read_rotated_keys(home) | {name: key}
-    write_durably(home.rotated_keys_file, msgspec.json.format(msgspec.json.encode(keys)) + b"\n")
+@contextmanager
+def editing_rotated_keys(home: Home) -> Generator[dict[str, RotatedKey]]:
+    """Yield the entries, and write them back atomically. Raises DiskError, ConfigError.
+
+    The replica's threads and commands all edit this file, so an edit locks its directory.
+    """
+    try:
+        descriptor = os.open(home.priv_dir, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    except OSError as error:
+        raise DiskError(f"{home.priv_dir}: {error.strerror}") from error
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        keys = read_rotated_keys(home)
+        yield keys
+        write_durably(home.rotated_keys_file, msgspec.json.format(msgspec.json.encode(keys)) + b"\n")
+    finally:
+        os.close(descriptor)
+
+
+def write_rotated_key(home: Home, key_id: str, entry: RotatedKey) -> None:
+    """Add or replace an entry. Raises DiskError, ConfigError."""
+    with editing_rotated_keys(home) as keys:
+        keys[key_id] = entry
+
+
+def update_rotated_key(home: Home, key_id: str, **changes: object) -> None:
+    """Change some fields of an entry, or add the entry. Raises DiskError, ConfigError."""
+    with editing_rotated_keys(home) as keys:
+        keys[key_id] = structs.replace(keys.get(key_id, RotatedKey()), **changes)
 
 
 def with_later_keys(home: Home, chains: tuple[ChainConfig, ...]) -> tuple[ChainConfig, ...]:
-    """Return the chains with one entry for each key that may sign, the oldest first. Raises ConfigError."""
+    """Return the chains with one entry for each live key, the oldest first. Raises ConfigError."""
     keys = read_rotated_keys(home)
-    found: list[ChainConfig] = []
-    for chain in chains:
-        later = [name for name in keys if chain_of(name) == chain_of(chain.id) and name != chain.id and keys[name].key]
-        of_chain = [chain, *(_later_key(home, chain, name, keys[name].key) for name in sorted(later, key=number_of))]
-        found += [one for one in of_chain if one.id not in keys or not keys[one.id].has_ended]
-    return tuple(found)
+    located = {key_id for key_id, entry in keys.items() if entry.key}
+    return tuple(
+        _later_key(home, chain, key_id, keys[key_id].key) if key_id in located else chain
+        for chain in chains
+        for key_id in keys_of(chain.id, {chain.id, *located})
+        if key_id not in keys or not keys[key_id].has_ended
+    )
 
 
-def _later_key(home: Home, chain: ChainConfig, name: str, reference: str) -> ChainConfig:
+def _later_key(home: Home, chain: ChainConfig, key_id: str, reference: str) -> ChainConfig:
     try:
         key = parse_key_reference(reference, home.path)
     except ValueError:
         raise _damaged(home) from None
-    state_file = home.chain_state_file(name)
-    return structs.replace(chain, id=name, key=key, state_file=state_file, names_state=False, is_rotated=True)
+    state_file = home.chain_state_file(key_id)
+    return structs.replace(chain, id=key_id, key=key, state_file=state_file, names_state=False, is_rotated=True)
 
 
 def _damaged(home: Home) -> ConfigError:

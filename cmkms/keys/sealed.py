@@ -27,6 +27,7 @@ from cmkms.config.home import read_secret
 from cmkms.core.errors import AlreadyThereError, SecretFileError
 from cmkms.core.files import create_durably
 from cmkms.core.json_text import read_json
+from cmkms.core.votes.names import chain_of
 from cmkms.keys.file import encode_key
 from cmkms.keys.stores.store import TextStore
 from cmkms.keys.types import WholeKey
@@ -136,10 +137,14 @@ class OwnSealer:
 
     def open(self, content: bytes, path: Path) -> bytes:
         """Decrypt a file. The caller compares the key in it with the expected one. Raises OperatorError."""
-        cluster = sealed_for(content, path).get("cluster", "")
+        owner = sealed_for(content, path)
+        bound_to = self._bound_to | {"cluster": owner.get("cluster", "")}
+        if chain_of(owner.get("chain", "")) == chain_of(bound_to["chain"]):
+            # A new machine may have encrypted its key before it learned the key's id. The guard checks which key it is.
+            bound_to["chain"] = owner.get("chain", "")
         if self._sealer is None:
             self._sealer = Sealer(self._passphrase(again=False))
-        return self._sealer.open(content, path, self._bound_to | {"cluster": cluster})
+        return self._sealer.open(content, path, bound_to)
 
 
 class EitherSealer:

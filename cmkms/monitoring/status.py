@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from enum import StrEnum
 from typing import Final, Literal
 
 from msgspec import Struct, field, json, to_builtins
@@ -222,6 +223,23 @@ class RosterStatus(Struct, frozen=True):
         )
 
 
+class KeyState(StrEnum):
+    """A stage in the life of a consensus key (`replica/key_life.py`). Peer messages number them in this order."""
+
+    PENDING = "pending"
+    SIGNING = "signing"
+    RETIRED = "retired"
+    DELETED = "deleted"
+    DISCARDED = "discarded"
+
+
+class KeyStatus(Struct, frozen=True):
+    """One of the validator's keys. `address` is empty while the key is being generated or cannot be loaded."""
+
+    address: str
+    state: KeyState
+
+
 class ChainStatus(Verdict, frozen=True):
     """One chain: its verdict, key, guard and connections, the last signature, and refused requests.
 
@@ -248,6 +266,8 @@ class ChainStatus(Verdict, frozen=True):
     roster: RosterStatus | None = None
     rotation: str = ""
     """The next key of the validator, or the one before; empty without either."""
+    keys: tuple[KeyStatus, ...] = ()
+    """All keys that the validator has had on this chain, the oldest first."""
     awaits_block: bool = False
     """Whether the guard has just started. A vote that needs it waits for a sentry, until a new block is made."""
 

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from cmkms.privval.messages import PubKeyRequest, Request, SignProposalRequest, SignVoteRequest
+
+_ASKED_AT_STARTUP: Final = 4
+"""How often a starting node may request its key before its first vote."""
 
 
 class NodeProgress:
@@ -12,6 +17,11 @@ class NodeProgress:
     """0 if unknown."""
     unvoted = 0
     """How often the node has requested its key since its last vote: once for each height."""
+
+    @property
+    def skipped(self) -> int:
+        """At how many heights in a row the node has received a key and not voted with it."""
+        return max(0, self.unvoted - (1 if self.height else _ASKED_AT_STARTUP))
 
     def follow(self, request: Request) -> None:
         match request:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, Protocol
+from typing import Protocol
 
 from msgspec import Struct
 
@@ -14,12 +14,13 @@ from cmkms.core.guard.doubt_rules import ChainObservation
 from cmkms.core.key import Unsignable
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.monitoring.events import RawBytesEvent, RawBytesResult, SignEvent
+from cmkms.monitoring.logs import Log
 from cmkms.monitoring.unhandled import begin_job
 from cmkms.nodes.connection import Caller, NodeConnection
 from cmkms.nodes.connection_errors import Trouble, TroubleKind
 from cmkms.nodes.node_progress import NodeProgress
 from cmkms.nodes.reply import ERROR_CODE, describe_wrong_chain, encode_answer, sign_event
-from cmkms.nodes.voting_key import VotingKey
+from cmkms.nodes.voting_key import KeyChoice, KeyStanding, ValidatorSets
 from cmkms.nodes.witness import unpack
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.messages import (
@@ -36,9 +37,6 @@ from cmkms.signing.answers import UNSIGNABLE, Answer, RejectedBecause
 from cmkms.signing.pending_votes import PendingRequest
 from cmkms.signing.raw_bytes import RawBytes
 from cmkms.signing.signer import Signer
-
-_UNUSED_HEIGHTS: Final = 3
-"""After so many heights without a vote, the RPC that shows this key as a validator is wrong. A slow node misses one."""
 
 
 class RequestObserver(Protocol):
@@ -58,21 +56,30 @@ class SigningContext(Struct, frozen=True):
     key: ConsensusKey
     signer: Signer
     raw_bytes: RawBytes
-    on_chain_state: Callable[[str, ChainObservation], None] = lambda _node, _state: None
+    on_chain_state: Callable[[str, ChainObservation], None]
     """Receives the state of the chain from the node behind a relay."""
-    has_signed: Callable[[], bool] = lambda: True
-    """Whether a guard has accepted a vote for this key."""
+    standing: Callable[[], KeyStanding]
 
 
 class ChainKeys:
     """The keys of one validator on one chain, the oldest first."""
 
-    def __init__(self, *keys: SigningContext) -> None:
+    def __init__(self, log: Log, *keys: SigningContext) -> None:
+        self._log = log
+        self._sent: dict[str, str] = {}
+        """The key that each node received last, across reconnects."""
         self.use(keys, ())
 
     def use(self, keys: Iterable[SigningContext], rpcs: Sequence[str]) -> None:
         """Use these keys from now on. `rpcs`: the nodes that show which one votes."""
-        self.all, self.voting = tuple(keys), VotingKey(rpcs)
+        self.all, self.validators = tuple(keys), ValidatorSets(rpcs)
+
+    def log_if_changed(self, chain_id: str, node: str, address: str) -> None:
+        """Log the key that a node receives, unless it is the same as before or there is no choice."""
+        before = self._sent.get(node, "")
+        self._sent[node] = address
+        if before != address and (before or len(self.all) > 1):
+            self._log.info("the node receives a key", chain=chain_id, node=node, address=address, before=before)
 
 
 class ConnectionContext(Caller, frozen=True):
@@ -95,19 +102,16 @@ class SignerEndpoint(NodeConnection):
         super().__init__(address, context)
         self._chain_id = context.chain_id
         self._keys = context.keys
-        self._node_key = ""
-        """The address of the key that the node received last, if there are several."""
+        self._choice = KeyChoice()
         self._signing = context.keys.all[0]
         """The key that signs the pending request."""
         self._progress = NodeProgress()
-        self._rpc_is_wrong = False
-        """Whether the node did not vote with the key that the RPC shows as its validator."""
 
     def _serve(self, request: Request) -> None:
         self._progress.follow(request)
         if isinstance(request, PubKeyRequest) and request.validator:
-            self._node_key = request.validator.hex().upper()
-        self._signing = self._key_of(self._node_key)
+            self._choice.address = request.validator.hex().upper()
+        self._signing = self._key_of(self._choice.address)
         match request:
             case PubKeyRequest(chain_id=chain_id):
                 self._choose_key(request, lambda: self._send_pub_key(chain_id))
@@ -116,8 +120,8 @@ class SignerEndpoint(NodeConnection):
                     self._signing = self._key_of(validator.hex().upper())
                 self._submit(request)
             case SignProposalRequest(validator=validator):
-                if self._node_key or validator:
-                    self._signing = self._key_of(validator.hex().upper() or self._node_key)
+                if self._choice.address or validator:
+                    self._signing = self._key_of(validator.hex().upper() or self._choice.address)
                     self._submit(request)
                 else:  # The node got its key from another replica.
                     self._choose_key(request, lambda: self._submit(request))
@@ -140,34 +144,22 @@ class SignerEndpoint(NodeConnection):
         self._signing.signer.submit(pending)
 
     def _choose_key(self, request: PubKeyRequest | SignProposalRequest, proceed: Callable[[], None]) -> None:
-        keys, voting = self._keys.all, self._keys.voting
-        if len(keys) == 1 or request.chain_id != self._chain_id:
-            self._node_key = ""
+        if len(self._keys.all) == 1 or request.chain_id != self._chain_id:
+            self._choice.address = ""
             proceed()
             return
 
         async def choose() -> None:
-            found = await voting.find([signing.key.address for signing in keys], self._progress.height)
+            last_vote = max((signing.standing().height for signing in self._keys.all), default=0)
+            validators = await self._keys.validators.find(self._progress.height, not_before=last_vote)
             if self._pending is request:
-                self._node_key = self._key_for_node(found)
-                self._signing, self._pending = self._key_of(self._node_key), None
+                self._choice.choose([signing.standing() for signing in self._keys.all], validators, self._progress)
+                self._signing, self._pending = self._key_of(self._choice.address), None
                 proceed()
                 self._handle_queued()
 
         self._pending = request
         self._key_lookup = begin_job(choose(), self._caller.fatal)
-
-    def _key_for_node(self, by_rpc: str) -> str:
-        """Return the key to send. The nodes' RPC may be silent or wrong, so it counts, too, whether this node votes."""
-        addresses = [signing.key.address for signing in self._keys.all]
-        used = (signing.key.address for signing in reversed(self._keys.all) if signing.has_signed())
-        current = self._node_key if self._node_key in addresses else next(used, addresses[0])
-        height, unvoted = self._progress.height, self._progress.unvoted
-        self._rpc_is_wrong |= height > 0 and unvoted > _UNUSED_HEIGHTS
-        by_rpc = "" if self._rpc_is_wrong else by_rpc
-        if height and unvoted > 1 and not by_rpc:
-            return addresses[(addresses.index(current) + 1) % len(addresses)]
-        return by_rpc or current
 
     def _handle_chain_state(self, packed: bytes) -> None:
         if (reported := unpack(packed)) is not None and reported.chain_id in self._signing.signer.chain_ids:
@@ -198,6 +190,7 @@ class SignerEndpoint(NodeConnection):
             answer = encode_error_response(RequestKind.PUB_KEY, ERROR_CODE, "this connection signs for another chain")
         else:
             answer = encode_pub_key_response(self._signing.key.type_name, self._signing.key.pub_key)
+            self._keys.log_if_changed(self._chain_id, self._name, self._signing.key.address)
         self._send_message(answer)
 
     def _send_answer(self, pending: PendingRequest, answer: Answer) -> None:

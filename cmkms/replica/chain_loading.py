@@ -106,7 +106,7 @@ def load_chain(
     Raises OperatorError, UnavailableError, KeyToComeError.
     """
     key, notice = _load_key(config, chain, log, ask=ask, waits=waits, former=former)
-    usual = default_state_file(config.home, chain.key, chain.id if len(config.chains) > 1 else None)
+    usual = default_state_file(config.home, chain.key, chain.id if len(config.chain_ids) > 1 else None)
     identity = load_identity(config.home.identity_file)
     files = GuardFiles(
         home=config.home,

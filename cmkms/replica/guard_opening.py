@@ -40,7 +40,7 @@ from cmkms.core.membership.rules import RosterError
 from cmkms.core.membership.signed_statements import MembershipProof
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import NEVER
-from cmkms.core.votes.names import chain_of, signs_for
+from cmkms.core.votes.names import chain_of, number_of, signs_for
 from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, knows_more, last_known_signature, load_released
 
 SYSTEM_CLOCKS: Final = GuardClocks(wall=time.time, monotonic=lambda: time.clock_gettime(time.CLOCK_BOOTTIME))
@@ -305,6 +305,8 @@ def _unlisted_founders(files: GuardFiles) -> str:
     record = readable_record(files.path)
     if files.marker_file.exists() or files.joins_file.exists() or (record is not None and record.armed):
         return ""  # No activation follows, so these names have no effect.
+    if number_of(files.chain_id) > 1 and record is not None:
+        return ""  # A rotated key is activated with the members of its predecessor, whatever the peer list says.
     missing = [member.id for member in members_in(files.founders_file, None) if member.id not in files.members]
     if not missing:
         return ""

@@ -15,20 +15,12 @@ Pending, signing and discarded keys are *live*: the replica serves them, and `No
 from __future__ import annotations
 
 from collections.abc import Mapping
-from enum import StrEnum
 
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.config.rotation import RotatedKey, read_rotated_keys
 from cmkms.core.guard.record_file import readable_record
 from cmkms.core.votes.names import KeyId, keys_of
-
-
-class KeyState(StrEnum):
-    PENDING = "pending"
-    SIGNING = "signing"
-    RETIRED = "retired"
-    DELETED = "deleted"
-    DISCARDED = "discarded"
+from cmkms.monitoring.status import KeyState
 
 
 def key_states(chain: str, heights: Mapping[KeyId, int], stored: Mapping[str, RotatedKey]) -> dict[KeyId, KeyState]:
@@ -44,7 +36,7 @@ def key_states(chain: str, heights: Mapping[KeyId, int], stored: Mapping[str, Ro
         record = stored.get(key_id, RotatedKey())
         if record.has_ended:
             states[key_id] = KeyState.DELETED if record.is_deleted else KeyState.RETIRED
-        elif record.is_discarded and not heights.get(key_id):
+        elif record.is_foreign or (record.is_discarded and not heights.get(key_id)):
             states[key_id] = KeyState.DISCARDED
         elif heights.get(key_id) or KeyState.SIGNING not in states.values():
             states[key_id] = KeyState.SIGNING
@@ -54,8 +46,8 @@ def key_states(chain: str, heights: Mapping[KeyId, int], stored: Mapping[str, Ro
 
 
 def key_in_use(heights: Mapping[KeyId, int], states: Mapping[KeyId, KeyState]) -> KeyId:
-    """Return the live key that voted last. `heights` must not be empty."""
-    return max(heights, key=lambda key_id: (heights[key_id], states[key_id] is KeyState.SIGNING))
+    """Return the signing key that voted last. `heights` must not be empty."""
+    return max(heights, key=lambda key_id: (states[key_id] is KeyState.SIGNING, heights[key_id]))
 
 
 def stored_heights(config: NodeConfig, chain: str) -> dict[KeyId, int]:

@@ -28,6 +28,7 @@ from cmkms.replica.control import UNKNOWN_BEFORE, UNKNOWN_REQUEST
 from cmkms.replica.guard_recovery import lowering_objection
 from cmkms.replica.membership.activation import absent
 from cmkms.replica.replica import Replica
+from cmkms.replica.rotation.requests import ROTATION_REQUESTS, answer_rotation_request
 from cmkms.replica.served_keys import current_keys, served_keys
 from cmkms.replica.status_report import guard_state_name
 from cmkms.signing.shares.sharing import Sharing, whole_key_status
@@ -47,11 +48,8 @@ def operate(replica: Replica, request: dict[str, Any]) -> Reply:
     if request.get("do") == "hand over":
         why = replica.hand_over(str(request.get("to") or ""))
         return _refused(why) if why else {"ok": True}
-    if request.get("do") == "rotate key":
-        why, new = replica.key_rotation.make_next(request.get("chain"), shares=request.get("shares") is True)
-        if new is None:
-            return _refused(why)
-        return {"ok": True, "chain": new.chain_id, "pub_key": new.key.pub_key.hex(), "waiting": why}
+    if request["do"] in ROTATION_REQUESTS:
+        return answer_rotation_request(replica.key_rotation, _chains_of(replica.chains), request)
     return (_operate_shares if request.get("do") in _SHARE_COMMANDS else _operate_guards)(replica, request)
 
 

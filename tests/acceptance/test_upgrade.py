@@ -1,6 +1,7 @@
 """Homes that the released version made and signed with go on with this one, one replica after the other, unasked."""
 
 import asyncio
+import json
 import subprocess
 
 import pytest
@@ -10,6 +11,7 @@ from judge.node import SimulatedNode
 from judge.oracle import Oracle
 from judge.signer_process import SignerProcessError, free_port, run_cmkms
 from judge.values import MessageType, Time, Vote
+from tests.faults.node.test_rotated_key import sentry
 from tests.patience import within
 from tests.realnode.relay import Relay
 from tests.releases import NOW, command_of
@@ -156,10 +158,12 @@ async def test_replicas_of_an_earlier_release_sign_through_a_relay(
 async def test_a_new_key_waits_until_all_replicas_are_upgraded(released, node, start, tmp_path):
     homes = await asyncio.to_thread(make_homes, released, tmp_path, node.address, 3)
     config = homes[0] / "config.toml"
-    config.write_text(f'rpc = "http://127.0.0.1:{free_port()}"\n{config.read_text()}')
-    for home, program in zip(homes, (NOW, NOW, released), strict=True):
-        start(program, home, "--never-signed", CHAIN)
-    node.knows(await node.boot())
-    await signs(node, 10)
-    with pytest.raises(SignerProcessError, match="node-2: an earlier release of cmkms, which has one key only"):
-        await asyncio.to_thread(run_cmkms, "key", "rotate", "--timeout", "2", "--home", str(homes[0]))
+    address = json.loads((homes[0] / "priv/priv_validator_key.json").read_text())["address"]
+    with sentry([], validator=address) as url:
+        config.write_text(f'rpc = "{url}"\n{config.read_text()}')
+        for home, program in zip(homes, (NOW, NOW, released), strict=True):
+            start(program, home, "--never-signed", CHAIN)
+        node.knows(await node.boot())
+        await signs(node, 10)
+        with pytest.raises(SignerProcessError, match="node-2: an earlier release of cmkms"):
+            await asyncio.to_thread(run_cmkms, "key", "rotate", "--timeout", "2", "--home", str(homes[0]))

@@ -62,6 +62,7 @@ async def test_status_has_the_replica_and_its_chains(served):
         **dict.fromkeys(("nil_heights", "heights_missed", "heights_counted"), 0),
         **troubles,
         **empty("since", "signed_at", "rotation"),
+        "keys": [],
         "awaits_block": False,
     }
 

@@ -6,7 +6,7 @@ import fcntl
 import json
 import os
 import re
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -16,7 +16,8 @@ from typing import Annotated, Final
 import typer
 from msgspec.structs import replace
 
-from cmkms.cli.commands.key_rotation import delete_retired, rotate
+from cmkms.cli.commands.key_retirement import delete_retired
+from cmkms.cli.commands.key_rotation import rotate
 from cmkms.cli.options import HomeDir, Output, OutputFormat, flag, parse_given
 from cmkms.cli.terminal import print_json, printable
 from cmkms.common.hardening import harden_process
@@ -25,22 +26,25 @@ from cmkms.config.home import Home
 from cmkms.config.key_reference import KeyReference, parse_key_reference
 from cmkms.config.load import default_state_file, load_config, load_unfinished
 from cmkms.config.model import ChainConfig, NodeConfig
-from cmkms.config.rotation import read_rotated_keys, write_rotated_key
+from cmkms.config.rotation import read_rotated_keys, update_rotated_key
 from cmkms.config.value_sources import Flags, read_config_text
 from cmkms.config.writing import with_values, write_setting
 from cmkms.core.errors import OperatorError, UnavailableError, needs_operator
 from cmkms.core.files import make_private_dir
-from cmkms.core.votes.names import chain_of, next_name
+from cmkms.core.votes.names import chain_of
 from cmkms.keys.bech32 import bech32
 from cmkms.keys.consensus import ConsensusKey, KeyInShares
 from cmkms.keys.derived_identities import identity_for_nodes
 from cmkms.keys.file import generate_key, genesis_pub_key, sdk_pub_key
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.types import ED25519, KEY_TYPES, WholeKey
+from cmkms.monitoring.status import KeyState
 from cmkms.privval.noise import peer_id
 from cmkms.replica.chain_loading import load_chain
 from cmkms.replica.guard_opening import inspect_guard
 from cmkms.replica.key_deletion import delete_key, is_key_file_in_use, spare_copies
+from cmkms.replica.key_life import key_states, stored_heights, stored_key_in_use
+from cmkms.replica.rotation.files import place_beside
 from cmkms.signing.shares.store import read_key_marker
 
 app = typer.Typer()
@@ -53,6 +57,9 @@ validator."""
 _NO_COPY: Final = """\
 This key cannot be copied, so it is lost with the device. To have a copy, make the key in a file, copy the
 file, and then move the key here: cmkms key move"""
+_DISCARDED: Final = """
+A discarded key is never offered again, but it still signs if its transaction reaches the chain. Once you are sure that
+the transaction was not sent, run `cmkms key delete-retired --discarded` on every replica."""
 
 _Forms = dict[str, str | dict[str, str]]
 _WhichChain = Annotated[str | None, flag("--chain-id CHAIN", "Chain of the key, if config.toml has several.")]
@@ -70,7 +77,9 @@ def make_key(key_type: str) -> WholeKey:
 def generate(home: HomeDir = None, chain_id: _WhichChain = None, key_type: KeyTypeName = ED25519.name) -> None:
     """Make a new consensus key, for a validator that has none yet. Never overwrites."""
     key = make_key(key_type)
-    config, chain, stores, owner = _open_chain(home, chain_id)
+    config = load_unfinished(Flags(home=home), os.environ)
+    chain = _keys_named(config, chain_id)[0]
+    stores, owner = _stores_for(config, chain, chain_id)
     _refuse_shares(config.home, chain.id)
     if chain.key.path is not None:
         # With several chains, each key has a folder, which may be missing.
@@ -89,7 +98,7 @@ def show(
     prefix: Annotated[str, flag("--prefix PREFIX", "Address prefix of the chain, for valcons.")] = "cosmos",
     output: Output = OutputFormat.TEXT,
 ) -> None:
-    """Print the public key of each chain.
+    """Print the public keys of each chain, and whether each is signing, pending or discarded.
 
     pub_key is the form of genesis files and `cometbft show-validator`, create_validator that of the transaction with
     this name. valcons is the validator's address for `query slashing signing-info` and explorers. noise_id is the id of
@@ -97,23 +106,41 @@ def show(
     """
     if not re.fullmatch(r"[a-z]{1,20}", prefix):
         raise OperatorError(f"--prefix {prefix!r}: expected small letters, such as cosmos or osmo")
-    chains = load_unfinished(Flags(home=home), os.environ).chains
-    ids = [chain.id for chain in chains] if chain_id is None else [chain_id]
-    found = [_look_up(home, one, prefix) for one in ids]
+    config = load_unfinished(Flags(home=home), os.environ)
+    keys = _keys_named(config, chain_id, every_chain=True)
+    states = _states(config, keys)
+    # A rotated key in shares has no public key until the replicas have generated it.
+    keys = [key for key in keys if not (key.is_rotated and _is_being_generated(config.home, key.id))] or keys
+    found = [_look_up(config, key, chain_id, prefix) | {"state": states[key.id].value} for key in keys]
     if output is OutputFormat.JSON:
-        print_json(found[0] if len(ids) == 1 else found)
+        print_json(found[0] if len(found) == 1 else found)
         return
-    for one, forms in zip(ids, found, strict=True):
-        is_old = next_name(one) in ids
-        age = " (the old key)" if is_old else " (the new key)" if chain_of(one) != one else ""
-        typer.echo(printable(f"\nchain {one}{age}\n") * (len(ids) > 1 or bool(age)) + _format_forms(forms))
+    for key, forms in zip(keys, found, strict=True):
+        heading = printable(f"\nchain {chain_of(key.id)}\n") if len(keys) > 1 else ""
+        typer.echo(heading + _format_forms(forms))
+    if KeyState.DISCARDED in {states[key.id] for key in keys}:
+        typer.echo(_DISCARDED)
 
 
-def _look_up(home: str | None, chain_id: str, prefix: str) -> _Forms:
-    config, chain, stores, owner = _open_chain(home, chain_id)
-    marker = read_key_marker(config.home, owner.chain) if owner.chain else None
-    if marker is not None and not marker.key:
+def _states(config: NodeConfig, keys: Sequence[ChainConfig]) -> dict[str, KeyState]:
+    stored = read_rotated_keys(config.home)
+    return {
+        key_id: state
+        for chain in {chain_of(key.id) for key in keys}
+        for key_id, state in key_states(chain, stored_heights(config, chain), stored).items()
+    }
+
+
+def _is_being_generated(home: Home, key_id: str) -> bool:
+    marker = read_key_marker(home, key_id) if key_id else None
+    return marker is not None and not marker.key
+
+
+def _look_up(config: NodeConfig, chain: ChainConfig, chain_id: str | None, prefix: str) -> _Forms:
+    stores, owner = _stores_for(config, chain, chain_id)
+    if _is_being_generated(config.home, owner.chain):
         raise OperatorError("there is no key yet. The replicas make it when all are connected. Start them")
+    marker = read_key_marker(config.home, owner.chain) if owner.chain else None
     key = stores.load(chain.key, owner) if marker is None else KeyInShares(marker.key)
     return _forms(config.home, owner.chain, chain.key.place if marker is None else "none: in shares", key, prefix)
 
@@ -126,22 +153,21 @@ def check(home: HomeDir = None) -> None:
     faults: list[str] = []
     temporary = 0
     for chain in config.chains:
+        name = chain_of(chain.id)
         try:
             loaded = load_chain(config, chain)
         except (OperatorError, UnavailableError) as error:
-            faults.append(f"{chain.id}: {error}")
+            faults.append(f"{name}: {error}")
             temporary += not needs_operator(error)
             continue
         record = inspect_guard(loaded.files).record
         if record is not None and record.key_hash != loaded.files.key_hash:
-            faults.append(f"{chain.id}: {chain.key.place} holds another key than the guard of this replica expects")
+            faults.append(f"{name}: {chain.key.place} holds another key than the guard of this replica expects")
             continue
         place = "shares" if isinstance(loaded.key, KeyInShares) else chain.key.place
-        typer.echo(f"{chain.id}: the key of validator {loaded.key.address}, in {place}")
+        typer.echo(f"{name}: the key of validator {loaded.key.address}, in {place}")
         unused = spare_copies(config, loaded.key.pub_key)
-        faults += [
-            f"{path}: a copy of the key of {chain.id}, which nothing uses: rm {quote(str(path))}" for path in unused
-        ]
+        faults += [f"{path}: a copy of the key of {name}, which nothing uses: rm {quote(str(path))}" for path in unused]
     if faults:
         kind = UnavailableError if temporary == len(faults) else OperatorError
         raise kind("\n".join(faults))
@@ -156,24 +182,36 @@ def move(
     """Move the key to a device, a store or an encrypted file.
 
     The command writes the key there, reads it back, changes config.toml, and removes the copy in the home. If it is
-    interrupted, the key is in at least one place. Run the command again to continue.
+    interrupted, the key is in at least one place. Run the command again to continue. During a rotation, the chain's
+    other keys move to the same store.
     """
     harden_process()
-    config, chain, stores, owner = _open_chain(home, chain_id)
+    config = load_unfinished(Flags(home=home), os.environ)
+    keys = _keys_named(config, chain_id)
     if is_missing(file := config.home.config_file):
         raise OperatorError(f"{file}: no such file. Make it with `cmkms init`, because it has to name the new place")
     with _one_at_a_time(config.home.path):
-        _move(config, chain, stores, owner, to)
+        target = parse_given("--to", to, partial(parse_key_reference, home=config.home.path))
+        whole = [key for key in keys if is_missing(config.home.shares_marker(key.id))] or keys
+        in_use = stored_key_in_use(config, keys[0].id)
+        first = in_use if in_use in whole else whole[0]
+        # The reader may close the pipe after the first line, so nothing is printed until all keys are moved.
+        lines = [line for key in whole for line in _move(config, key, chain_id, target, is_beside=key != first)]
+    typer.echo("\n".join(lines))
 
 
-def _move(config: NodeConfig, chain: ChainConfig, stores: KeyStores, owner: Owner, to: str) -> None:
+def _move(
+    config: NodeConfig, chain: ChainConfig, chain_id: str | None, target: KeyReference, *, is_beside: bool
+) -> list[str]:
+    """Move one key to `target`, or beside it where a rotation would put it. Returns what to print."""
     _refuse_shares(config.home, chain.id)
     file, folder, source = config.home.config_file, config.home.path, chain.key
-    target = parse_given("--to", to, partial(parse_key_reference, home=folder))
+    stores, owner = _stores_for(config, chain, chain_id)
     key = stores.load(source, owner)
+    if is_beside:
+        target = place_beside(target, config.home, key.address)
     target = replace(target, pub_key=key.pub_key.hex())
-    rotated = read_rotated_keys(config.home).get(chain.id)
-    edited = "" if rotated and rotated.key else _config_with_key(config, chain, target)
+    edited = "" if chain.is_rotated else _config_with_key(config, chain, target)
     if target.path is not None:
         make_private_dir(target.path.parent)
     if isinstance(key, WholeKey):
@@ -181,21 +219,22 @@ def _move(config: NodeConfig, chain: ChainConfig, stores: KeyStores, owner: Owne
     elif target.place != source.place:
         raise OperatorError(f"{source.place}: a device does not release its key. Move the copy that you keep offline")
     again = "\nThen run the same command again, which removes the old copy"
-    if rotated and rotated.key:
+    if chain.is_rotated:
         file = config.home.rotated_keys_file
-        write_rotated_key(config.home, chain.id, replace(rotated, key=target.written(folder)))
+        update_rotated_key(config.home, chain.id, key=target.written(folder))
     else:
         write_setting(file, edited, read_config_text(file), again)
     config = load_unfinished(Flags(home=str(folder)), os.environ)
     unused = delete_key(config, key.pub_key, only_spare_copies=True)
-    # The reader may close the pipe after the first line, so everything is done before.
-    typer.echo(f"{target.place} holds the key of validator {key.address}. It was read back and is correct.")
-    typer.echo(f"{file} names it. A running replica continues with the key in its memory.")
-    for path in unused:
-        typer.echo(f"{path}: removed. Its blocks stay on the disk until they are overwritten.")
+    lines = [
+        f"{target.place} holds the key of validator {key.address}. It was read back and is correct.",
+        f"{file} names it. A running replica continues with the key in its memory.",
+        *(f"{path}: removed. Its blocks stay on the disk until they are overwritten." for path in unused),
+    ]
     is_elsewhere = source.place != target.place if source.path is None else not is_key_file_in_use(config, source.path)
     if is_elsewhere and not (source.path and is_missing(source.path)):
-        typer.echo(f"{source.place} still holds the key. Remove it when nothing else uses it.")
+        lines.append(f"{source.place} still holds the key. Remove it when nothing else uses it.")
+    return lines
 
 
 @contextmanager
@@ -215,7 +254,7 @@ def _config_with_key(config: NodeConfig, chain: ChainConfig, target: KeyReferenc
     """Return config.toml with the new reference to a chain's key. Raises OperatorError."""
     file, folder, state = config.home.config_file, config.home.path, chain.state_file
     values = {"key": target.written(folder)}
-    new_default = default_state_file(config.home, target, chain.id if len(config.chains) > 1 else None)
+    new_default = default_state_file(config.home, target, chain.id if len(config.chain_ids) > 1 else None)
     if state.exists() and state != new_default:
         # The state file is beside the old key. The new default place would be another one.
         values["state"] = str(state.relative_to(folder) if state.is_relative_to(folder) else state)
@@ -236,15 +275,19 @@ def _refuse_shares(home: Home, chain_id: str) -> None:
         )
 
 
-def _open_chain(home: str | None, chain_id: str | None) -> tuple[NodeConfig, ChainConfig, KeyStores, Owner]:
-    config = load_unfinished(Flags(home=home), os.environ)
-    # A single chain may have no id yet.
-    chosen = [chain for chain in config.chains if chain_id in {None, chain.id} or not chain.id]
-    if len(chosen) != 1:
-        raise OperatorError(f"which chain? Add --chain-id with one of {', '.join(chain.id for chain in config.chains)}")
-    (chain,) = chosen
-    stores = KeyStores(config.home.path, config.key_stores)
-    return config, chain, stores, Owner(config.id, chain.id or chain_id or "")
+def _keys_named(config: NodeConfig, chain_id: str | None, *, every_chain: bool = False) -> list[ChainConfig]:
+    """Return the live keys of a chain, or the single key that an id such as `testnet-1#2` names."""
+    chains = config.chain_ids
+    if chains == ("",) or (chain_id is None and (every_chain or len(chains) == 1)):  # The chain may have no id yet.
+        return list(config.chains)
+    keys = [] if chain_id is None else config.keys_of(chain_id)
+    if not (named := [key for key in keys if chain_id in {chain_of(key.id), key.id}]):
+        raise OperatorError(f"which chain? Add --chain-id with one of {', '.join(chains)}")
+    return named
+
+
+def _stores_for(config: NodeConfig, key: ChainConfig, chain_id: str | None) -> tuple[KeyStores, Owner]:
+    return KeyStores(config.home.path, config.key_stores), Owner(config.id, key.id or chain_id or "")
 
 
 def _format_forms(forms: _Forms) -> str:

@@ -1,32 +1,33 @@
-"""`cmkms key rotate` gives a running validator a new consensus key, and `cmkms key delete-retired` ends the old one."""
+"""`cmkms key rotate` gives a running validator a new consensus key, or aborts the rotation."""
 
 from __future__ import annotations
 
 import json
-import os
-from collections.abc import Sequence
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from pathlib import Path
 from typing import Annotated, Final
 
 import typer
-from msgspec.structs import replace
+from msgspec import convert
 
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, Yes, flag
-from cmkms.cli.replica_client import ReplicaClient, ask_status, wait_for
+from cmkms.cli.replica_client import ReplicaClient, wait_for
 from cmkms.cli.terminal import confirm, print_json, printable
-from cmkms.common.hardening import harden_process
-from cmkms.config.load import load_config
-from cmkms.config.rotation import RotatedKey, read_rotated_keys, write_rotated_key
-from cmkms.config.value_sources import Flags
-from cmkms.core.errors import OperatorError
+from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import chain_of
 from cmkms.keys.file import sdk_pub_key
 from cmkms.keys.types import address_of
-from cmkms.replica.control.client import NotRunningError
-from cmkms.replica.key_deletion import KeyInUseError, delete_key
-from cmkms.replica.rotated_keys import danger_of
+from cmkms.monitoring.status import KeyState, OnChain
+from cmkms.nodes.rpc import NodeRpc
+from cmkms.replica.control import Fields
+from cmkms.replica.rotation.rotation import RotationPlan
 
+_MAX_LAG_BLOCKS: Final = 5
+"""An RPC node that is further behind the validator's last vote would report the change of keys too late."""
+_GRACE_SECONDS: Final = 5.0
+"""How long a problem must last before the command gives up. A replica reconnects, or retries a store, within this."""
 _BEFORE: Final = """\
 Before you send the transaction:
 - Copy the new key to a safe place, as you did with the old one. The chain allows one change in each unbonding period,
@@ -38,68 +39,122 @@ Before you send the transaction:
 def rotate(
     chain: OnlyChain = None,
     home: HomeDir = None,
-    shares: Annotated[bool, flag("--shares", "Make the new key in shares, so that no machine has it.")] = False,
+    shares: Annotated[bool, flag("--shares", "Generate the new key as shares, so that no machine has it.")] = False,
+    abort: Annotated[bool, flag("--abort", "Discard the pending key instead.")] = False,
+    yes: Yes = False,
     output: Output = OutputFormat.TEXT,
     timeout: Timeout = 60,
 ) -> None:
-    """Make a new consensus key for a running validator, and print the transaction that registers it on the chain.
+    """Create a new consensus key for a running validator, and print the transaction that registers it.
 
-    Run it on one replica, while all are running. The others get the key from there. The old key signs until the chain
-    uses the new one, so no block is missed. If the command is interrupted, run it again.
+    Run it on one replica while all are running; the others get the key from there. The old key signs until the chain
+    uses the new one, so no block is missed. While the new key is pending, running the command again finishes an
+    interrupted rotation and prints the same transaction.
     """
-    ask = partial(ReplicaClient(home, chain).ask, "rotate key", shares=shares)
-    new = wait_for(timeout, ask, lambda new: str(new["waiting"]), "Run this command again")
-    name, pub_key = str(new["chain"]), bytes.fromhex(str(new["pub_key"]))
+    replica = ReplicaClient(home, chain)
+    if abort:
+        if shares:
+            raise OperatorError("--abort creates no key, so it takes no --shares")
+        _abort(replica, output, timeout, yes=yes)
+        return
+    plan = convert(replica.ask("plan rotation", shares=shares)["plan"], RotationPlan)
+    if plan.in_shares and plan.key_id not in plan.states:
+        replica.ask("check approvals")
+    _check_chain(plan)
+    _confirm_further_key(plan, yes=yes)
+    pub_key = _wait_until_ready(replica, plan, timeout, shares=shares)
     address, registered = address_of(pub_key), sdk_pub_key(pub_key)
     if output is OutputFormat.JSON:
-        print_json({"name": name, "address": address, "pub_key": registered})
+        print_json({"name": plan.key_id, "address": address, "pub_key": registered})
         return
-    typer.echo(printable(f"The new key of {chain_of(name)} is ready on all replicas: validator {address}\n"))
+    typer.echo(printable(f"The new key of {chain_of(plan.key_id)} is ready on all replicas: validator {address}\n"))
     typer.echo(_BEFORE)
     typer.echo(f"simd tx staking rotate-cons-pub-key '{json.dumps(registered)}' --from OPERATOR")
 
 
-def delete_retired(home: HomeDir = None, yes: Yes = False) -> None:
-    """Delete the keys that a rotation has retired from this machine. Run it on every machine.
-
-    A key that another chain still signs with is kept. The guards of deleted keys stay, so no copy can sign here.
-    """
-    harden_process()
-    config = load_config(Flags(home=home), os.environ)
-    retired = {name: key for name, key in read_rotated_keys(config.home).items() if key.pub_key and not key.is_deleted}
-    if not retired:
-        raise OperatorError("no key of this machine is retired. `cmkms status` shows how far a rotation is")
-    kept: list[str] = []
-    for name, key in retired.items():
-        pub_key = bytes.fromhex(key.pub_key)
-        ask = partial(_confirm_deletion, name, key, yes=yes)
-        try:
-            files = delete_key(config, pub_key, served=_chains_served_with(home, address_of(pub_key)), confirm=ask)
-        except KeyInUseError as error:
-            kept.append(str(error))
-            continue
-        write_rotated_key(config.home, name, replace(key, is_deleted=True))
-        for file in files:
-            typer.echo(f"{file}: deleted")
-        if not files:
-            typer.echo("No file here has this key. If it is in a key store, delete it there.")
-    if kept:
-        raise OperatorError("\n".join(dict.fromkeys(kept)))
+def _check_chain(plan: RotationPlan) -> None:
+    """Require a current RPC node, and a validator that the chain lets rotate. Raises CmkmsError."""
+    with ThreadPoolExecutor() as pool:
+        reports = list(pool.map(partial(_ask_node, plan), plan.rpc))
+    current = [report for report in reports if not report.trouble]
+    troubles = "; ".join(report.trouble for report in reports if report.trouble)
+    if not current:
+        raise UnavailableError(
+            f"no node in `rpc` is current, so the replicas would not see the chain change keys: {troubles}. Repair "
+            f"one, or add another to config.toml on every machine"
+        )
+    if max(current, key=lambda report: report.height).is_outside:
+        raise OperatorError(
+            f"validator {plan.address} is not in the validator set. A jailed validator cannot rotate its key, so "
+            f"unjail it first. If you have just sent a rotation, see `cmkms status`"
+        )
+    if len(current) == 1:
+        warning = "warning: only one node in `rpc` is current. If it fails at the change, a few blocks are missed"
+        typer.echo(printable(f"{warning}. {troubles or 'Add a second one'}"), err=True)
 
 
-def _chains_served_with(home: str | None, address: str) -> list[str]:
-    """Return the chains for which the running replica, if any, signs with this key."""
+def _ask_node(plan: RotationPlan, rpc: str) -> OnChain:
+    node = NodeRpc(rpc)
+    report = node.chain_status(plan.signing, plan.address)
+    if report.trouble:
+        return report
+    if report.height < plan.height - _MAX_LAG_BLOCKS:
+        return OnChain(trouble=f"{node.name} is {plan.height - report.height} blocks behind")
     try:
-        return [chain.chain_id for chain in ask_status(home).chains if chain.address == address]
-    except NotRunningError:
-        return []
+        return OnChain(report.height, is_outside=plan.address not in node.powers())
+    except (UnavailableError, KeyError, TypeError, ValueError):
+        return OnChain(trouble=f"{node.name} does not answer /validators")
 
 
-def _confirm_deletion(name: str, key: RotatedKey, files: Sequence[Path], *, yes: bool) -> None:
-    address = address_of(bytes.fromhex(key.pub_key))
-    typer.echo(printable(f"{name}: validator {address}, signed last at height {key.last_height}"))
+def _confirm_further_key(plan: RotationPlan, *, yes: bool) -> None:
+    """Ask before a second rotation, because the operator may only want to see the first one's transaction again."""
+    if plan.key_id in plan.states or len(plan.states) == 1:
+        return
+    states = list(plan.states.values())
+    is_unfinished = KeyState.RETIRED in states or states.count(KeyState.SIGNING) > 1
+    # A script that has finished or abandoned its last rotation needs no --yes.
+    if is_unfinished or sys.stdin.isatty():
+        effect = " and discard the pending one" if KeyState.PENDING in states else ""
+        confirm(
+            f"Validator {plan.address} is signing, and this is not the first rotation. The chain allows one in each "
+            f"unbonding period. Create a further key{effect}?",
+            yes=yes,
+        )
+
+
+def _wait_until_ready(replica: ReplicaClient, plan: RotationPlan, timeout: float, *, shares: bool) -> bytes:
+    """Return the new public key. A problem that needs the operator ends the wait early."""
+    problem, since = "", 0.0
+
+    def waiting(reply: Fields) -> str:
+        nonlocal problem, since
+        text = str(reply["waiting"])
+        if not reply["needs_operator"]:
+            problem = ""
+        elif not problem:
+            problem, since = text, time.monotonic()
+        elif time.monotonic() > since + _GRACE_SECONDS:
+            raise UnavailableError(f"the new key is not ready: {text}. Then run `cmkms key rotate` again")
+        return text
+
+    ask = partial(replica.ask, "rotate key", key=plan.key_id, shares=shares)
+    ready = wait_for(timeout, ask, waiting, "Run this command again to finish, or with --abort to discard the key")
+    return bytes.fromhex(str(ready["pub_key"]))
+
+
+def _abort(replica: ReplicaClient, output: OutputFormat, timeout: float, *, yes: bool) -> None:
+    key_id = str(replica.ask("abort rotation")["key"])
+    confirm(f"Discard the pending key of {printable(chain_of(key_id))}? It will never be offered again", yes=yes)
+
+    def waiting(reply: Fields) -> str:
+        members = ", ".join(reply["pending_on"])
+        return members and f"the key is still pending on {members}"
+
+    wait_for(timeout, partial(replica.ask, "abort rotation", key=key_id), waiting, "See `cmkms status` there")
+    if output is OutputFormat.JSON:
+        print_json({"name": key_id, "state": KeyState.DISCARDED.value})
+        return
     typer.echo(
-        f"No chain on this machine signs with it. Unless it is used elsewhere, also delete its backups and any old "
-        f"signer's copy: {danger_of(key)}."
+        "The pending key is discarded. It still signs if its transaction reaches the chain. Once you are sure that the "
+        "transaction was not sent, run `cmkms key delete-retired --discarded` on every replica."
     )
-    confirm(f"Delete {', '.join(map(str, files)) or 'it from the list'}?", yes=yes)

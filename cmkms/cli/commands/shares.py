@@ -31,7 +31,7 @@ from cmkms.config.writing import with_table_value, write_setting
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.files import create_durably
 from cmkms.core.guard.record_file import readable_record
-from cmkms.core.votes.names import KeyId, chain_of, keys_of, next_name, number_of
+from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, keys_of, number_of
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.file import write_key_file
 from cmkms.keys.loading import KeyStores, Owner
@@ -230,7 +230,7 @@ def _renamed_keys(home: Home, old: str, new: str) -> list[tuple[str, str]]:
     renamed: list[tuple[str, str]] = [(in_use, new)]
     for key, height in heights.items():
         if number_of(key) > number_of(in_use) and not height:
-            renamed.append((key, next_name(renamed[-1][1])))
+            renamed.append((key, key_id_of(ChainId(new), len(renamed) + 1)))
     return [pair for pair in reversed(renamed) if read_key_marker(home, pair[0]) is not None]
 
 

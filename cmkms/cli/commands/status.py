@@ -23,6 +23,7 @@ from cmkms.monitoring.headline import chain_rows, headline, table
 from cmkms.monitoring.history import read_history
 from cmkms.monitoring.status import (
     ChainStatus,
+    KeyState,
     NodeStatus,
     describe_guard,
     duration,
@@ -266,6 +267,8 @@ def _replicas(body: NodeStatus) -> Iterator[_Line]:
 def _chain(chain: ChainStatus) -> Iterator[_Line]:
     yield _Line(chain.chain_id, label="chain")
     yield _Line(chain.address or "not known", label="validator")
+    if len(kept := [key for key in chain.keys if key.state is not KeyState.DELETED]) > 1:
+        yield _Line(", ".join(f"{key.address or 'a new key'} {key.state}" for key in kept), label="keys")
     if chain.rotation:
         yield _Line(chain.rotation, label="rotation")
     last = chain.last_signed

@@ -45,6 +45,7 @@ from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.core.votes.hrs import HRS, MAX_ROUND, NEVER, Step
 from cmkms.monitoring.can_sign import NodeSeen, NodeState
 from cmkms.monitoring.events import MAX_REPORTED, Maintenance, SignEvent, SignKind, SignResult
+from cmkms.monitoring.status import KeyState
 from cmkms.privval.framing import MAX_REQUEST_BYTES
 from cmkms.privval.messages import MAX_UNIQUE_ID_BYTES, SignRawBytesRequest
 from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed
@@ -350,7 +351,7 @@ class RelayedStatus(OwnMessage, frozen=True):
 
 
 class NewKey(OwnMessage, frozen=True):
-    """A validator's next key, for a replica that has the whole key of today (`replica/key_rotation.py`). Optional.
+    """A validator's next key, for a replica that has the whole key of today (`replica/rotation/`). Optional.
 
     `makes`: the receiver is to make the key after `chain_id`. Without a chain, the sender announces that it accepts
     such keys.
@@ -362,6 +363,36 @@ class NewKey(OwnMessage, frozen=True):
 
     def __repr__(self) -> str:
         return f"NewKey({self.chain_id!r})"
+
+
+class KeyReport(Struct, frozen=True):
+    """One key of the sender. `pub_key` is empty unless it serves the key; `is_active`: its guards are activated."""
+
+    key_id: ChainId
+    state: Annotated[KeyState, numbered(dict(enumerate(KeyState)))]
+    pub_key: Annotated[bytes, of_length(0, 32, 33)] = b""
+    in_shares: Flag = False
+    is_active: Flag = False
+
+
+class KeyTable(OwnMessage, frozen=True):
+    """The sender's live keys for a chain that has had a rotation, and its newest key. Optional; sent on each change.
+
+    `problem`: why it cannot store or use a new key. `retired_at`: the last height that a retired key signed. Without a
+    chain, the sender announces that it sends such tables.
+    """
+
+    chain_id: ChainId = ""
+    keys: Annotated[tuple[KeyReport, ...], Many("H", MAX_GUARDS, Record(KeyReport))] = ()
+    problem: Text = ""
+    retired_at: Number = 0
+
+
+class KeyRequest(OwnMessage, frozen=True):
+    """Ask for a whole key that the sender lacks. Optional. `proof`: a signature by another key of the same chain."""
+
+    chain_id: ChainId
+    proof: Annotated[bytes, SIGNATURE]
 
 
 class Goodbye(OwnMessage, frozen=True):
@@ -599,6 +630,8 @@ MESSAGES: Final = OneOf[Message](
         150: Record(LatencyWarning),
         151: Record(WatermarkUpdate),
         152: Record(NewKey),
+        153: Record(KeyTable),
+        154: Record(KeyRequest),
     },
     optional_from=_FIRST_OPTIONAL,
 )

@@ -205,13 +205,22 @@ class Guard:
 
     # ------------------------------------------------------------------------------------------ activation and change
 
-    def bind(self, members: tuple[Member, ...], initial: InitialWatermark) -> None:
+    @property
+    def founders(self) -> frozenset[tuple[str, bytes]]:
+        """The ids and identities that must activate a successor of this key: its members, while this guard signs."""
+        record = self.record
+        signs = record is not None and record.armed and not record.is_gone and not self.disabled
+        return frozenset((member.id, member.identity) for member in self.members if signs)
+
+    def bind(self, members: tuple[Member, ...], initial: InitialWatermark, predecessor: Guard | None = None) -> None:
         """Bind durably, and only once, to the activation of these members, which starts at `initial`.
 
         Two majorities of the replicas share a guard, and it binds once. So two activations never both finish, and none
-        starts in a home that has signed with another guard. The guard answers nothing yet. Raises RecordTooLargeError,
-        and DiskError: the guard is disabled then, except if only the list of members could not be written. In that case
-        this can be repeated.
+        starts in a home that has signed with another guard. A rotated key needs all members of its `predecessor`
+        instead, because the peer list may be outdated by then. The guard answers nothing yet.
+
+        Raises RecordTooLargeError, and DiskError: the guard is disabled then, except if only the list of members could
+        not be written. In that case this can be repeated.
         """
         record, members = self._usable_record(), _in_order(members)
         if record.armed or record.roster_id != NO_ROSTER:
@@ -219,7 +228,11 @@ class Guard:
         ids, replicas, files = {member.id for member in members}, self._files.members, self._files
         if files.marker_file.exists() or files.joins_file.exists():
             raise BrokenInvariantError(f"guard {self.path} is new, and the one before may have signed")
-        if not ids <= {*replicas} or len(ids) < majority(len(replicas)):
+        if predecessor is not None:
+            is_same_chain = predecessor.record and chain_of(predecessor.record.chain_id) == chain_of(record.chain_id)
+            if not is_same_chain or {(member.id, member.identity) for member in members} != predecessor.founders:
+                raise BrokenInvariantError(f"guard {self.path} is to begin without the members of its predecessor")
+        elif not ids <= {*replicas} or len(ids) < majority(len(replicas)):
             raise BrokenInvariantError(f"guard {self.path} is to begin without a majority of {', '.join(replicas)}")
         bound = replace(
             record,

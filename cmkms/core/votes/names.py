@@ -51,6 +51,6 @@ def number_of(key: str) -> int:
     return 1 if later is None else int(later[2])
 
 
-def next_name(key: str) -> KeyId:
-    """Return the id of the key after this one."""
-    return KeyId(f"{chain_of(key)}#{number_of(key) + 1}")
+def key_id_of(chain: ChainId, number: int) -> KeyId:
+    """Return the id of a chain's key by its number, from 1."""
+    return KeyId(chain if number == 1 else f"{chain}#{number}")

@@ -7,8 +7,9 @@ A node never repeats a refused request. So the relay holds a single refusal for 
 replica signs, and passes the refusals of a majority immediately. A request without any answer stays open, and the node
 repeats it.
 
-The validator may get a new key (`cmkms key rotate`). The relay accepts it once a majority of the replicas reports it,
-and names the key of each proposal, because the replicas were not all asked for it.
+The validator may get a new key (`cmkms key rotate`). The relay changes the node's key only when a majority of the
+replicas agrees, and asks a majority again whenever the node stops voting. It names the key of each proposal, because
+the replicas were not all asked for it.
 
 A replica answers in order, so one that hangs also delays the next request. If an answer that is not needed any
 more is pending for STUCK_SECONDS, the relay disconnects the replica, and it connects again. For a needed answer the
@@ -98,7 +99,7 @@ class _Call:
     key: ValidatorKey | None = None
     """The key that a replica has reported last."""
     reporters: dict[bytes, set[str]] = field(default_factory=dict)
-    """Which replicas report a new key, by its address."""
+    """Which replicas report a key, by its address."""
     timers: list[Handle] = field(default_factory=list)
 
     def cancel_timers(self) -> None:
@@ -232,12 +233,15 @@ class Dispatcher:
             self._answered(call, connection, answer)
 
     def _awaits_majority_for_key(self, call: _Call, connection: ReplicaConnection, message: bytes) -> bool:
-        """Whether a replica reports a new key of the validator, and no majority does so yet."""
+        """Whether a replica's key needs a majority, and has none yet.
+
+        One replica is enough only for a known key that the node is voting with, or that it receives at startup.
+        """
         key = read_pub_key(message) if isinstance(call.request, PubKeyRequest) else None
         if key is None:
             return False
         call.key = key
-        if key.address in self._keys:
+        if key.address in self._keys and self._node_key in {b"", key.address} and not self._progress.skipped:
             return False
         call.reporters.setdefault(key.address, set()).add(connection.name)
         if len(call.reporters[key.address]) >= self._majority:

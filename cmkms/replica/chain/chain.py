@@ -17,6 +17,7 @@ from cmkms.config.model import OnOutage
 from cmkms.core.errors import BrokenInvariantError, OperatorError
 from cmkms.core.guard.decide import AcceptRequest
 from cmkms.core.guard.expected_guard import ExpectedGuard
+from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import IN_SHARES, Roster
@@ -132,6 +133,13 @@ class ReplicaChain(ChainState):
     def highest_vote(self) -> HRS:
         """The highest vote that a guard of this key reports."""
         return max(guard.claim.hrs for guard in self.all_guards.values())
+
+    @property
+    def voted_height(self) -> int:
+        """The height of this key's last vote, by the local guard or by most of the others; 0 if it has never voted."""
+        record, claims = self.guard.record, (guard.claim for guard in self.peer_guards.values())
+        others = sorted((claim.hrs.height for claim in claims if claim.key_hash == self.files.key_hash), reverse=True)
+        return max(0 if record is None else record.hrs.height, others[len(others) // 2] if others else 0)
 
     @property
     def released(self) -> bytes | None:
@@ -272,9 +280,14 @@ class ReplicaChain(ChainState):
 
     # ---------------------------------------------------------------------------------------------------- activation
 
-    def continue_activation(self) -> bool:
-        """Continue the activation as far as the reports of the others allow. Returns whether the own status changed."""
-        return not self.is_active and self._activation.step()
+    def continue_activation(self, predecessor: Guard | None) -> bool:
+        """Continue the activation as far as the others' reports allow. Returns whether the local status changed."""
+        return not self.is_active and self._activation.step(predecessor)
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the activation cannot finish without an operator."""
+        return self._activation.is_blocked
 
     def activated(self) -> None:
         """The own guard is armed. Ask it and the other members from now on."""

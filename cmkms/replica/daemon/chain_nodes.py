@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Container
 from typing import Final
 
 from msgspec.structs import replace
@@ -25,17 +26,21 @@ REACHED_SECONDS: Final = 5
 class ChainNodes:
     """Keeps the connections, and observes them (`ConnectionObserver`)."""
 
-    def __init__(self, identity: Identity, journal: ConnectionObserver, log: Log, faults: Faults) -> None:
+    def __init__(
+        self, identity: Identity, journal: ConnectionObserver, log: Log, faults: Faults, ineligible: Container[str]
+    ) -> None:
+        """`ineligible`: see `KeyRotation.ineligible`."""
+        self._ineligible = ineligible
         self._identity = identity
         self._journal = journal
         self._log = log
         self._faults = faults
-        self._keys = ChainKeys()
+        self._keys = ChainKeys(log)
         self.served: tuple[ServedChain, ...] = ()
         self._former: list[asyncio.Task[None]] = []
         self.links: tuple[Link, ...] = ()
         self.roster_changed: Final = asyncio.Event()
-        """Set when the members have changed."""
+        """Set when the members have changed, or this replica has found that it lacks a key."""
 
     def use(self, served: tuple[ServedChain, ...]) -> None:
         """Serve these keys from now on, the oldest first."""
@@ -45,7 +50,7 @@ class ChainNodes:
     @property
     def _is_left_out(self) -> bool:
         """Whether the other replicas sign without this one. Soon it may reach none, and nodes would wait."""
-        return all(served.chain.is_left_out for served in self.served)
+        return all(served.chain.is_left_out or served.name in self._ineligible for served in self.served)
 
     async def keep(self) -> None:
         """Keep a connection to each node, except while the other replicas sign the chain without this one."""

@@ -17,14 +17,15 @@ from cmkms.config.load import without_faulty
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.errors import CmkmsError, CredentialError, OperatorError, RefusedError, UnavailableError
 from cmkms.core.guard.guard import Guard
-from cmkms.core.votes.names import chain_of, number_of
+from cmkms.core.votes.names import KeyId, chain_of, keys_of, number_of
 from cmkms.keys.consensus import AsyncKey, ConsensusKey, KeyInShares, trouble_of
 from cmkms.keys.identity import Identity
+from cmkms.monitoring.can_sign import Code
 from cmkms.monitoring.logs import ChainsLog, Log
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.request_log import Journal
-from cmkms.monitoring.status import ChainStatus, OwnGuardStatus, PeerStatus, PubKey
+from cmkms.monitoring.status import ChainStatus, KeyState, OwnGuardStatus, PeerStatus, PubKey
 from cmkms.monitoring.unhandled import end_jobs
 from cmkms.replica.chain.chain import ReplicaChain
 from cmkms.replica.chain_loading import KeyToComeError, LoadedChain, load_chain, open_shares
@@ -34,7 +35,9 @@ from cmkms.replica.daemon.faults import ChainErrors, Faults, InternalError
 from cmkms.replica.daemon.opening import OpenedChains, log_disabled_guard, open_chain
 from cmkms.replica.daemon.served_chain import ServedChain
 from cmkms.replica.replica import Replica
-from cmkms.replica.rotated_keys import new_key_note, retired_addresses, retired_key_note
+from cmkms.replica.rotation.files import retired_addresses
+from cmkms.replica.rotation.keys import ValidatorKeys
+from cmkms.replica.rotation.notes import key_statuses, missing_key_note, rotation_note
 
 RELEASED_EVERY_SECONDS: Final = 1.0
 """How often the last released signature is written: off the signing path, and an old one costs nothing."""
@@ -66,6 +69,7 @@ class ServedChains:
         recent: RecentRequests,
         faults: Faults,
     ) -> None:
+        self._key_home = replica.key_rotation.home
         self._config = config
         self._identity = identity
         self._replica = replica
@@ -83,8 +87,6 @@ class ServedChains:
         self._again: dict[str, float] = {}
         """When each of these is tried again, by the monotonic clock."""
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        self.new_keys: dict[str, bool] = {}
-        """The keys that came into being while this process runs, and whether it has made them."""
         self._addresses: dict[str, set[str]] = {}
         """The addresses of all keys that the validator has had on each chain."""
         self.make_in_shares: Callable[[NodeConfig, str], Awaitable[None]] = _make_nothing
@@ -117,10 +119,13 @@ class ServedChains:
             raise
 
     def _take(self, chain: ReplicaChain) -> ServedChain:
-        served = self.served[chain.chain_id] = ServedChain(chain, self._journal, self._recent)
+        rotation = self._replica.key_rotation
+        served = self.served[chain.chain_id] = ServedChain(chain, self._journal, self._recent, rotation.retirement)
         if served.name not in self.nodes:
             self._addresses[served.name] = retired_addresses(self._config.home, served.name)
-            self.nodes[served.name] = ChainNodes(self._identity, self._journal, self._log, self._faults)
+            self.nodes[served.name] = ChainNodes(
+                self._identity, self._journal, self._log, self._faults, rotation.ineligible
+            )
         self._addresses[served.name].add(chain.key.address)
         keys = {one.chain.chain_id: one for one in (*self.keys_of(served.name), served)}
         self.nodes[served.name].use(tuple(keys[name] for name in sorted(keys, key=number_of)))
@@ -193,8 +198,16 @@ class ServedChains:
     @property
     def in_use(self) -> tuple[ServedChain, ...]:
         """Return one key of each chain: the one that signed last."""
-        keys = {chain_of(name): self.keys_of(name) for name in self.served}
-        return tuple(max(served, key=lambda one: one.chain.highest_vote) for served in keys.values())
+        chains = dict.fromkeys(served.name for served in self.served.values())
+        return tuple(self.served[self._validator_keys(chain).in_use.chain_id] for chain in chains)
+
+    def _validator_keys(self, chain: str) -> ValidatorKeys:
+        return ValidatorKeys([served.chain for served in self.keys_of(chain)], self._key_home.stored)
+
+    def load_error(self, chain: str) -> str:
+        """Return why a key of a served chain cannot be loaded, or an empty string."""
+        errors = (self._errors[key_id] for key_id in keys_of(chain, self.refused))
+        return next((str(error) for error in errors if not isinstance(error, KeyToComeError)), "")
 
     def key_name(self, chain_id: object) -> object:
         """Return the id of the key in use on the chain that a command names; None names the only chain."""
@@ -215,20 +228,20 @@ class ServedChains:
 
     def _status(self, served: ServedChain) -> ChainStatus:
         """Return a chain's status. Other keys of it are no trouble, and show what their rotation waits for."""
-        keys = self.keys_of(served.name)
-        connections = tuple(link.status() for link in self.nodes[served.name].links)
-        newer = next((one for one in keys[keys.index(served) + 1 :]), None)
-        refused = [one.waiting_for for name, one in self.refused.items() if chain_of(name) == served.name]
-        if refused:
-            rotation = f"the new key is not ready here: {refused[-1]}"
-        elif newer is not None:
-            rotation = new_key_note(newer.chain)
-        elif served is not keys[0]:
-            since = keys[keys.index(served) - 1].chain.highest_vote.height + 1
-            rotation = f"a new key signs since height {since}. The old one is retired after some blocks"
+        keys, rotation = self._validator_keys(served.name), self._replica.key_rotation
+        status = replace_fields(
+            served.status(),
+            connections=tuple(link.status() for link in self.nodes[served.name].links),
+            rotation=rotation_note(rotation, keys, self._replica.chains.values()),
+            keys=key_statuses(keys),
+        )
+        if any(report.state is KeyState.SIGNING for report in rotation.exchange.missing(keys)):
+            reason = missing_key_note(rotation, keys)
+        elif keys.states[KeyId(served.chain.chain_id)] is not KeyState.SIGNING:
+            reason = self.load_error(served.name)
         else:
-            rotation = retired_key_note(self._config.home, served.name, self._replica.chains.values())
-        return replace_fields(served.status(), connections=connections, rotation=rotation)
+            return status
+        return replace_fields(status, can_sign=False, spare=0, waiting_for=reason, code=Code.NOT_READY)
 
     def as_chains(self, peer: PeerStatus) -> PeerStatus:
         """Return a replica's status with one guard for each chain: that of the key in use.
@@ -270,7 +283,8 @@ class ServedChains:
         """
         before, former = self._config, {chain_id: served.chain.config for chain_id, served in self.served.items()}
         faulty, listed = dict(config.faulty), {chain.id for chain in config.chains}
-        removed = {one for one in former if one not in listed and {one, chain_of(one)} & removed}
+        ended = {key_id for key_id, entry in self._key_home.stored.items() if entry.has_ended}
+        removed = {one for one in former if one not in listed and (one in ended or {one, chain_of(one)} & removed)}
         lost = {chain_id: chain for chain_id, chain in former.items() if chain_id not in {*listed, *removed}}
         wanted = without_faulty(replace(config, chains=(*lost.values(), *config.chains)), faulty).chains
         self.unused = {chain_id: _LOST.format(chain_id) for chain_id in lost}
@@ -347,9 +361,7 @@ class ServedChains:
         else:
             self._metrics.begin_at_zero(chain_of(chain_id))
             self._recent.begin_chain(chain_of(chain_id))
-        never_signed = self.new_keys.get(chain_id, False) or (
-            served is not None and served.opened.never_signed and not served.chain.is_active
-        )
+        never_signed = served is not None and served.opened.never_signed and not served.chain.is_active
         for one in (loaded, *([served.opened] if served is not None else [])):
             with errors.catching(chain_id):
                 # Not in a thread: if the replica restarted meanwhile, the guard would stay open and locked.
@@ -357,6 +369,8 @@ class ServedChains:
                 break
         if others := self.keys_of(chain_id):
             self._serve_nodes(others[0].name)
+            if loaded.config.is_rotated:
+                self._replica.key_rotation.synchronise(others[0].name)
 
     def _show(self, errors: Mapping[str, CmkmsError]) -> None:
         """Keep why chains are not served, or not with their new settings, and when each is tried again."""

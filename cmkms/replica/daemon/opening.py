@@ -28,6 +28,7 @@ from cmkms.replica.chain_loading import (
 from cmkms.replica.chain_state import OpenedChain
 from cmkms.replica.daemon.faults import ChainErrors, InternalError
 from cmkms.replica.guard_opening import open_guard, recovery_hint, refused_guard
+from cmkms.replica.rotation.files import set_unused_guards_aside
 from cmkms.replica.status_report import guard_status
 from cmkms.signing.shares.store import ShareStore
 
@@ -106,6 +107,8 @@ def open_chain(loaded: LoadedChain, log: Log, *, never_signed: bool) -> OpenedCh
     noise_identity(loaded.config, files.home, loaded.key)
     opened = partial(OpenedChain, loaded.config, loaded.key, files, loaded.notice, loaded.former_nodes, disk=disk)
     released = load_released(files)
+    if loaded.config.is_rotated:
+        set_unused_guards_aside(files, disk)
     try:
         guard = open_guard(files, disk, tell=lambda note: log.warning(note, chain=chain_id))
     except GuardRefusedError as error:

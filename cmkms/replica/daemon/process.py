@@ -15,7 +15,6 @@ import socket
 import time
 from collections.abc import Callable
 from functools import cached_property, partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import uvloop
@@ -27,6 +26,7 @@ from cmkms.cluster.timing import too_short
 from cmkms.common.hardening import harden_process
 from cmkms.common.systemd import notify
 from cmkms.common.tcp import listen, why_only_here
+from cmkms.config.files import file_state
 from cmkms.config.home import HomeLock
 from cmkms.config.load import save_peer_list
 from cmkms.config.model import HostPort, NodeConfig
@@ -35,9 +35,8 @@ from cmkms.core.files import make_private_dir
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.roster import Roster
 from cmkms.core.limits import explain_limit
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import ChainId, chain_of
 from cmkms.keys.identity import load_identity
-from cmkms.keys.types import WholeKey
 from cmkms.monitoring.can_sign import NodeSeen
 from cmkms.monitoring.history import MAINTENANCE_SECONDS, History
 from cmkms.monitoring.logs import ChainsLog, Log, configure_logging
@@ -47,18 +46,18 @@ from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.request_log import Journal
 from cmkms.monitoring.retry import retry
 from cmkms.monitoring.status import NodeStatus, status_json
-from cmkms.monitoring.unhandled import begin_job, end_jobs, log_unraisable, loop_exception_handler
-from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.monitoring.unhandled import end_jobs, log_unraisable, loop_exception_handler
 from cmkms.replica.chain_loading import LoadedChain, open_shares
 from cmkms.replica.control.server import ControlServer
 from cmkms.replica.daemon.chains import ServedChains
 from cmkms.replica.daemon.faults import Faults
+from cmkms.replica.daemon.key_keeper import KeyKeeper
 from cmkms.replica.daemon.opening import OpenedChains, open_chains
 from cmkms.replica.daemon.replica_runner import ReplicaRunner
 from cmkms.replica.doctor.home import check_home
 from cmkms.replica.guard_recovery import set_guard_aside
 from cmkms.replica.operator_commands import operate
-from cmkms.replica.rotated_keys import store_new_key, store_retired_key
+from cmkms.replica.rotation.keys import KeyHome
 from cmkms.signing.shares.sharing import Sharing
 
 if TYPE_CHECKING:
@@ -140,15 +139,6 @@ def _give_up_guard(chain: LoadedChain, roster: Roster | None, log: Log) -> None:
     log.warning("the lost guard is replaced, as an operator asked", chain=chain.files.chain_id, what=what)
 
 
-def _state_of(file: Path) -> tuple[int, ...]:
-    """Return values that change when the file is written or replaced; an empty tuple if there is no file."""
-    try:
-        found = file.stat()
-    except OSError:
-        return ()
-    return found.st_ino, found.st_mtime_ns, found.st_size
-
-
 def _with_chains(config: NodeConfig, other: NodeConfig) -> NodeConfig:
     """Return this configuration with the chains and key stores of another one."""
     return dataclasses.replace(config, chains=other.chains, faulty=other.faulty, key_stores=other.key_stores)
@@ -186,8 +176,6 @@ class _Replica:
         """0 after a signal, 1 after a bug."""
         self.is_restarting = False
         """Whether everything has to be opened again, because there is a new key or another peer list."""
-        self._storing: dict[str, asyncio.Task[None]] = {}
-        """The tasks that write a key, by the key's name."""
         self.lost_guards: dict[str, Roster | None] = {}
         """The keys for which an operator has asked for a new guard, each with the roster that it is to join."""
         self.made_keys: frozenset[str] = frozenset()
@@ -199,12 +187,11 @@ class _Replica:
         self._history = History(config.home.history_file)
         self._has_history = False
         self._recent.noticed = self._history.request
+        self.key_home: KeyHome = KeyKeeper(self, log, self._history, self._faults)
         self._runner = ReplicaRunner(config, self._identity, opened, self._metrics, self._fatal, self, self._recent)
         for sharing in self._runner.replica.sharings.values():
             self._watch_sharing(sharing)
         self._runner.replica.on_lost_guard = self._give_up_guard
-        self._runner.replica.key_rotation.install = self._install_key
-        self._runner.replica.key_rotation.retire = self._retire_key
         self._chains = ServedChains(
             config, self._identity, self._runner.replica, self._journal, self._metrics, self._recent, self._faults
         )
@@ -293,7 +280,7 @@ class _Replica:
                 await asyncio.wait_for(self._config_wanted.wait(), CONFIG_SECONDS)
             is_asked = self._config_wanted.is_set()
             self._config_wanted.clear()
-            now = await asyncio.to_thread(_state_of, file)
+            now = await asyncio.to_thread(file_state, file)
             is_new = now != seen or is_asked
             if not is_new and not self._chains.is_due:
                 continue
@@ -483,14 +470,9 @@ class _Replica:
 
     async def _make_in_shares(self, config: NodeConfig, name: str) -> None:
         """Generate a chain's next key together with the other replicas, while the current key signs."""
-
-        def serve() -> None:
-            self._chains.new_keys[name] = True
-            self._config_wanted.set()
-
         if (store := await asyncio.to_thread(open_shares, config, name)) is not None:
             self._watch_sharing(sharing := self._runner.share(name, store))
-            sharing.on_key = serve
+            sharing.on_key = self.reload
 
     def _open_key(self, sharing: Sharing) -> None:
         """Open the chain of a new key, as at a start."""
@@ -498,36 +480,13 @@ class _Replica:
             self.made_keys |= {sharing.chain_id}
         self._restart()
 
-    def _install_key(self, name: str, key: WholeKey | None, *, is_made: bool) -> None:
-        """See `Install`. A failure is repeated when the key is received again."""
-        if name in self._chains.served or name in self._runner.replica.sharings:
-            return
+    def reload(self) -> None:
+        """See `ChainLoader.reload`."""
+        self._config_wanted.set()
 
-        self._chains.new_keys[name] = is_made
-        self._store_key(name, partial(store_new_key, self.config, name, key))
-
-    def _retire_key(self, chain: ReplicaChain) -> None:
-        """See `KeyRotation.retire`: stop serving this key."""
-        self._store_key(chain.chain_id, partial(store_retired_key, self.config, chain))
-
-    def _store_key(self, name: str, store: Callable[[], str]) -> None:
-        """Write a change of a key, then load the keys again."""
-
-        async def write() -> None:
-            try:
-                event = await asyncio.to_thread(store)
-            except CmkmsError as error:
-                self._log.error("the new key cannot be stored here", chain=name, reason=str(error))
-            else:
-                self._log.info(event, chain=name)
-                self._history.note("note", f"{name}: {event}")
-                self._removed.add(name)  # Without this, a key that is no longer listed would stay served.
-                self._config_wanted.set()
-            finally:
-                self._storing.pop(name)
-
-        if name not in self._storing:
-            self._storing[name] = begin_job(write(), self._faults.reporter(chain_of(name)))
+    def load_error(self, chain: ChainId) -> str:
+        """See `ChainLoader.load_error`."""
+        return self._chains.load_error(chain)
 
     def _give_up_guard(self, chain_id: str) -> None:
         self.lost_guards[chain_id] = self._runner.replica.chains[chain_id].roster

@@ -32,6 +32,7 @@ from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.status import LeaseStatus, PeerStatus
 from cmkms.replica.daemon.opening import OpenedChains
 from cmkms.replica.replica import HEARTBEAT_SECONDS, Replica
+from cmkms.replica.rotation.keys import KeyHome
 from cmkms.replica.status_report import peer_statuses
 from cmkms.signing.shares.recipients import SharingPorts
 from cmkms.signing.shares.saved_peers import SavedPeers
@@ -58,6 +59,8 @@ def boottime() -> float:
 
 class ProcessView(Protocol):
     """What the process knows about this replica's surroundings."""
+
+    key_home: KeyHome
 
     def node_info(self) -> NodeInfo:
         """Return the process's part of the report to the other replicas."""
@@ -124,9 +127,11 @@ class ReplicaRunner:
                 sharings.append(self._sharing(chain_id, store, log))
         chains = tuple(chain for chain in opened.chains if chain.config.id not in opened.errors)
         self.replica: Final = Replica(
-            info, ports, signs(identity.seed), chains, tuple(sharings), opened.errors.catching
+            info, ports, signs(identity.seed), process.key_home, chains, tuple(sharings), opened.errors.catching
         )
-        authorities = (authority_of(chain.key) for chain in opened.chains)
+        # A new machine has only the key in use, so that key's authority must come first and certify this replica.
+        in_use = [keys.in_use for chain in config.chain_ids if (keys := self.replica.key_rotation.keys(chain))]
+        authorities = (authority_of(chain.key) for chain in dict.fromkeys([*in_use, *self.replica.chains.values()]))
         self.network = PeerNetwork(
             config.id,
             identity,

@@ -9,6 +9,7 @@ from base64 import b64encode
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from msgspec.structs import asdict, replace
@@ -18,7 +19,6 @@ from cmkms.core.errors import (
 )
 from cmkms.core.guard.doubt_rules import ChainObservation
 from cmkms.core.guard.status import GuardPhase
-from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import chain_of
 from cmkms.keys.guard_files import store_released
 from cmkms.monitoring.can_sign import Refused, Verdict, judge
@@ -32,6 +32,7 @@ from cmkms.nodes.signer_endpoint import RequestObserver, SigningContext
 from cmkms.nodes.witness import Witness
 from cmkms.replica.chain.chain import ReplicaChain
 from cmkms.replica.membership.history import roster_status
+from cmkms.replica.rotation.retirement import Retirement
 from cmkms.replica.status_report import guard_status
 
 _FIRST_BLOCK_SECONDS: Final = 20.0
@@ -41,7 +42,9 @@ _FIRST_BLOCK_SECONDS: Final = 20.0
 class ServedChain:
     """One key that this replica serves: its signer, its guard and its status. It observes the requests."""
 
-    def __init__(self, chain: ReplicaChain, journal: RequestObserver, recent: RecentRequests) -> None:
+    def __init__(
+        self, chain: ReplicaChain, journal: RequestObserver, recent: RecentRequests, retirement: Retirement
+    ) -> None:
         self.chain: Final = chain
         self.name: Final = chain_of(chain.chain_id)
         """The chain's id, which people see whichever key signs."""
@@ -52,7 +55,7 @@ class ServedChain:
             chain.signer,
             chain.guards.raw_bytes,
             self._observe_chain,
-            lambda: chain.highest_vote > NEVER,
+            partial(retirement.standing, chain),
         )
         self._journal = journal
         self.raw_bytes = journal.raw_bytes

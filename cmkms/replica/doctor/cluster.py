@@ -18,7 +18,7 @@ from cmkms.replica.chain_loading import LoadedChain
 from cmkms.replica.doctor import Finding
 from cmkms.replica.guard_opening import inspect_guard, recovery_hint
 from cmkms.replica.guard_recovery import may_have_answered
-from cmkms.replica.rotated_keys import retired_addresses
+from cmkms.replica.rotation.files import retired_addresses
 
 _SURVEY_SECONDS: Final = 3.0
 """How long a slow address is sampled for further backends."""

@@ -14,7 +14,7 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, joined
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase
-from cmkms.core.votes.names import chain_of, number_of
+from cmkms.core.votes.names import chain_of
 from cmkms.keys.guard_files import last_known_signature, missing_state
 from cmkms.monitoring.logs import Log
 from cmkms.replica.chain_state import ChainState
@@ -28,11 +28,8 @@ def absent(others: OtherReplicas, chain_id: str) -> dict[str, str]:
     """Return for each missing member why its guard is not known."""
     reasons = others.absent()
     for other in others:
-        of_chain = [name for name in other.guards if chain_of(name) == chain_of(chain_id)]
-        later = [name for name in of_chain if number_of(name) > number_of(chain_id)]
         if chain_id not in other.guards:
-            hint = f". It has the key {later[-1]}: with that key, write this as chain_id" if later else ""
-            reasons[other.member] = f"connected, but does not serve chain {chain_id}{hint}"
+            reasons[other.member] = f"connected, but does not serve chain {chain_of(chain_id)} with this key"
     return reasons
 
 
@@ -67,8 +64,12 @@ class Activation:
         self._takes_part = not guard.joins and guard.phase not in {GuardPhase.REFUSED, GuardPhase.ARMED}
         self.initial = NEVER_SIGNED if never_signed and self._takes_part else UNKNOWN
         """Where the key starts, if this replica's operator has set it."""
+        self._predecessor: Guard | None = None
+        """For a rotated key, the guard of the key in use. A first key has only the peer list to go by."""
         self.members = chain.others.members
-        """The replicas whose guards start together: all configured ones that no operator left out."""
+        """The replicas whose guards start together: the predecessor's members, or all peers not left out."""
+        self.is_blocked = False
+        """Whether the activation cannot finish without an operator."""
         self.refused = ""
         """Why the state file excludes this guard from the activation; empty if it does not."""
         self.beyond = UNKNOWN
@@ -93,20 +94,25 @@ class Activation:
         With key shares each operator has to confirm that, because the excluded replicas have shares, too.
         """
         together = tuple(member for member in self.members if member in members)
-        if self._chain.sharing is None and self._is_majority_with_me(together):
+        if self._chain.sharing is None and not self._chain.config.is_rotated and self._is_majority_with_me(together):
             self.members = together
 
     def _is_majority_with_me(self, members: tuple[str, ...]) -> bool:
         """Two majorities share a guard, and a guard binds only once. So two activations never both finish."""
-        configured = self._others.members
+        configured = self._others.members if self._predecessor is None else self.members
         own = self._others.me in members
         return own and set(members) <= set(configured) and len(members) >= majority(len(configured))
 
-    def step(self) -> bool:
+    def step(self, predecessor: Guard | None) -> bool:
         """Continue as far as the reports of the others allow. Returns whether the own status changed."""
         guard = self._chain.guard
         if not self._takes_part:
             return False
+        self._predecessor = predecessor
+        if predecessor is not None and guard.phase is GuardPhase.UNBOUND:
+            self.members = tuple(sorted(member for member, _ in predecessor.founders))
+            if not self.members:
+                return self._wait("the guard of the key in use does not sign here", b"")
         changed = self.read_home(guard)
         for _ in range(_MAX_STEPS):
             if self.refused or self._chain.is_active or not self._execute(guard, self._next_step(guard)):
@@ -117,13 +123,15 @@ class Activation:
     def cancel(self) -> None:
         """The others are activated, and the own guard joins them later. So its starting height does not matter."""
         self._takes_part, self.initial, self.beyond, self.refused, self.agrees = False, UNKNOWN, UNKNOWN, "", b""
+        self.is_blocked = False
 
     def report(self, why: str, *, progress: bool) -> None:
         """Log a new reason to wait. One that ends without an operator is logged only for debugging."""
         if why != self.waiting:
             self.waiting = why
             self._chain.signer.pause(why)
-            log = self._log.debug if progress else self._log.warning
+            # The key in use signs meanwhile, and `cmkms key rotate` shows what its successor waits for.
+            log = self._log.debug if progress or self._chain.config.is_rotated else self._log.warning
             log("nothing is signed yet", chain=self._chain.chain_id, waiting_for=why)
 
     def read_home(self, guard: Guard) -> bool:
@@ -149,12 +157,16 @@ class Activation:
     def _next_step(self, guard: Guard) -> NextStep:
         chain_id = self._chain.chain_id
         others, missing = self._chain.peer_guards, absent(self._others, chain_id)
+        if self._predecessor is not None and not guard.members:
+            founders = self._predecessor.founders
+            others = {member: other for member, other in others.items() if (member, other.identity) in founders}
         if guard.members:
             self.members = tuple(member.id for member in guard.members)
         return next_step(chain_id, self.members, self._chain.own_guard, others, known=guard.members, absent=missing)
 
     def _execute(self, guard: Guard, step: NextStep) -> bool:
         """Take one step. Returns whether the own status changed, so that another step may follow."""
+        self.is_blocked = isinstance(step, Blocked)
         try:
             match step:
                 case Wait(why=why):
@@ -164,7 +176,7 @@ class Activation:
                 case Announce(digest=digest, why=why):
                     return self._wait(why, digest)
                 case Bind(members=members, initial=initial, why=why):
-                    guard.bind(members, initial)
+                    guard.bind(members, initial, self._predecessor)
                     self.report(why, progress=True)
                     return True
                 case Arm(members=members, above=above):

@@ -187,6 +187,8 @@ class RosterChange:
         if mine is not None and (theirs is None or theirs.number < mine.number):
             # A new machine gets the last list, which may name it.
             missed = tuple(proof for proof in self.proofs if theirs is not None and proof.roster.number > theirs.number)
+            if theirs is None:  # It may have loaded this key after we connected, and missed our news.
+                self._send(member, self.approvals.news)
             if missed := missed or self.proofs[-1:]:
                 self._send(member, Install(missed))
         theirs = theirs or mine

@@ -16,7 +16,7 @@ from tests.web import web
 HEIGHT = 9
 
 
-def sentry(voters):
+def sentry(voters, validator=KEY.address):
     """Return the RPC of a sentry on a chain that is halted at `HEIGHT`, where these addresses have prevoted."""
 
     def answer(_method, path, _body):
@@ -25,6 +25,7 @@ def sentry(voters):
         signature = {"validator_address": "11" * 20, "block_id_flag": 2, "timestamp": "2020-01-01T00:00:00Z"}
         results = {
             "/status": {"node_info": {"network": CHAIN}, "sync_info": {"latest_block_height": str(HEIGHT - 1)}},
+            "/validators": {"validators": [{"address": validator, "voting_power": "1"}], "total": "1"},
             "/commit": {"signed_header": {"commit": {"signatures": [signature]}}},
             "/dump_consensus_state": {
                 "round_state": at | {"votes": votes},

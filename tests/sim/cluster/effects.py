@@ -64,6 +64,7 @@ TABLE = {
     **dict.fromkeys(("DisableGuard", "GiveUpGuard", "Contacts", "Report"), NOTHING),
     **dict.fromkeys(("NodeInfo", "LatencyWarning", "RelayedStatus", "WatermarkUpdate"), NOTHING),
     "NewKey": NOTHING,  # It is stored as another key, with its own guards.
+    **dict.fromkeys(("KeyTable", "KeyRequest"), NOTHING),
     **dict.fromkeys(
         ("Goodbye", "Declined", "RaftMessage", "Shares", "RosterMessage"), NOTHING
     ),  # The last three contain those above.

@@ -11,6 +11,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 
+import msgspec
+
 from cmkms.cluster.environment import Environment, ReplicaInfo
 from cmkms.cluster.peers.messages import Goodbye, HelloMember, NodeInfo, Shares
 from cmkms.cluster.peers.network import PeerNetwork
@@ -31,10 +33,11 @@ from cmkms.replica.replica import HEARTBEAT_SECONDS, Replica
 from tests.sim.cluster.effects import Watched
 from tests.sim.cluster.hosts import Host, Log, Measured, Note
 from tests.sim.cluster.judge import WatchedKey
+from tests.sim.cluster.keyring import LedgerKey, SimulatedKeyHome
 from tests.sim.cluster.shares import sharing_of
 from tests.sim.cluster.tcp import certificate_of
 from tests.sim.guard.disk import Killed
-from tests.unit.signing.messages import CHAIN
+from tests.unit.signing.messages import CHAIN, KEY
 
 TTL_SECONDS = 0.4
 RELEASED_SECONDS = 1.0
@@ -245,6 +248,9 @@ class Process:
         marker = read_expected_guard(host.files.home.activation_marker(CHAIN))
         key = WatchedKey(host.name, host.judge)
         config = ChainConfig(CHAIN, (), None, host.files.state_file, OnOutage.HOLD, frozenset({"compactBlock"}))
+        if host.keyring.ledger is not None:
+            config = msgspec.structs.replace(config, rpc=("the ledger",))
+            key = LedgerKey(KEY.expose_secret()[:32], host.keyring.ledger)  # Only a whole key has a whole successor.
         place = OpenedChain(
             config,
             key,
@@ -274,7 +280,9 @@ class Process:
             signing=lambda identities: self.later(0.0, lambda: self.network.set_signers(identities)),
         )
         sharings = sharing_of(host, Log(host), lambda member, data: self._send(self, member, Shares(CHAIN, data)))
-        return Replica(who, ports, signs(host.key.seed), (place,), sharings)
+        return Replica(
+            who, ports, signs(host.key.seed), SimulatedKeyHome(self, partial(Note, host)), (place,), sharings
+        )
 
     def _seen(self, chain_id):
         return (NodeSeen(chain_id, "sentry", "served", 0),) * self.nodes

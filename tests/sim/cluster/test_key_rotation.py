@@ -1,57 +1,236 @@
-"""A cluster gets a new key while replicas are killed: it begins everywhere, and the old one ends."""
+"""A key's life on a simulated cluster, from creation to retirement, with kills and hostile replicas."""
 
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
+from cmkms.cluster.peers.messages import KeyReport, KeyRequest, KeyTable, NewKey
+from cmkms.core.errors import OperatorError
 from cmkms.keys.ed25519 import Ed25519Key
+from cmkms.keys.file import encode_key
+from cmkms.monitoring.status import KeyState
+from cmkms.replica.rotation.keys import MAX_LIVE_KEYS
+from cmkms.signing.answers import Signed
+from cmkms.signing.pending_votes import PendingRequest
 from tests.sim.cluster.cluster import Cluster
-from tests.sim.cluster.rotation import NEXT, Rotation
-from tests.unit.signing.messages import CHAIN, prevote
+from tests.sim.cluster.keyring import Ledger
+from tests.unit.signing.messages import CHAIN, KEY, prevote
+
+NEXT, THIRD = f"{CHAIN}#2", f"{CHAIN}#3"
+PLANTED = Ed25519Key(b"p" * 32)
+
+
+class Rotating:
+    """Three replicas that have signed height 10, and their operator."""
+
+    def __init__(self, folder, seed=1):
+        self.cluster, self.ledger = Cluster(folder, 3, seed=seed), Ledger()
+        self.names = list(self.cluster.hosts)
+        for host in self.cluster.hosts.values():
+            host.keyring.ledger = self.ledger
+        self.cluster.up()
+        assert self.cluster.ask(prevote(10)).signed
+
+    def on(self, name, job):
+        """Return the result of `job(rotation, keys)` at a replica."""
+        process, results = self.cluster.process(name), []
+        rotation = process.replica.key_rotation
+
+        def run():
+            try:
+                results.append(job(rotation, rotation.keys(CHAIN)))
+            except OperatorError as error:
+                results.append(error)
+
+        process.run(run)
+        self.cluster.run(1, until=lambda: bool(results))
+        if isinstance(results[0], OperatorError):
+            raise results[0]
+        return results[0]
+
+    def rotate(self, name, seconds=10):
+        """Poll as `cmkms key rotate` does. Returns the key id, and the last obstacle if it did not get ready."""
+        key_id = self.on(name, lambda rotation, keys: rotation.plan(keys, shares=False).key_id)
+        for _ in range(int(seconds * 10)):
+            obstacle = self.on(name, lambda rotation, keys: rotation.advance(keys, key_id, shares=False))
+            if obstacle is None:
+                break
+            self.cluster.run(0.1)
+        return key_id, obstacle
+
+    def states(self, key_id):
+        return {process.replica.key_rotation.keys(CHAIN).states.get(key_id) for process in self.cluster.running}
+
+    def becomes(self, key_id, state):
+        return self.cluster.run(5, until=lambda: self.states(key_id) == {state})
+
+    def address(self, key_id):
+        return self.cluster.running[0].replica.chains[key_id].key.address
+
+    def sign(self, key_id, *heights):
+        """Return how many of these votes a key signs, for the nodes of changing replicas."""
+        answers = []
+        for count, height in enumerate(heights):
+            process = self.cluster.running[height % len(self.cluster.running)]
+            pending = PendingRequest(prevote(height), answers.append, lambda: answers.append(None))
+            process.run(lambda process=process, pending=pending: process.replica.chains[key_id].signer.submit(pending))
+            assert self.cluster.run(10, until=lambda count=count: len(answers) > count), self.cluster.lines[-20:]
+        return sum(isinstance(answer, Signed) for answer in answers)
+
+    def apply_transaction(self, key_id):
+        """Have the chain use a key for 30 blocks."""
+        self.ledger.validators = {self.address(key_id)}
+        assert self.sign(key_id, 12, 41) == 2
+        self.ledger.committed[self.address(key_id)] = 41
+
+    def send(self, sender, message):
+        """Send a message of a replica's own invention to the others."""
+        process = self.cluster.process(sender)
+        for name in self.cluster.others_than(sender):
+            process.run(lambda name=name: process.network.send(name, message))
+        self.cluster.run(0.5)
+
+    def lose_key(self, name, key_id):
+        self.cluster.kill(name)
+        keyring = self.cluster.hosts[name].keyring
+        keyring.secrets.pop(key_id)
+        keyring.entries.clear()
+
+
+@pytest.fixture
+def site(tmp_path):
+    return Rotating(tmp_path)
+
+
+@pytest.fixture
+def prepared(site):
+    assert site.rotate(site.names[0]) == (NEXT, None)
+    return site
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_a_new_key_begins_and_replaces_the_old_one_under_kills(tmp_path, seed):
-    cluster, random = Cluster(tmp_path, 3, seed=seed).up(), Random(seed)
-    assert cluster.ask(prevote(10)).signed
-    rotation = Rotation(cluster)
-    for name in cluster.hosts:
-        rotation.follow(name)
-    maker = cluster.process(random.choice(list(cluster.hosts)))
-    secret = Ed25519Key(random.randbytes(32))
-    maker.run(lambda: maker.replica.key_rotation.install(NEXT, secret, is_made=True))
-    for _ in range(4):
-        cluster.run(random.uniform(0, 1.5))
-        victim = random.choice(list(cluster.hosts))
-        if rotation.stored.keys() - {victim}:  # Else the only copy of a key that nobody uses yet would be new again.
-            cluster.kill(victim)
-            cluster.run(random.uniform(0, 1))
-            rotation.restart(victim)
-    if not cluster.run(5, until=lambda: rotation.begun):
-        # Who made the key was killed before its guard began: the operator types the command again.
-        why, new = maker_of(cluster).replica.key_rotation.make_next(CHAIN)
-        assert new is not None, why
-        assert cluster.run(10, until=lambda: rotation.begun), (why, cluster.lines[-20:])
-
-    assert cluster.ask(prevote(11)).signed
-    killed = random.choice(list(cluster.hosts))
-    cluster.kill(killed)
-    signed = sum(rotation.sign(height) for height in range(12, 30))
-    rotation.restart(killed)
-    assert signed >= 16
-    assert rotation.sign(40)
-
-    def is_retired():
-        return all(process.chain.guard.record.is_gone for process in cluster.running)
-
-    # Any replica can request that. Only the chain shows which key it uses.
-    assert not cluster.run(5, until=lambda: any(process.chain.guard.record.is_gone for process in cluster.running))
-    assert cluster.ask(prevote(12)).signed
-    rotation.committed = 40
-    assert cluster.run(5, until=is_retired)
-    assert rotation.sign(41)
+def test_interrupted_rotation_is_finished_on_any_replica_and_replaces_the_old_key(tmp_path, seed):
+    site, random = Rotating(tmp_path, seed), Random(seed)
+    for _ in range(3):
+        site.rotate(random.choice(site.names), seconds=random.choice([0.1, 0.2, 0.4]))
+        site.cluster.kill(victim := random.choice(site.names))
+        site.cluster.run(random.uniform(0, 1))
+        site.cluster.start(victim)
+        site.cluster.run(3)
+    assert site.rotate(random.choice(site.names)) == (NEXT, None)
+    assert site.cluster.ask(prevote(11)).signed
+    site.cluster.kill(killed := random.choice(site.names))
+    assert site.sign(NEXT, *range(12, 30)) >= 16
+    site.cluster.start(killed)
+    site.cluster.run(0.1)
+    assert site.sign(NEXT, 39, 40)  # Without a sentry, the restarted guard may skip the height after a gap.
+    site.ledger.validators, site.ledger.committed[site.address(NEXT)] = {site.address(NEXT)}, 40
+    assert site.becomes(CHAIN, KeyState.RETIRED)
+    assert all(process.chain.guard.record.is_gone for process in site.cluster.running)
+    assert site.sign(NEXT, 41)
 
 
-def maker_of(cluster):
-    """A replica that has the new key."""
-    return next(process for process in cluster.running if NEXT in process.replica.chains)
+@pytest.mark.parametrize("lacking", ["votes", "block", "departure"])
+def test_old_key_keeps_signing_until_guards_and_rpc_both_show_the_change(prepared, lacking):
+    new = prepared.address(NEXT)
+    if lacking != "votes":
+        assert prepared.sign(NEXT, 40)
+    prepared.ledger.committed = {} if lacking == "block" else {new: 40}
+    prepared.ledger.validators = {new, KEY.address} if lacking == "departure" else {new}
+    assert not prepared.cluster.run(5, until=lambda: KeyState.RETIRED in prepared.states(CHAIN))
+    assert prepared.cluster.ask(prevote(11)).signed
+
+
+def test_planted_key_of_another_validator_is_discarded_and_never_replaces_the_working_key(site):
+    site.ledger.validators.add(PLANTED.address)
+    site.ledger.committed = {PLANTED.address: 9, KEY.address: 9}
+    site.send(site.names[2], NewKey(NEXT, key=encode_key(PLANTED)))
+    site.cluster.kill(site.names[2])
+    assert site.becomes(NEXT, KeyState.DISCARDED)
+    for process in site.cluster.running:
+        assert process.replica.key_rotation.retirement.standing(process.replica.chains[NEXT]).is_foreign
+
+
+def test_abort_reaches_a_replica_that_was_offline_and_the_next_rotation_has_another_key(prepared):
+    first, _, offline = prepared.names
+    prepared.cluster.kill(offline)
+    prepared.on(first, lambda rotation, keys: rotation.abort(keys, NEXT))
+    prepared.cluster.run(2)
+    prepared.cluster.start(offline)
+    assert prepared.becomes(NEXT, KeyState.DISCARDED)
+    assert prepared.rotate(offline) == (THIRD, None)
+
+
+def test_discarded_key_signs_if_its_transaction_was_already_sent(prepared):
+    prepared.on(prepared.names[0], lambda rotation, keys: rotation.abort(keys, NEXT))
+    assert prepared.becomes(NEXT, KeyState.DISCARDED)
+    assert prepared.rotate(prepared.names[1]) == (THIRD, None)
+    prepared.apply_transaction(NEXT)
+    assert prepared.becomes(CHAIN, KeyState.RETIRED)
+    assert (prepared.states(NEXT), prepared.states(THIRD)) == ({KeyState.SIGNING}, {KeyState.PENDING})
+    with pytest.raises(OperatorError, match="too late"):
+        prepared.on(prepared.names[0], lambda rotation, keys: rotation.abort(keys, NEXT))
+
+
+def test_key_made_for_other_members_is_not_offered(prepared):
+    entries = prepared.cluster.hosts[prepared.names[1]].keyring.entries
+    entries[NEXT] = replace(entries[NEXT], made_for="other members")
+    assert prepared.rotate(prepared.names[1]) == (THIRD, None)
+    assert prepared.states(NEXT) == {KeyState.DISCARDED}
+
+
+def test_two_keys_created_at_once_are_both_discarded(site):
+    for name in site.names[:2]:
+        site.on(name, lambda rotation, keys: rotation.advance(keys, NEXT, shares=False))
+    assert site.becomes(NEXT, KeyState.DISCARDED)
+    assert site.rotate(site.names[2]) == (THIRD, None)
+
+
+def test_store_that_fails_on_another_replica_is_named_and_the_rotation_continues_once_it_works(site):
+    keyring = site.cluster.hosts[site.names[1]].keyring
+    keyring.problem = "denied"
+    _, obstacle = site.rotate(site.names[0], seconds=3)
+    assert (obstacle.needs_operator, obstacle.text) == (True, f"{site.names[1]}: denied")
+    keyring.problem = ""
+    assert site.rotate(site.names[0]) == (NEXT, None)
+
+
+def test_replica_without_the_signing_key_serves_no_node_until_it_has_fetched_it(prepared):
+    name, keyring = prepared.names[2], prepared.cluster.hosts[prepared.names[2]].keyring
+    prepared.lose_key(name, NEXT)
+    prepared.apply_transaction(NEXT)
+    keyring.problem = "full disk"
+    prepared.cluster.start(name)
+    rotation = prepared.cluster.process(name).replica.key_rotation
+    assert prepared.cluster.run(3, until=lambda: CHAIN in rotation.ineligible)
+    keyring.problem = ""
+    assert prepared.cluster.run(5, until=lambda: CHAIN not in rotation.ineligible)
+    assert prepared.states(NEXT) == {KeyState.SIGNING}
+    assert prepared.sign(NEXT, 42, 43, 44) == 3
+
+
+def test_one_member_cannot_drive_another_from_its_node_by_inventing_a_key(site):
+    invented = KeyReport(NEXT, KeyState.SIGNING, PLANTED.pub_key, is_active=True)
+    site.send(site.names[2], KeyTable(CHAIN, (invented,)))
+    site.cluster.run(2)
+    assert not any(process.replica.key_rotation.ineligible for process in site.cluster.running)
+
+
+@pytest.mark.parametrize("proof", [b"", PLANTED.sign(b"anything")], ids=["none", "by another key"])
+def test_identity_alone_does_not_obtain_a_key(prepared, proof):
+    """A stolen disk has the identity, but not the passphrase or credential for the old key."""
+    thief = prepared.cluster.process(prepared.names[2])
+    received = []
+    thief.replica.key_rotation.exchange.receive_key = lambda _keys, _other, message: received.append(message)
+    prepared.send(prepared.names[2], KeyRequest(NEXT, proof))
+    assert received == []
+
+
+def test_hostile_member_cannot_add_keys_without_end(site):
+    for number in range(2, MAX_LIVE_KEYS + 3):
+        site.send(site.names[2], NewKey(f"{CHAIN}#{number}", key=encode_key(Ed25519Key(bytes([number]) * 32))))
+    assert len(site.cluster.process(site.names[0]).replica.chains) == MAX_LIVE_KEYS
+    site.on(site.names[0], lambda rotation, keys: rotation.abort(keys, keys.pending))
+    with pytest.raises(OperatorError, match="delete-retired --discarded"):
+        site.rotate(site.names[0])

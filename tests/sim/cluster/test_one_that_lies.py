@@ -96,7 +96,8 @@ class TestTheView:
     @staticmethod
     def shown(process):
         """The last signature in /status."""
-        served = ServedChain(process.chain, Journal(Log(), Metrics([CHAIN])), RecentRequests("here", [CHAIN]))
+        journal, retirement = Journal(Log(), Metrics([CHAIN])), process.replica.key_rotation.retirement
+        served = ServedChain(process.chain, journal, RecentRequests("here", [CHAIN]), retirement)
         return served.status().last_signed
 
     @pytest.mark.parametrize("what", ["another place", "another key", "other bytes", "no vote", "no chain of ours"])

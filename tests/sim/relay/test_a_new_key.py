@@ -43,3 +43,14 @@ async def test_a_key_that_is_reported_too_late_costs_one_height(world):
     world.let_all_answer(_by_height)
     await asyncio.sleep(2)
     assert await _key(world) is OTHER_KEY
+
+
+@simulated
+async def test_fastest_replica_cannot_keep_the_node_on_the_old_key(world):
+    world.start()
+    await asyncio.sleep(2)
+    world.let_all_answer(_by_height, seconds=0.02)
+    world.replicas[0].answer, world.replicas[0].seconds = sign, 0.001
+    for height in range(1, CHANGED):
+        await world.node.play(height)
+    assert [await _key(world) for _ in range(4)][1:] == [OTHER_KEY] * 3

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cmkms.config.rotation import RotatedKey, read_rotated_keys, write_rotated_key
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.replica.doctor.home import diagnose_home
-from cmkms.replica.rotated_keys import store_new_key
+from cmkms.replica.rotation.files import store_key
 from cmkms.signing.shares.store import KeyMarker, write_key_marker
 from tests.docs.messages import sources
 from tests.statuses import STATUS
@@ -27,7 +27,7 @@ def add_consumer(operator, key, tables=""):
 def retire(operator):
     """Rotate the first chain's key, and return the retired one."""
     config, old = operator.config(), load_key_file(operator.key_file)
-    store_new_key(config, f"{CHAIN}#2", generate_key())
+    store_key(config, f"{CHAIN}#2", generate_key(), RotatedKey())
     write_rotated_key(config.home, CHAIN, RotatedKey(pub_key=old.pub_key.hex(), last_height=41))
     return old
 

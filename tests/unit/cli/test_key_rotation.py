@@ -8,7 +8,7 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import GuardRefusedError
 from cmkms.keys.file import generate_key, load_key_file
 from cmkms.replica.guard_opening import open_guard
-from cmkms.replica.rotated_keys import store_new_key
+from cmkms.replica.rotation.files import store_key
 from tests.unit.cli.conftest import CHAIN
 
 NEXT = f"{CHAIN}#2"
@@ -17,7 +17,7 @@ NEXT = f"{CHAIN}#2"
 def test_the_next_key_is_served_beside_the_first_one_with_the_same_settings(ready):
     key = generate_key()
     for _ in range(2):  # It may come twice.
-        store_new_key(ready.config(), NEXT, key)
+        store_key(ready.config(), NEXT, key, RotatedKey())
     first, new = ready.config().chains
     assert (first.id, new.id) == (CHAIN, NEXT)
     assert new.validator_addrs == first.validator_addrs
@@ -34,7 +34,7 @@ def test_a_key_has_one_guard_also_under_another_name(ready):
 
 def test_the_next_key_moves_to_another_place_as_the_first_one_does(ready):
     key = generate_key()
-    store_new_key(ready.config(), NEXT, key)
+    store_key(ready.config(), NEXT, key, RotatedKey())
     former = ready.config().chains[1].key.path
     passphrase = ready.write_secret("passphrase", "a passphrase")
     ready.append(f'[encrypted-file]\npassphrase = "file:{passphrase}"\n')
@@ -47,7 +47,7 @@ def test_the_next_key_moves_to_another_place_as_the_first_one_does(ready):
 def test_a_retired_key_is_deleted_and_served_no_more(ready):
     config = ready.config()
     first = load_key_file(ready.key_file)
-    store_new_key(config, NEXT, generate_key())
+    store_key(config, NEXT, generate_key(), RotatedKey())
     write_rotated_key(config.home, CHAIN, RotatedKey(pub_key=first.pub_key.hex(), last_height=41))
     assert [chain.id for chain in ready.config().chains] == [NEXT]
     ran = ready.at_home("key", "delete-retired", "--yes")

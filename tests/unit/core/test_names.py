@@ -2,7 +2,7 @@
 
 import pytest
 
-from cmkms.core.votes.names import chain_of, next_name, number_of
+from cmkms.core.votes.names import chain_of, key_id_of, keys_of, number_of
 
 
 @pytest.mark.parametrize(
@@ -16,4 +16,10 @@ from cmkms.core.votes.names import chain_of, next_name, number_of
     ],
 )
 def test_a_name_contains_the_chain_and_the_number_of_the_key(name, chain, number, following):
-    assert (chain_of(name), number_of(name), next_name(name)) == (chain, number, following)
+    assert (chain_of(name), number_of(name), key_id_of(chain, number + 1)) == (chain, number, following)
+    assert key_id_of(chain, number) == name
+
+
+@pytest.mark.parametrize("named", ["a", "a#2"])
+def test_keys_of_a_chain_are_ordered_by_number(named):
+    assert keys_of(named, ["a#10", "ab", "a#9", "b#2", "a"]) == ["a", "a#9", "a#10"]

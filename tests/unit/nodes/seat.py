@@ -5,9 +5,11 @@ from contextlib import asynccontextmanager, suppress
 
 from cmkms.nodes.reconnect import Link
 from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext, SigningContext
+from cmkms.nodes.voting_key import KeyStanding
 from cmkms.signing.keys import UnsharedKey
 from cmkms.signing.raw_bytes import RawBytes
 from tests.patience import eventually
+from tests.unit.replica.lone import Log
 from tests.unit.signing.delayed_quorum import Bench
 from tests.unit.signing.messages import CHAIN, KEY
 
@@ -31,6 +33,7 @@ class Seat(Bench):
         self.bugs = []
         self.chain_states = []
         self.keys = None
+        self.log = Log()
 
     def close(self):
         if self.bugs:
@@ -39,7 +42,10 @@ class Seat(Bench):
     @property
     def context(self):
         raw_bytes = RawBytes(CHAIN, self.raw_bytes_ids, UnsharedKey(self.raw_bytes_key))
-        keys = self.keys or ChainKeys(SigningContext(self, KEY, self.signer, raw_bytes, self.on_chain_state))
+        signing = SigningContext(
+            self, KEY, self.signer, raw_bytes, self.on_chain_state, lambda: KeyStanding(KEY.address)
+        )
+        keys = self.keys or ChainKeys(self.log, signing)
         return ConnectionContext(CHAIN, self, IDENTITY_SEED, None, self.bugs.append, keys)
 
     @asynccontextmanager

@@ -1,11 +1,13 @@
 """A node asks for its key after each block, while the chain replaces the validator's key."""
 
 import json
+from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 from cmkms.keys.ed25519 import Ed25519Key
-from cmkms.nodes.signer_endpoint import SigningContext
+from cmkms.nodes.voting_key import KeyStanding
 from judge.wire import PubKeyReply, PubKeyRequest, SignVoteRequest
 from tests.unit.nodes.test_requests import vote
 from tests.unit.signing.messages import CHAIN, KEY
@@ -19,18 +21,26 @@ CHANGED = 12
 @pytest.fixture
 def keys(seat):
     """Both keys, with the same signer: only the answers about the key count here."""
-    keys = seat.context.keys
-    (old,) = keys.all
-    new = SigningContext(old.observer, NEW, old.signer, old.raw_bytes, has_signed=lambda: False)
-    old = SigningContext(old.observer, KEY, old.signer, old.raw_bytes, has_signed=lambda: True)
-    seat.keys = keys
-    return lambda *rpcs: keys.use((old, new), rpcs)
+    seat.keys = keys = seat.context.keys
+    (signing,) = keys.all
+
+    def use(*rpcs, old=None, new=None):
+        standings = {KEY: KeyStanding(KEY.address, **old or {"height": 1}), NEW: KeyStanding(NEW.address, **new or {})}
+        keys.use([replace(signing, key=key, standing=partial(standings.get, key)) for key in standings], rpcs)
+
+    return use
 
 
-def validators(_method, path, _data):
-    height = int(path.partition("&height=")[2] or 0)
-    voter = {"address": (NEW if height >= CHANGED else KEY).address, "voting_power": "1"}
-    return 200, json.dumps({"result": {"validators": [voter], "total": "1"}}).encode()
+def rpc(newest, validators=lambda height: [NEW if height >= CHANGED else KEY]):
+    """Return the RPC of a node with this newest block."""
+
+    def answer(_method, path, _data):
+        height = int(path.partition("&height=")[2] or newest + 1)
+        rows = [{"address": key.address, "voting_power": "1"} for key in validators(height)]
+        result = {"validators": rows, "total": len(rows), "sync_info": {"latest_block_height": newest}}
+        return 200 if height <= newest + 1 else 500, json.dumps({"result": result}).encode()
+
+    return web(answer)
 
 
 async def public_key(peer):
@@ -47,7 +57,7 @@ async def votes(peer, height):
 
 
 async def test_the_key_is_the_one_of_the_validator_set_at_that_height(keys, peer):
-    with web(validators) as url:
+    with rpc(CHANGED) as url:
         keys(url)
         await votes(peer, CHANGED - 2)
         assert [await public_key(peer) for _ in range(2)] == [KEY, NEW]
@@ -60,3 +70,43 @@ async def test_without_an_rpc_a_node_that_does_not_vote_gets_the_other_key(keys,
     assert [await public_key(peer) for _ in range(2)] == [KEY, NEW]
     await votes(peer, 12)
     assert await public_key(peer) is NEW
+
+
+async def test_freshest_rpc_decides_for_a_node_that_has_just_started(keys, peer):
+    with rpc(CHANGED - 5) as stale, rpc(CHANGED) as fresh:
+        keys(stale, fresh)
+        assert await public_key(peer) is NEW
+
+
+async def test_rpc_that_is_behind_the_last_vote_is_ignored(keys, peer):
+    with rpc(CHANGED - 5) as stale:
+        keys(stale, new={"height": CHANGED})
+        assert await public_key(peer) is NEW
+
+
+async def test_replaced_key_is_not_offered_whatever_the_rpc_shows(keys, peer):
+    with rpc(CHANGED, lambda _height: [KEY]) as wrong:
+        keys(wrong, old={"height": 1, "is_replaced": True})
+        assert {await public_key(peer) for _ in range(10)} == {NEW}
+
+
+async def test_node_that_has_never_voted_escapes_a_wrong_rpc(keys, peer):
+    with rpc(CHANGED, lambda _height: [KEY]) as wrong:
+        keys(wrong)
+        assert NEW in [await public_key(peer) for _ in range(7)]
+
+
+@pytest.mark.parametrize(("validators", "new"), [([KEY, NEW], {"height": 5}), ([NEW], {"is_foreign": True})])
+async def test_key_of_another_validator_is_not_chosen_for_being_in_the_set(keys, peer, validators, new):
+    with rpc(CHANGED, lambda _height: validators) as url:
+        keys(url, new=new)
+        assert await public_key(peer) is KEY
+
+
+async def test_each_change_of_the_key_is_logged_once(keys, peer, seat):
+    with rpc(CHANGED + 1) as url:
+        keys(url)
+        for height in range(CHANGED - 3, CHANGED + 1):
+            await votes(peer, height)
+            assert await public_key(peer) is (NEW if height + 1 >= CHANGED else KEY)
+    assert seat.log == ["the node receives a key"] * 2

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import random
+from types import SimpleNamespace
 
 from cmkms.cluster.environment import Environment, ReplicaInfo
 from cmkms.cluster.peers.messages import Hello, HelloMember, Status
@@ -49,7 +50,7 @@ class Lone:
             seen=lambda _chain_id: (),
             contacts=tuple,
         )
-        self.replica = Replica(who, ports, signs(bytes(32)), opened)
+        self.replica = Replica(who, ports, signs(bytes(32)), SimpleNamespace(stored={}), opened)
 
     def _send(self, member, message):
         self.sent.append((self.clock.now, member, message))

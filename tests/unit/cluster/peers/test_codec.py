@@ -21,6 +21,9 @@ from cmkms.cluster.peers.messages import (
     Goodbye,
     Hello,
     HelloMember,
+    KeyReport,
+    KeyRequest,
+    KeyTable,
     LatencyWarning,
     NewKey,
     NodeInfo,
@@ -46,6 +49,7 @@ from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.keys.state_file import SignState
 from cmkms.monitoring.can_sign import NodeSeen
 from cmkms.monitoring.events import Maintenance, SignEvent
+from cmkms.monitoring.status import KeyState
 from cmkms.privval.framing import MAX_REQUEST_BYTES
 from cmkms.privval.messages import SignRawBytesRequest
 from cmkms.signing.answers import Rejected, RejectedBecause, Signed
@@ -122,6 +126,8 @@ MESSAGES = (
     ObservedPrecommit(CHAIN, SIGN_BYTES, b"signature"),
     WatermarkUpdate((CLAIM,)),
     NewKey(CHAIN, makes=True, key=b"a key file"),
+    KeyTable(CHAIN, tuple(KeyReport(CHAIN, state, b"p" * 32, is_active=True) for state in KeyState), "denied", 7),
+    KeyRequest(CHAIN, b"signature"),
 )
 
 

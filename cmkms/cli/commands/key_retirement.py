@@ -1,0 +1,115 @@
+"""`cmkms key delete-retired` deletes the keys that a rotation has left behind on this machine."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from cmkms.cli.options import HomeDir, Yes, flag
+from cmkms.cli.replica_client import ReplicaClient, ask_status
+from cmkms.cli.terminal import confirm, printable
+from cmkms.common.hardening import harden_process
+from cmkms.config.load import load_config
+from cmkms.config.model import ChainConfig, NodeConfig
+from cmkms.config.rotation import RotatedKey, read_rotated_keys, update_rotated_key
+from cmkms.config.value_sources import Flags
+from cmkms.core.errors import OperatorError
+from cmkms.core.votes.names import chain_of
+from cmkms.keys.types import address_of
+from cmkms.monitoring.status import KeyState
+from cmkms.replica.chain_loading import KeyToComeError, load_chain
+from cmkms.replica.control.client import NotRunningError
+from cmkms.replica.key_deletion import KeyInUseError, delete_key
+from cmkms.replica.rotation.notes import danger_of
+
+
+def delete_retired(
+    home: HomeDir = None,
+    discarded: Annotated[bool, flag("--discarded", "Also delete the keys of abandoned rotations.")] = False,
+    yes: Yes = False,
+) -> None:
+    """Delete the keys that a rotation has retired from this machine. Run it on every machine.
+
+    A key that another chain still signs with is kept. The guards of deleted keys stay, so no copy can sign here.
+    """
+    harden_process()
+    has_unloaded = discarded and _unload_discarded(home, yes=yes)
+    config = load_config(Flags(home=home), os.environ)
+    retired = {name: key for name, key in read_rotated_keys(config.home).items() if key.pub_key and not key.is_deleted}
+    if not retired and not has_unloaded:
+        states = "retired or discarded" if discarded else "retired"
+        raise OperatorError(f"no key of this machine is {states}. `cmkms status` shows how far a rotation is")
+    kept: list[str] = []
+    for name, key in retired.items():
+        pub_key = bytes.fromhex(key.pub_key)
+        ask = partial(_confirm_deletion, name, key, yes=yes or (has_unloaded and key.is_discarded))
+        try:
+            files = delete_key(config, pub_key, served=_chains_served_with(home, address_of(pub_key)), confirm=ask)
+        except KeyInUseError as error:
+            kept.append(str(error))
+            continue
+        update_rotated_key(config.home, name, is_deleted=True)
+        for file in files:
+            typer.echo(f"{file}: deleted")
+        if not files:
+            typer.echo("No file here has this key. If it is in a key store, delete it there.")
+    if kept:
+        raise OperatorError("\n".join(dict.fromkeys(kept)))
+
+
+def _unload_discarded(home: str | None, *, yes: bool) -> bool:
+    """Have the replica stop serving its discarded keys, so that they can be deleted. Returns whether there were any.
+
+    The replica must be running, because only it knows whether such a key has begun to sign after all.
+    """
+    config = load_config(Flags(home=home), os.environ)
+    stored, unused = read_rotated_keys(config.home), _discarded_keys(home)
+    pub_keys = {key.id: _pub_key(config, key) for key in config.chains if stored.get(key.id, RotatedKey()).is_discarded}
+    addresses = {name: pub_key and address_of(bytes.fromhex(pub_key)) for name, pub_key in pub_keys.items()}
+    names = [name for name, address in addresses.items() if (chain_of(name), address) in unused]
+    if not names:
+        return False
+    for name in names:
+        typer.echo(printable(f"{chain_of(name)}: discarded key {addresses[name] or 'that was never generated'}"))
+    confirm("If the transaction for such a key reaches the chain, the validator stops signing. Delete?", yes=yes)
+    for name in names:
+        update_rotated_key(config.home, name, pub_key=pub_keys[name], is_deleted=not pub_keys[name])
+    ReplicaClient(home).ask("load")
+    return True
+
+
+def _discarded_keys(home: str | None) -> set[tuple[str, str]]:
+    """Return the chain and address of each key that the replica shows as discarded."""
+    chains = ask_status(home).chains
+    return {(chain.chain_id, key.address) for chain in chains for key in chain.keys if key.state is KeyState.DISCARDED}
+
+
+def _pub_key(config: NodeConfig, key: ChainConfig) -> str:
+    try:
+        return load_chain(config, key, ask=False).key.pub_key.hex()
+    except KeyToComeError:
+        return ""
+
+
+def _chains_served_with(home: str | None, address: str) -> list[str]:
+    """Return the chains for which the running replica, if any, signs with this key."""
+    try:
+        return [chain.chain_id for chain in ask_status(home).chains if chain.address == address]
+    except NotRunningError:
+        return []
+
+
+def _confirm_deletion(name: str, key: RotatedKey, files: Sequence[Path], *, yes: bool) -> None:
+    address = address_of(bytes.fromhex(key.pub_key))
+    if not key.is_discarded:
+        typer.echo(printable(f"{chain_of(name)}: validator {address}, signed last at height {key.last_height}"))
+        typer.echo(
+            f"No chain on this machine signs with it. Unless it is used elsewhere, also delete its backups and any old "
+            f"signer's copy: {danger_of(key)}."
+        )
+    confirm(f"Delete {', '.join(map(str, files)) or 'it from the list'}?", yes=yes)

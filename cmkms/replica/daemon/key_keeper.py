@@ -1,0 +1,122 @@
+"""The daemon's `KeyHome`: it writes keys and their states in threads, and then has the chains reloaded."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Final, NamedTuple, Protocol
+
+from cmkms.config.files import file_state
+from cmkms.config.model import NodeConfig
+from cmkms.config.rotation import RotatedKey, read_rotated_keys, update_rotated_key
+from cmkms.core.errors import CmkmsError, ConfigError, CredentialError
+from cmkms.core.votes.names import ChainId, KeyId, chain_of
+from cmkms.monitoring.history import History
+from cmkms.monitoring.logs import Log
+from cmkms.monitoring.unhandled import begin_job
+from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.replica.daemon.faults import Faults
+from cmkms.replica.rotation.files import store_key, store_renamed_key, store_retirement
+from cmkms.replica.rotation.keys import NewKeyMaterial
+
+_RETRY_SECONDS: Final = 2.0
+_CREDENTIAL_RETRY_SECONDS: Final = 600.0
+"""A store locks out a client that keeps presenting a wrong credential."""
+_LOAD_SECONDS: Final = 5.0
+_SHOWN_SECONDS: Final = 5.0
+"""How long a failure is reported after its retry was due. By then the write has failed again or is not needed."""
+
+
+class ChainLoader(Protocol):
+    """The part of the process that serves the keys in the home."""
+
+    config: NodeConfig
+
+    def reload(self) -> None:
+        """Load config.toml and `keys.json` again."""
+
+    def load_error(self, chain: ChainId) -> str:
+        """Return why a live key of this chain is not served, or an empty string."""
+
+
+class _Failure(NamedTuple):
+    reason: str
+    retry_at: float
+
+
+class KeyKeeper:
+    """See `KeyHome`."""
+
+    def __init__(self, loader: ChainLoader, log: Log, history: History, faults: Faults) -> None:
+        self._loader = loader
+        self._log = log
+        self._history = history
+        self._faults = faults
+        self._stored: Mapping[str, RotatedKey] = {}
+        self._file_state: tuple[int, ...] = ()
+        self._writes: dict[KeyId, asyncio.Task[None]] = {}
+        self._added: dict[KeyId, float] = {}
+        self._failures: dict[KeyId, _Failure] = {}
+
+    @property
+    def stored(self) -> Mapping[str, RotatedKey]:
+        home = self._loader.config.home
+        if (state := file_state(home.rotated_keys_file)) != self._file_state:
+            with suppress(ConfigError):  # Reloading the configuration reports it.
+                self._stored, self._file_state = read_rotated_keys(home), state
+        return self._stored
+
+    def add(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
+        known, now = self.stored.get(key_id), time.monotonic()
+        # A listed key is written again if it stays unserved: its file may be lost, or its shares lack their public key.
+        if known is None or known.has_ended or (key is not None and now > self._added.get(key_id, 0) + _LOAD_SECONDS):
+            self._added[key_id] = now
+            event = f"the validator has a new key: {key.address}" if key else "the replicas make a new key in shares"
+            self._write(key_id, event, partial(store_key, self._loader.config, key_id, key, entry))
+
+    def discard(self, key_id: KeyId, reason: str, *, is_foreign: bool = False) -> None:
+        changes = {"is_discarded": True} | ({"is_foreign": True} if is_foreign else {})
+        write = partial(update_rotated_key, self._loader.config.home, key_id, **changes)
+        self._write(key_id, f"the pending key is discarded: {reason}", write)
+
+    def retire(self, key: ReplicaChain, last_height: int, successor: KeyId) -> None:
+        write = partial(store_retirement, key.files.home, key.config, key.key.pub_key, last_height, successor)
+        self._write(KeyId(key.chain_id), f"this key is retired: it signed last at height {last_height}", write)
+
+    def rename(self, key: ReplicaChain, key_id: KeyId) -> None:
+        write = partial(store_renamed_key, key.files.home, key.config, key_id)
+        self._write(key_id, f"the configured key {key.key.address} is a rotated key", write)
+
+    def problem(self, chain: ChainId) -> str:
+        now = time.monotonic()
+        recent = (key_id for key_id, failure in self._failures.items() if now < failure.retry_at + _SHOWN_SECONDS)
+        failed = next((key_id for key_id in recent if chain_of(key_id) == chain), None)
+        if failed is None:
+            return self._loader.load_error(chain)
+        return f"the new key cannot be stored: {self._failures[failed].reason}"
+
+    def _write(self, key_id: KeyId, event: str, write: Callable[[], None]) -> None:
+        failure = self._failures.get(key_id)
+        if key_id not in self._writes and (failure is None or failure.retry_at <= time.monotonic()):
+            self._writes[key_id] = begin_job(self._run(key_id, event, write), self._faults.reporter(chain_of(key_id)))
+
+    async def _run(self, key_id: KeyId, event: str, write: Callable[[], None]) -> None:
+        before = self.stored.get(key_id)
+        try:
+            await asyncio.to_thread(write)
+        except CmkmsError as error:
+            if key_id not in self._failures or self._failures[key_id].reason != str(error):
+                self._log.error("the new key cannot be stored here", chain=key_id, reason=str(error))
+            pause = _CREDENTIAL_RETRY_SECONDS if isinstance(error, CredentialError) else _RETRY_SECONDS
+            self._failures[key_id] = _Failure(str(error), time.monotonic() + pause)
+        else:
+            self._failures.pop(key_id, None)
+            if self.stored.get(key_id) != before:
+                self._log.info(event, chain=key_id)
+                self._history.note("note", f"{chain_of(key_id)}: {event}")
+            self._loader.reload()
+        finally:
+            del self._writes[key_id]

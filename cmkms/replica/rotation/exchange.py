@@ -1,0 +1,272 @@
+"""Keep the keys of all members in step, by exchanging key tables and the keys themselves.
+
+1. A new key is pushed to the members until its guards are activated. It has signed nothing, so one member may do that.
+2. A replica that lacks an activated key, after a restore or on a new machine, fetches it once most other members
+   report it. Until then the replica serves no node, because it might give the node the wrong key.
+3. Whole keys go only to members, by the identity that TLS has proven. Fetching one also takes a signature by another of
+   the chain's keys, so that a stolen disk without its passphrase or store credential gets nothing.
+4. One member's word is enough to discard a pending key, because that only stops the key from being offered.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from cmkms.cluster.environment import Environment
+from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
+from cmkms.cluster.peers.messages import MAX_GUARDS, KeyReport, KeyRequest, KeyTable, NewKey
+from cmkms.config.rotation import RotatedKey
+from cmkms.core.errors import CmkmsError
+from cmkms.core.guard.status import GuardPhase
+from cmkms.core.key import Unsignable
+from cmkms.core.votes.names import KeyId, chain_of, number_of
+from cmkms.keys.consensus import KeyInShares, signs_of
+from cmkms.keys.file import encode_key, parse_key
+from cmkms.keys.types import WholeKey, signed_by
+from cmkms.monitoring.status import KeyState
+from cmkms.replica.rotation.keys import KeyHome, ValidatorKeys
+from cmkms.replica.rotation.retirement import Retirement
+from cmkms.signing.shares.sharing import Sharing
+
+_RECEIVED: Final = Path("the key of another replica")
+_REQUEST: Final = b"\0cmkms key request v1"
+"""Sign-bytes begin with their length, so a text that begins with a zero is never a vote."""
+_ENDED: Final = {KeyState.RETIRED, KeyState.DELETED}
+
+
+class KeyExchange:
+    """One replica's part in the exchange."""
+
+    def __init__(
+        self,
+        home: KeyHome,
+        retirement: Retirement,
+        sharings: Mapping[str, Sharing],
+        others: OtherReplicas,
+        environment: Environment,
+    ) -> None:
+        self._home = home
+        self._retirement = retirement
+        self._sharings = sharings
+        self._others = others
+        self._send = environment.send
+        self._tables: dict[str, KeyTable] = {}
+        """The table that the others last received for each chain."""
+
+    # ------------------------------------------------------------------------------------------ what the members report
+
+    def members(self, keys: ValidatorKeys) -> list[OtherReplica]:
+        """Return the connected replicas that are members for the key in use."""
+        roster = keys.in_use.roster
+        identities = {} if roster is None else {member.id: member.identity for member in roster.members}
+        return [other for other in self._others if identities.get(other.member) == other.identity]
+
+    def reports(self, keys: ValidatorKeys) -> Iterator[tuple[str, KeyReport]]:
+        """Yield each member with each key that it reports for this chain."""
+        for other in self.members(keys):
+            reported = other.key_tables.get(keys.chain, KeyTable()).keys
+            for report in {one.key_id: one for one in reported if chain_of(one.key_id) == keys.chain}.values():
+                yield other.member, report
+
+    def newest_number(self, keys: ValidatorKeys) -> int:
+        """Return the highest key number that this replica or most other members have used."""
+        newest = Counter[str]()
+        for member, report in self.reports(keys):
+            newest[member] = max(newest[member], number_of(report.key_id))
+        numbers = sorted(newest.values(), reverse=True)[self._most(keys) - 1 :]
+        return max([number_of(keys.newest), *numbers])
+
+    def missing(self, keys: ValidatorKeys) -> list[KeyReport]:
+        """Return the activated keys that the members have, and that this replica cannot sign with."""
+        active = [report for _, report in self.reports(keys) if report.is_active and report.state not in _ENDED]
+        counts = Counter((report.key_id, report.pub_key, report.in_shares) for report in active)
+        # After a restore, most members that this replica knows may be gone. Then its own RPC is the second source.
+        on_chain = keys.in_use.on_chain.newest_report
+        is_outside = on_chain is not None and on_chain.is_outside
+        confirmed = {
+            report.key_id: report
+            for report in active
+            if counts[report.key_id, report.pub_key, report.in_shares] >= self._most(keys)
+            or (is_outside and report.state is KeyState.SIGNING)
+        }
+        return [report for report in confirmed.values() if _is_missing(keys, report)]
+
+    def _most(self, keys: ValidatorKeys) -> int:
+        members = () if keys.in_use.roster is None else keys.in_use.roster.members
+        return sum(member.id != self._others.me for member in members) // 2 + 1
+
+    # ---------------------------------------------------------------------------------------------------- local changes
+
+    def step(self, keys: ValidatorKeys) -> None:
+        """Act on what the members report, and report what has changed here."""
+        self._adopt_id(keys)
+        for key_id in keys.having(KeyState.PENDING, KeyState.DISCARDED):
+            if not keys.entry(key_id).is_discarded and (reason := self._why_discarded(keys, key_id)):
+                self._home.discard(key_id, reason)
+        for report in self.missing(keys):
+            if report.key_id not in keys.served and keys.has_room:
+                self._fetch(keys, report)
+        if keys.pending is not None:
+            self._push(keys, keys.pending)
+        self._publish(self._table(keys))
+
+    def withdraw(self, chain: str) -> None:
+        """Tell the others that a chain is no longer served here."""
+        if chain in self._tables:
+            self._publish(KeyTable(chain))
+
+    def _adopt_id(self, keys: ValidatorKeys) -> None:
+        """Learn the id of the key that a new machine was set up with. Its operator gave only the chain id."""
+        own = keys.in_use
+        if len(keys.served) > 1 or own.phase is not GuardPhase.UNBOUND or own.guard.joins:
+            return
+        for other in self._others:
+            for report in other.key_tables.get(keys.chain, KeyTable()).keys:
+                is_own = report.is_active and report.pub_key == own.key.pub_key
+                if is_own and report.key_id not in keys.states and chain_of(report.key_id) == keys.chain:
+                    self._home.rename(own, KeyId(report.key_id))
+                    return
+
+    def _why_discarded(self, keys: ValidatorKeys, key_id: KeyId) -> str:
+        if key_id in keys.stale:
+            return "the members have changed since it was created"
+        if key_id != keys.newest:
+            return "a further key was created"
+        own = keys.served.get(key_id)
+        for member, report in self.reports(keys):
+            if report.key_id != key_id:
+                continue
+            if report.state is KeyState.DISCARDED or report.state in _ENDED:
+                return f"it is {report.state} on {member}"
+            if own is not None and report.pub_key not in {b"", own.key.pub_key}:
+                return f"{member} created another key at the same time"
+        return ""
+
+    def _push(self, keys: ValidatorKeys, key_id: KeyId) -> None:
+        key, sharing = keys.served.get(key_id), self._sharings.get(key_id)
+        if key is None and sharing is not None and not sharing.key:
+            for other in self.members(keys):
+                self._send(other.member, NewKey(key_id))
+                sharing.peer_up(other.member, other.identity)  # It ignored our messages until it knew the id.
+        elif key is not None and not key.is_active and isinstance(key.key, WholeKey):
+            for other in self.members(keys):
+                if key_id not in other.guards:
+                    self._send(other.member, NewKey(key_id, key=encode_key(key.key)))
+
+    def _fetch(self, keys: ValidatorKeys, report: KeyReport) -> None:
+        key_id, own = KeyId(report.key_id), keys.in_use
+        if report.in_shares:
+            self._home.add(key_id, KeyInShares(report.pub_key), _entry_for(keys, report))
+            return
+
+        def request(proof: bytes | Unsignable) -> None:
+            if isinstance(proof, bytes):
+                for other in self.members(keys):
+                    self._send(other.member, KeyRequest(key_id, proof))
+
+        if own.sharing is None:
+            signs_of(own.key)(_request_text(own.own_guard.identity, key_id), request)
+        else:
+            request(b"")
+
+    def _table(self, keys: ValidatorKeys) -> KeyTable:
+        reports: list[KeyReport] = []
+        for key_id, state in keys.states.items():
+            if (key := keys.served.get(key_id)) is not None:
+                shown = KeyState.RETIRED if self._retirement.is_replaced(key_id) else state
+                reports.append(KeyReport(key_id, shown, key.key.pub_key, key.sharing is not None, key.is_active))
+            elif state not in _ENDED or key_id == keys.newest:
+                reports.append(KeyReport(key_id, state))
+        retired_at = max(keys.entry(key_id).last_height for key_id in keys.states)
+        return KeyTable(keys.chain, tuple(reports), self.local_problem(keys), retired_at)
+
+    def local_problem(self, keys: ValidatorKeys) -> str:
+        """Return why this replica could not switch to a new key, or an empty string."""
+        pending = None if keys.pending is None else keys.served.get(keys.pending)
+        if (problem := self._home.problem(keys.chain)) or pending is None:
+            return problem
+        if not pending.config.rpc:
+            return "its config.toml has no `rpc`, where it would read which key votes. Add one"
+        report = pending.on_chain.newest_report
+        if report is None or report.trouble:
+            pending.on_chain.ask_nodes(0)
+            return f"no node in its `rpc` is current{'' if report is None else f' ({report.trouble})'}"
+        return ""
+
+    def _publish(self, table: KeyTable) -> None:
+        if self._tables.get(table.chain_id) != table:
+            self._tables[table.chain_id] = table
+            for other in self._others:
+                self._send(other.member, table)
+
+    # --------------------------------------------------------------------------------------------------------- messages
+
+    def peer_up(self, member: str) -> None:
+        for message in (NewKey(), KeyTable(), *self._tables.values()):
+            self._send(member, message)
+
+    @staticmethod
+    def store_table(other: OtherReplica, table: KeyTable) -> None:
+        if table.chain_id in other.key_tables or len(other.key_tables) <= MAX_GUARDS:
+            other.key_tables[table.chain_id] = table
+
+    def receive_key(self, keys: ValidatorKeys, other: OtherReplica, message: NewKey) -> None:
+        """Store a key that this replica has asked for, or a member's new key."""
+        key_id = KeyId(message.chain_id)
+        if other not in self.members(keys) or key_id in keys.served or not keys.has_room:
+            return
+        try:
+            key = parse_key(message.key, _RECEIVED) if message.key else None
+        except CmkmsError:
+            return
+        wanted = next((report for report in self.missing(keys) if report.key_id == key_id), None)
+        if wanted is not None:
+            if key is not None and key.pub_key == wanted.pub_key and not wanted.in_shares:
+                self._home.add(key_id, key, _entry_for(keys, wanted))
+        elif number_of(keys.newest) < number_of(key_id) <= self.newest_number(keys) + 1 and (
+            key is None or keys.in_use.sharing is None  # The sender knows a whole key, so none may follow shares.
+        ):
+            self._home.add(key_id, key, keys.new_entry())
+
+    def answer_request(self, keys: ValidatorKeys, other: OtherReplica, request: KeyRequest) -> None:
+        key = keys.served.get(KeyId(request.chain_id))
+        if key is None or not isinstance(key.key, WholeKey) or other not in self.members(keys):
+            return
+        # Where the key in use is in shares, no replica can give a proof, and a whole key has never signed.
+        is_unused = keys.in_use.sharing is not None and not key.voted_height
+        if is_unused or _is_proven(keys, _request_text(other.identity, request.chain_id), request.proof):
+            self._send(other.member, NewKey(request.chain_id, key=encode_key(key.key)))
+
+
+def _is_missing(keys: ValidatorKeys, report: KeyReport) -> bool:
+    if (key := keys.served.get(KeyId(report.key_id))) is not None:
+        return not key.is_active
+    entry = keys.entry(report.key_id)
+    # A discarded key may have been deleted here before its transaction reached the chain.
+    return not entry.has_ended or (entry.is_deleted and not entry.last_height and report.state is KeyState.SIGNING)
+
+
+def _entry_for(keys: ValidatorKeys, report: KeyReport) -> RotatedKey:
+    if report.state is KeyState.PENDING:
+        return keys.new_entry()
+    return RotatedKey(is_discarded=report.state is KeyState.DISCARDED)
+
+
+def _request_text(identity: bytes, key_id: str) -> bytes:
+    return _REQUEST + identity + key_id.encode()
+
+
+def _is_proven(keys: ValidatorKeys, text: bytes, proof: bytes) -> bool:
+    """Return whether any key that the chain has had made this signature."""
+    for key_id in keys.states:
+        with suppress(ValueError):
+            served = keys.served.get(key_id)
+            if signed_by(
+                bytes.fromhex(keys.entry(key_id).pub_key) if served is None else served.key.pub_key, text, proof
+            ):
+                return True
+    return False

@@ -1,0 +1,101 @@
+"""Write rotated keys to the home or a key store, and their states to `keys.json`. These calls block."""
+
+from __future__ import annotations
+
+import re
+import time
+from typing import Final
+
+from msgspec.structs import replace
+
+from cmkms.config.home import Home
+from cmkms.config.key_reference import KeyReference
+from cmkms.config.model import ChainConfig, NodeConfig
+from cmkms.config.rotation import IN_SHARES, RotatedKey, editing_rotated_keys, read_rotated_keys
+from cmkms.core.files import make_private_dir
+from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.record_file import readable_record
+from cmkms.core.guard.roster_id import NO_ROSTER
+from cmkms.core.votes.names import ChainId, KeyId, keys_of
+from cmkms.keys.consensus import KeyInShares
+from cmkms.keys.guard_files import GuardFiles
+from cmkms.keys.loading import KeyStores, Owner
+from cmkms.keys.types import WholeKey, address_of
+from cmkms.nodes.rpc import evidence_age
+from cmkms.replica.guard_recovery import set_guard_aside
+from cmkms.replica.key_life import stored_key_in_use
+from cmkms.replica.rotation.keys import NewKeyMaterial
+from cmkms.signing.shares.store import KeyMarker, read_key_marker, write_key_marker
+
+_SUFFIX_LENGTH: Final = 8
+"""Characters of its address that distinguish a rotated key in a store."""
+_SUFFIX: Final = re.compile(rf"(_[0-9A-F]{{{_SUFFIX_LENGTH}}})+$")
+
+
+def store_key(config: NodeConfig, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
+    """Store a key in the same way as the chain's key in use, and list it. Raises CmkmsError."""
+    home, in_use = config.home, stored_key_in_use(config, key_id)
+    if isinstance(key, WholeKey):
+        listed = (one.key for one in config.chains if one.id == key_id)
+        place = next(listed, None) or place_beside(in_use.key, home, key.address)
+        if place.path is not None:
+            make_private_dir(place.path.parent)
+        KeyStores(home.path, config.key_stores).create(place, Owner(config.id, key_id), key)
+        reference = place.written(home.path)
+    else:
+        marker = read_key_marker(home, key_id)
+        if marker is None or key is not None:
+            threshold = marker or read_key_marker(home, in_use.id) or KeyMarker()
+            write_key_marker(home, key_id, replace(threshold, key=key.pub_key if isinstance(key, KeyInShares) else b""))
+        reference = IN_SHARES
+    with editing_rotated_keys(home) as keys:
+        known = keys.get(key_id)
+        if known is None or known.has_ended:
+            keys[key_id] = replace(entry, key=reference)
+
+
+def place_beside(other: KeyReference, home: Home, address: str) -> KeyReference:
+    """Return the place for the key with this address, in the same store as another key of its chain."""
+    if other.path is None:
+        return KeyReference(other.store, f"{_SUFFIX.sub('', other.name)}_{address[:_SUFFIX_LENGTH]}")
+    return KeyReference(other.store, str(home.priv_dir / "keys" / f"{address}{other.path.suffix}"))
+
+
+def store_retirement(home: Home, key: ChainConfig, pub_key: bytes, last_height: int, successor: KeyId) -> None:
+    """List a key as retired, with the chain's limits for evidence against it. Raises CmkmsError."""
+    blocks, seconds = evidence_age(key.rpc)
+    with editing_rotated_keys(home) as keys:
+        keys[key.id] = RotatedKey(
+            keys.get(key.id, RotatedKey()).key,
+            pub_key=pub_key.hex(),
+            last_height=last_height,
+            evidence_height=blocks and last_height + blocks,
+            evidence_until=seconds and time.time() + seconds,
+        )
+        keys[successor] = replace(keys.get(successor, RotatedKey()), made_for="", is_discarded=False)
+
+
+def store_renamed_key(home: Home, key: ChainConfig, key_id: KeyId) -> None:
+    """List a configured key under another id. Raises CmkmsError."""
+    marker = read_key_marker(home, key.id)
+    if marker is not None:
+        write_key_marker(home, key_id, marker)
+    with editing_rotated_keys(home) as keys:
+        keys[key.id] = RotatedKey(is_deleted=True)
+        keys[key_id] = RotatedKey(key.key.written(home.path) if marker is None else IN_SHARES)
+
+
+def set_unused_guards_aside(files: GuardFiles, disk: Disk) -> None:
+    """Remove the never-activated guard that a renamed key had under its former id, since a key has only one guard."""
+    entries = read_rotated_keys(files.home)
+    for key_id in keys_of(files.chain_id, entries):
+        record = readable_record(files.home.guard_file(key_id)) if entries[key_id].is_deleted else None
+        if record is not None and record.key_hash == files.key_hash and record.roster_id == NO_ROSTER:
+            set_guard_aside(replace(files, chain_id=key_id), disk)
+
+
+def retired_addresses(home: Home, chain: ChainId) -> set[str]:
+    """Return the addresses that the validator had on this chain before."""
+    entries = read_rotated_keys(home)
+    pub_keys = (entries[key_id].pub_key for key_id in keys_of(chain, entries))
+    return {address_of(bytes.fromhex(pub_key)) for pub_key in pub_keys if pub_key}

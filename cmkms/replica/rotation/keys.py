@@ -1,0 +1,109 @@
+"""A snapshot of a validator's keys on one chain, and the interface to the home that stores them."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from typing import Final, Protocol
+
+from cmkms.config.rotation import IN_SHARES, RotatedKey
+from cmkms.core.guard.roster import Roster
+from cmkms.core.votes.names import ChainId, KeyId, chain_of
+from cmkms.keys.consensus import KeyInShares
+from cmkms.keys.types import WholeKey
+from cmkms.monitoring.status import KeyState
+from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.replica.key_life import key_in_use, key_states
+
+MAX_LIVE_KEYS: Final = 8
+"""For each chain. Every live key has its own guards, and a hostile replica could otherwise add keys without end."""
+
+NewKeyMaterial = WholeKey | KeyInShares | None
+"""A whole key, the public key of existing shares, or None for a key that the replicas have yet to generate."""
+
+
+class KeyHome(Protocol):
+    """Stores keys and their states. A change takes effect later, and may be requested again until it has."""
+
+    @property
+    def stored(self) -> Mapping[str, RotatedKey]:
+        """The content of `keys.json`."""
+
+    def add(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
+        """Store a key where the chain's other keys are, and serve it."""
+
+    def discard(self, key_id: KeyId, reason: str, *, is_foreign: bool = False) -> None:
+        """Record that a key must not be offered again."""
+
+    def retire(self, key: ReplicaChain, last_height: int, successor: KeyId) -> None:
+        """Stop serving a key."""
+
+    def rename(self, key: ReplicaChain, key_id: KeyId) -> None:
+        """Serve a key whose guard was never activated under the id that the members use for it."""
+
+    def problem(self, chain: ChainId) -> str:
+        """Return why a key of this chain cannot be stored or loaded, or an empty string."""
+
+
+class ValidatorKeys:
+    """The keys of one chain at this moment.
+
+    Attributes:
+        served: The keys that this replica has loaded, the oldest first.
+        heights: The height of each served key's last vote, or 0.
+        states: The state of every key that the chain has had here, the oldest first.
+        in_use: The key that signs now.
+        stale: The pending keys that are discarded because the members have changed, until that is stored.
+    """
+
+    def __init__(self, served: Sequence[ReplicaChain], stored: Mapping[str, RotatedKey]) -> None:
+        self._stored = stored
+        self.chain: Final = chain_of(served[0].chain_id)
+        self.served: Final = {KeyId(key.chain_id): key for key in served}
+        self.heights: Final = {key_id: key.voted_height for key_id, key in self.served.items()}
+        self.states: Final = key_states(self.chain, self.heights, stored)
+        self.in_use: Final = self.served[key_in_use(self.heights, self.states)]
+        self.stale: Final = [key_id for key_id in self.having(KeyState.PENDING) if self._has_other_members(key_id)]
+        self.states.update(dict.fromkeys(self.stale, KeyState.DISCARDED))
+
+    def entry(self, key_id: str) -> RotatedKey:
+        return self._stored.get(key_id, RotatedKey())
+
+    def having(self, *states: KeyState) -> list[KeyId]:
+        """Return the keys in any of these states, the oldest first."""
+        return [key_id for key_id, state in self.states.items() if state in states]
+
+    @property
+    def pending(self) -> KeyId | None:
+        return next(reversed(self.having(KeyState.PENDING)), None)
+
+    @property
+    def newest(self) -> KeyId:
+        return next(reversed(self.states))
+
+    @property
+    def has_room(self) -> bool:
+        return len(self.having(KeyState.PENDING, KeyState.SIGNING, KeyState.DISCARDED)) < MAX_LIVE_KEYS
+
+    def is_in_shares(self, key_id: KeyId) -> bool:
+        key = self.served.get(key_id)
+        return self.entry(key_id).key == IN_SHARES if key is None else key.sharing is not None
+
+    def new_entry(self) -> RotatedKey:
+        """Return the entry for a key that is created now, which ties it to the current members."""
+        return RotatedKey(made_for=members_digest(self.in_use.roster))
+
+    def _has_other_members(self, key_id: KeyId) -> bool:
+        key, made_for = self.served.get(key_id), self.entry(key_id).made_for
+        if self.in_use.roster is None or (key is None and not made_for):
+            return False
+        if key is not None and not made_for:  # An earlier release created it, so only its first roster tells.
+            proofs = key.roster_change.proofs
+            made_for = members_digest(proofs[0].before if proofs else key.roster)
+        return made_for != members_digest(self.in_use.roster)
+
+
+def members_digest(roster: Roster | None) -> str:
+    """Identify the machines of a roster. A renewed guard or another threshold does not change the result."""
+    members = () if roster is None else sorted((member.id, member.identity.hex()) for member in roster.members)
+    return hashlib.sha256(repr(members).encode()).hexdigest()[:32]

@@ -1,0 +1,76 @@
+"""What `cmkms status` says about a chain's keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from cmkms.config.rotation import RotatedKey
+from cmkms.core.votes.names import KeyId, chain_of
+from cmkms.keys.types import address_of
+from cmkms.monitoring.status import KeyState, KeyStatus, rfc3339
+from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.replica.rotation.keys import ValidatorKeys
+from cmkms.replica.rotation.rotation import KeyRotation
+
+
+def key_statuses(keys: ValidatorKeys) -> tuple[KeyStatus, ...]:
+    statuses = (KeyStatus(_address(keys, key_id), state) for key_id, state in keys.states.items())
+    return tuple(status for status in statuses if status.address or status.state is not KeyState.DELETED)
+
+
+def missing_key_note(rotation: KeyRotation, keys: ValidatorKeys) -> str:
+    """Return why this replica serves no node, or an empty string if it has every key."""
+    missing = ", ".join(address_of(report.pub_key) for report in rotation.exchange.missing(keys))
+    outlook = rotation.exchange.local_problem(keys) or "it is fetching it from them"
+    return missing and f"this replica lacks the other members' key {missing}, and serves no node: {outlook}"
+
+
+def rotation_note(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[ReplicaChain]) -> str:
+    """Return how far a rotation is, and what the operator has to do. `served`: the keys of all chains."""
+    return missing_key_note(rotation, keys) or ". ".join(_notes(rotation, keys, served))
+
+
+def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[ReplicaChain]) -> Iterator[str]:
+    if (pending := keys.pending) is not None:
+        if (obstacle := rotation.obstacle(keys, pending)) is None:
+            yield (
+                f"the pending key {_address(keys, pending)} is ready, and signs two blocks after its transaction, "
+                f"which `cmkms key rotate` prints"
+            )
+        else:
+            remedy = "" if obstacle.needs_operator else ". `cmkms key rotate` finishes the rotation"
+            yield f"the pending key is not ready, so do not send its transaction: {obstacle.text}{remedy}"
+    if replaced := [key_id for key_id in keys.having(KeyState.SIGNING) if key_id != keys.in_use.chain_id]:
+        since = max(keys.heights.get(key_id, 0) for key_id in replaced) + 1
+        yield f"a new key signs since height {since}. The old one is retired once it has left the validator set"
+    elif retired := [key_id for key_id in keys.having(KeyState.RETIRED) if not keys.entry(key_id).is_discarded]:
+        yield _retired_note(max(map(keys.entry, retired), key=lambda entry: entry.last_height), served)
+    if keys.having(KeyState.DISCARDED):
+        yield "a discarded key is kept in case its transaction was sent: see `cmkms key show`"
+
+
+def _retired_note(key: RotatedKey, served: Iterable[ReplicaChain]) -> str:
+    since, address = f"a new key signs since height {key.last_height + 1}", address_of(bytes.fromhex(key.pub_key))
+    if users := sorted({chain_of(one.chain_id) for one in served if one.key.address == address}):
+        return (
+            f"{since}. Keep the retired key {address}: it still signs for {', '.join(users)}, so `cmkms key "
+            f"delete-retired` will not delete it"
+        )
+    return f"{since}. Delete the retired key {address} with `cmkms key delete-retired`: {danger_of(key)}"
+
+
+def _address(keys: ValidatorKeys, key_id: KeyId) -> str:
+    if (key := keys.served.get(key_id)) is not None:
+        return key.key.address
+    pub_key = keys.entry(key_id).pub_key
+    return pub_key and address_of(bytes.fromhex(pub_key))
+
+
+def danger_of(key: RotatedKey) -> str:
+    """Return until when a thief of a retired key can harm the validator."""
+    until = (
+        f"until both {rfc3339(key.evidence_until)[:10]} and height {key.evidence_height} have passed"
+        if key.evidence_until
+        else "until its evidence has expired, after the unbonding period"
+    )
+    return f"{until}, a thief who double-signs with it costs the validator its stake"

@@ -1,0 +1,279 @@
+"""The rotation of a validator's key, as one replica carries it out for `cmkms key rotate`.
+
+The replica on which the command runs creates the key. `exchange.py` takes it to the other members, and `retirement.py`
+ends the old key. Every step can be repeated, so an interrupted command is simply run again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Final
+
+from msgspec import Struct
+
+from cmkms.cluster.environment import Environment
+from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
+from cmkms.cluster.peers.messages import MAX_GUARDS, KeyRequest, KeyTable, NewKey
+from cmkms.core.errors import OperatorError
+from cmkms.core.guard.guard import Guard
+from cmkms.core.guard.initial_watermark import NEVER_SIGNED
+from cmkms.core.votes.hrs import place_of
+from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, keys_of, number_of
+from cmkms.keys.file import generate_key
+from cmkms.keys.types import KEY_TYPES, WholeKey
+from cmkms.monitoring.status import KeyState
+from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.replica.rotation.exchange import KeyExchange
+from cmkms.replica.rotation.keys import KeyHome, ValidatorKeys, members_digest
+from cmkms.replica.rotation.retirement import Retirement
+from cmkms.signing.shares.sharing import Sharing
+
+
+class RotationPlan(Struct, frozen=True):
+    """What `cmkms key rotate` is about to do.
+
+    Attributes:
+        key_id: The key to offer, which is created unless it is pending already.
+        in_shares: Whether a key that is created will be in shares.
+        signing: The id of the key in use, with its `address` and the `height` of its last vote.
+        rpc: The nodes that this replica asks which key votes.
+        states: The states of the keys that exist.
+    """
+
+    key_id: KeyId
+    in_shares: bool
+    signing: KeyId
+    address: str
+    height: int
+    rpc: tuple[str, ...]
+    states: dict[KeyId, KeyState]
+
+
+class Obstacle(Struct, frozen=True):
+    """Why a new key is not ready. Unless `needs_operator`, the replicas are still working on it."""
+
+    text: str
+    needs_operator: bool = True
+
+
+class KeyRotation:
+    """The keys of all chains at one replica."""
+
+    def __init__(
+        self,
+        chains: Mapping[str, ReplicaChain],
+        sharings: Mapping[str, Sharing],
+        home: KeyHome,
+        others: OtherReplicas,
+        environment: Environment,
+        on_eligibility: Callable[[], None],
+    ) -> None:
+        """`on_eligibility` is called when `ineligible` changes."""
+        self._on_eligibility = on_eligibility
+        self.ineligible: Final = set[str]()
+        """The chains whose nodes this replica must not serve, because it lacks a key or is no member for it."""
+        self._chains = chains
+        self._sharings = sharings
+        self.home: Final = home
+        self._others = others
+        self.retirement: Final = Retirement(home, others.me)
+        self.exchange: Final = KeyExchange(home, self.retirement, sharings, others, environment)
+        self._unstored: dict[KeyId, WholeKey] = {}
+        """A new key stays the same until it is stored, so that a failing store is not filled with keys."""
+
+    def keys(self, chain: str) -> ValidatorKeys | None:
+        """Return the keys of a chain, or None if none is served."""
+        served = [self._chains[key_id] for key_id in keys_of(chain, self._chains)]
+        return ValidatorKeys(served, self.home.stored) if served else None
+
+    def run_periodic(self) -> None:
+        """Continue the rotations of all chains. Call this every second."""
+        rotated: set[ChainId] = {
+            chain_of(key_id) for key_id in (*self._chains, *self.home.stored) if number_of(key_id) > 1
+        }
+        rotated |= {ChainId(chain) for other in self._others for chain in other.key_tables if chain}
+        for chain in sorted(rotated):
+            if (keys := self.keys(chain)) is not None:
+                self.retirement.step(keys)
+            self.synchronise(chain)
+
+    def synchronise(self, chain: str) -> None:
+        """Compare the keys of a chain with those of the other members, and act on the differences."""
+        if (keys := self.keys(chain)) is None:
+            self.exchange.withdraw(chain)
+            self.ineligible.discard(chain)
+            return
+        self.exchange.step(keys)
+        if (keys.in_use.is_left_out or bool(self.exchange.missing(keys))) != (keys.chain in self.ineligible):
+            self.ineligible.symmetric_difference_update({keys.chain})
+            self._on_eligibility()
+
+    def predecessor(self, key: ReplicaChain) -> Guard | None:
+        """Return the guard whose members activate a rotated key: that of the key in use."""
+        keys = self.keys(key.chain_id) if key.config.is_rotated and not key.is_active else None
+        return None if keys is None or keys.in_use is key else keys.in_use.guard
+
+    def received(self, other: OtherReplica, message: NewKey | KeyTable | KeyRequest) -> None:
+        keys = self.keys(message.chain_id)
+        if isinstance(message, KeyTable):
+            self.exchange.store_table(other, message)
+            self.synchronise(message.chain_id)
+        elif keys is None:
+            return
+        elif isinstance(message, KeyRequest):
+            self.exchange.answer_request(keys, other, message)
+        elif not message.makes:
+            self.exchange.receive_key(keys, other, message)
+        elif other in self.exchange.members(keys):  # An earlier release leaves creating the key to the leader.
+            with suppress(OperatorError):
+                self.advance(keys, self.plan(keys, shares=False).key_id, shares=False)
+
+    # -------------------------------------------------------------------------------------------------- by the operator
+
+    def plan(self, keys: ValidatorKeys, *, shares: bool) -> RotationPlan:
+        """Choose the key to offer. `shares` asks for a key in shares. Raises OperatorError if there can be none."""
+        signing, key_id = keys.in_use, keys.pending
+        shares = shares or signing.sharing is not None
+        _check_signing_key(signing)
+        if key_id is None or (shares and not keys.is_in_shares(key_id)):
+            _check_new_key(signing, shares=shares)
+            if not keys.has_room or len(self._chains) >= MAX_GUARDS:
+                raise OperatorError(
+                    f"{keys.chain} has too many keys. Run `cmkms key delete-retired --discarded` on every replica"
+                )
+            key_id = key_id_of(keys.chain, self.exchange.newest_number(keys) + 1)
+        signing_id = KeyId(signing.chain_id)
+        return RotationPlan(
+            key_id, shares, signing_id, signing.key.address, keys.heights[signing_id], signing.config.rpc, keys.states
+        )
+
+    def advance(self, keys: ValidatorKeys, key_id: KeyId, *, shares: bool) -> Obstacle | None:
+        """Create and activate the planned key. Call this until it returns None. Raises OperatorError."""
+        state = keys.states.get(key_id)
+        if key_id != self.plan(keys, shares=shares).key_id:
+            raise OperatorError(
+                f"the new key is {state or 'out of date'} by now, so there is no transaction to send. See "
+                f"`cmkms key show`, and run `cmkms key rotate` on one replica if you still need a new key"
+            )
+        if state is None:
+            return self._why_not_create(keys) or self._create(keys, key_id, shares=shares)
+        self._unstored.pop(key_id, None)
+        new = keys.served.get(key_id)
+        if new is not None and not new.is_active and _is_unknown_to_chain(new) and not self.exchange.missing(keys):
+            new.begin(NEVER_SIGNED, tuple(sorted(member for member, _ in keys.in_use.guard.founders)))
+        self.exchange.step(keys)
+        return self.obstacle(keys, key_id)
+
+    def abort(self, keys: ValidatorKeys, key_id: KeyId) -> list[str]:
+        """Discard a key. Returns the connected members, this one included, where it is still pending."""
+        if keys.states.get(key_id) not in {KeyState.PENDING, KeyState.DISCARDED}:
+            raise OperatorError(f"it is too late to abort: the key is {keys.states.get(key_id, 'unknown')}")
+        if not keys.entry(key_id).is_discarded:
+            self.home.discard(key_id, "the rotation was aborted")
+            return [self._others.me]
+        self.exchange.step(keys)
+        reports = self.exchange.reports(keys)
+        return [member for member, report in reports if (report.key_id, report.state) == (key_id, KeyState.PENDING)]
+
+    def obstacle(self, keys: ValidatorKeys, key_id: KeyId) -> Obstacle | None:
+        """Return why the transaction of a pending key must not be sent yet."""
+        if problem := self._absent(keys) or self._problems(keys):
+            return problem
+        new, sharing = keys.served.get(key_id), self._sharings.get(key_id)
+        if new is None:
+            return Obstacle((sharing and sharing.why) or "the replicas are generating it", needs_operator=False)
+        if new.is_blocked:
+            return Obstacle("its guards cannot be activated. Run `cmkms key rotate --abort`, and start again")
+        if not new.is_active:
+            return _why_degraded(keys.in_use) or Obstacle("its guards are not activated yet", needs_operator=False)
+        if problem := _why_degraded(new):
+            return problem
+        if members_digest(new.roster) != members_digest(keys.in_use.roster):
+            return Obstacle(
+                "it has other members than the signing key. Run `cmkms key rotate --abort`, and start again"
+            )
+        reporting = {member for member, report in self.exchange.reports(keys) if report.key_id == key_id}
+        late = [
+            other.member for other in self.exchange.members(keys) if other.key_tables and other.member not in reporting
+        ]
+        return Obstacle(f"waiting for {', '.join(late)}", needs_operator=False) if late else None
+
+    # ----------------------------------------------------------------------------------------------------------- inside
+
+    def _create(self, keys: ValidatorKeys, key_id: KeyId, *, shares: bool) -> Obstacle:
+        signing, key = keys.in_use, None
+        if not shares and signing.sharing is None:
+            key = self._unstored.setdefault(key_id, generate_key(KEY_TYPES[signing.key.type_name]))
+        self.home.add(key_id, key, keys.new_entry())
+        return self._problems(keys) or Obstacle("the new key is being stored", needs_operator=False)
+
+    def _why_not_create(self, keys: ValidatorKeys) -> Obstacle | None:
+        if obstacle := self._absent(keys) or _why_degraded(keys.in_use):
+            return obstacle
+        # A replica announces its table a moment after it has connected.
+        if older := [other.member for other in self.exchange.members(keys) if not other.key_tables]:
+            return Obstacle(f"{', '.join(older)}: an earlier release of cmkms. Upgrade it first")
+        for member, report in self.exchange.reports(keys):
+            if report.state is KeyState.PENDING and number_of(report.key_id) > number_of(keys.newest):
+                return self._problems(keys) or Obstacle(
+                    f"{member} has a pending key that this replica lacks. Run `cmkms key rotate --abort` on {member}"
+                )
+        return None
+
+    def _absent(self, keys: ValidatorKeys) -> Obstacle | None:
+        roster, present = (
+            keys.in_use.roster,
+            {self._others.me, *(other.member for other in self.exchange.members(keys))},
+        )
+        if roster is None or keys.in_use.is_left_out:
+            return Obstacle("this replica is not a member. Run the command on one that is")
+        absent = ", ".join(member.id for member in roster.members if member.id not in present)
+        return Obstacle(f"{absent}: offline. Start it, because every member needs the new key") if absent else None
+
+    def _problems(self, keys: ValidatorKeys) -> Obstacle | None:
+        problems = {self._others.me: self.exchange.local_problem(keys)} | {
+            other.member: other.key_tables.get(keys.chain, KeyTable()).problem for other in self.exchange.members(keys)
+        }
+        text = "; ".join(f"{member}: {problem}" for member, problem in problems.items() if problem)
+        return Obstacle(text) if text else None
+
+
+def _why_degraded(key: ReplicaChain) -> Obstacle | None:
+    """Apply the test for CAN SIGN, and require in addition that every member takes part."""
+    verdict = key.verdict
+    reason = verdict.waiting_for or "; ".join(verdict.lacking)
+    return Obstacle(reason) if reason else None
+
+
+def _check_signing_key(signing: ReplicaChain) -> None:
+    chain, record = chain_of(signing.chain_id), signing.guard.record
+    signed = signing.released or (record.sign_bytes if record else None)
+    if signed and place_of(signed)[0] != chain:
+        raise OperatorError(
+            f"cannot rotate the key of {signing.chain_id}: its chain id ends in the suffix that numbers rotated keys"
+        )
+    if not signing.config.rpc:
+        raise OperatorError(
+            f"rpc is missing for chain {chain}: the replicas read there which key votes. Add the RPC of a node to "
+            f"config.toml on every machine"
+        )
+
+
+def _check_new_key(signing: ReplicaChain, *, shares: bool) -> None:
+    chain = chain_of(signing.chain_id)
+    if shares and (reason := KEY_TYPES[signing.key.type_name].why_not_in_shares):
+        raise OperatorError(reason)
+    if shares and signing.config.raw_bytes:
+        raise OperatorError(f"{chain} has raw_bytes, which a new key in shares cannot sign yet")
+    if not shares and not isinstance(signing.key, WholeKey):
+        raise OperatorError(
+            f"the key of {chain} is in {signing.config.key.store}, which gives the other replicas no copy. Run "
+            f"`cmkms key rotate --shares`, so that no machine has the new key"
+        )
+
+
+def _is_unknown_to_chain(new: ReplicaChain) -> bool:
+    """Return whether the RPC confirms that a key is no validator, so that its guards may start from nothing."""
+    report = new.on_chain.newest_report
+    return report is not None and report.is_outside
