@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import re
+import time
 
 from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, require, until
 from tests.drills.terminal import together
@@ -23,7 +24,9 @@ def check_safety(site):
     require("Traceback" not in (site.directory / "transcript.txt").read_text(), "traceback in the output of a command")
     for service in site.services:
         log = service.log.read_text() if service.log.exists() else ""
-        require("Traceback" not in log, f"traceback in {service.log.relative_to(site.directory)}")
+        if "Traceback" in log:
+            exception = re.search(r"^\S.*", log.partition("Traceback")[2].partition("\n")[2], re.MULTILINE)
+            raise DrillError(f"traceback in {service.log.relative_to(site.directory)}: {exception and exception[0]}")
         service.require_alive()
 
 
@@ -69,10 +72,11 @@ async def settle(site):
 async def _follow_advice(site):
     for machine in site.machines:
         if await _discrepancy(site, machine):
+            asked_at = time.monotonic()
             printed = (await site.terminal.attempt(machine, "status")).out
             advice = "\n".join(re.findall(r"^What to do.*", printed, re.MULTILINE))
             # No step loses a guard or stops the signing without repairing it, so such advice reveals a fault.
-            if not _DRASTIC_ADVICE.search(advice) and await site.terminal.follow(advice, machine):
+            if not _DRASTIC_ADVICE.search(advice) and await site.terminal.follow(advice, machine, asked_at):
                 return
 
 

@@ -5,6 +5,7 @@ import contextlib
 import signal
 
 from tests.drills.checks import check_signing
+from tests.drills.outcomes import until
 from tests.drills.procedures.membership import renew_guard
 from tests.drills.steps import STEPS, Need, sets, step
 
@@ -45,17 +46,22 @@ async def _roll_back(machine):
     await machine.start()
 
 
-async def _renew_disabled_guards(site, machine):
-    """If the others have noticed the restore, renew the guard as the manual says. Return whether they had."""
+async def _recover_from_restore(site, machine):
+    """Check that the restore does no harm by itself, and then renew the guards as the manual says."""
     await check_signing(site, f"after {machine.name} was restored")
     # The restored replica may decline to serve the node, but if it serves, blocks must be signed.
     for _ in site.machines:
         await site.main.node.next_signer()
         await check_signing(site, f"after {machine.name} was restored and the node changed replicas", [site.main])
-    is_disabled = any(chain["guard"]["state"] == "fused" for chain in (await machine.chain_statuses()).values())
-    if is_disabled:
-        await renew_guard(site, machine)
-    return is_disabled
+    if len(site.machines) == 1:
+        return
+
+    async def outdated_key():
+        address = (await machine.chain_status(site.main.id) or {}).get("address")
+        return "" if address == site.main.key.address else f"{machine.name} does not get the current key"
+
+    await until(outdated_key)
+    await renew_guard(site, machine)
 
 
 @step(is_event=True, needs=(_RESTORABLE,), may_discard=True)
@@ -63,7 +69,7 @@ async def restore(site):
     """A machine comes back from its snapshot, which dates from the last time that an operator reconfigured it."""
     machine = site.any_machine()
     await _roll_back(machine)
-    await _renew_disabled_guards(site, machine)
+    await _recover_from_restore(site, machine)
 
 
 @step(is_event=True, reconfigures=True)
@@ -134,7 +140,9 @@ class Disturbance:
 
     async def repair(self):
         """Do what the event requires of the operator once the command has ended. Return whether there was anything."""
-        return bool(self._restored) and await _renew_disabled_guards(self._site, self._restored)
+        if self._restored:
+            await _recover_from_restore(self._site, self._restored)
+        return bool(self._restored)
 
     async def _await_writes(self, process, writes):
         """Return the machine on which that many changes were seen, unless the command ends first."""

@@ -1,6 +1,7 @@
 """Runs commands as an operator does: it reads refusals, follows their remedies, and tries again."""
 
 import asyncio
+import contextlib
 import json
 import re
 import shlex
@@ -11,15 +12,17 @@ from dataclasses import dataclass
 from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, require
 from tests.drills.program import exit_status
 from tests.drills.remedies import remedies_in
+from tests.patience import within
 
 _MAX_REMEDY_ROUNDS = 3
 """One refusal may uncover the next, for example on a second machine."""
 _PROMPT_SECONDS = DEADLINE_SECONDS / 2
 """A refusal that takes longer is a timeout in disguise."""
+_NEXT_MACHINE_SECONDS = within(1.0)
 _TYPING_SECONDS = 0.5
 """No operator repeats a command before the replicas have had time to exchange a heartbeat."""
-_RUN_AGAIN = re.compile(r"[Rr]un (the command|this command|this|it) again")
-"""A valid remedy only in a prompt refusal, and only if it then works."""
+_RUN_AGAIN = re.compile(r"[Rr]un ((the command|this command|this|it) again|the same command on)")
+"""A remedy only in a prompt refusal, and only if it works. `run_on` is running the same command elsewhere."""
 
 
 @dataclass(frozen=True)
@@ -56,6 +59,22 @@ async def together(coroutines):
     return [task.result() for task in tasks]
 
 
+async def in_turn(coroutines):
+    """Run commands as one operator does: go to the next machine when a command has ended, or waits for the others."""
+    finished = [asyncio.Event() for _ in coroutines]
+
+    async def take_turn(index, coroutine):
+        with contextlib.closing(coroutine):
+            if index:
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(finished[index - 1].wait(), index * _NEXT_MACHINE_SECONDS)
+                await asyncio.sleep(_TYPING_SECONDS)
+            await coroutine
+            finished[index].set()
+
+    await together(take_turn(index, coroutine) for index, coroutine in enumerate(coroutines))
+
+
 class Terminal:
     """Runs commands on the machines of a site. Where `machine` is None, they run on the operator's workstation."""
 
@@ -65,6 +84,8 @@ class Terminal:
         """The commands that were run during the current step."""
         self.disturbance = None
         """The event that strikes during the current step's main command."""
+        self._following = asyncio.Lock()
+        self._followed_at = {}
 
     async def run(self, machine, *words, done=None):
         """Run a command that must succeed, if need be after the remedy that it names.
@@ -87,10 +108,12 @@ class Terminal:
             if not result.status:
                 break
             self._require_prompt(result)
-            has_remedy = machine and await self.follow(result.refusal, machine)
+            has_remedy = machine and await self.follow(result.refusal, machine, time.monotonic() - result.seconds)
             require(has_remedy or _RUN_AGAIN.search(result.refusal), f"no usable remedy: {result}")
             await asyncio.sleep(_TYPING_SECONDS)
             result = await self._execute(machine, words)
+            if done and re.search(done, result.refusal):
+                return result
         require(not result.status, f"the remedy does not help: {result}")
         return result
 
@@ -109,20 +132,26 @@ class Terminal:
         require(result.status, f"{result.title} succeeded, but should refuse and mention /{because}/")
         require(re.search(because, result.refusal, re.IGNORECASE), f"/{because}/ is not mentioned: {result}")
 
-    async def follow(self, message, here):
-        """Run the commands that a message names. Return whether it names any."""
+    async def follow(self, message, here, since):
+        """Run the commands that a message names, and return whether it names any.
+
+        Several machines may print the same remedy, so it is skipped if it has been run `since` that moment.
+        """
         machines = {machine.name: machine for machine in (*self._site.machines, here)}
         remedies = remedies_in(message, here.name, list(machines))
 
         async def apply(name):
             require(name in machines, f"the remedy is for {name}, which is out of service: {message}")
-            for words in (remedy.words for remedy in remedies if remedy.replica == name):
+            for words in (remedy.words for remedy in due if remedy.replica == name):
                 options = here.program.options(here.program.command_in(words))
                 consent = ["--yes"] if "--yes" in options and "--yes" not in words else []
                 result = await self._execute(machines[name], (*words, *consent))
                 require(not result.status, f"the remedy fails: {result} (it was named by: {message})")
 
-        await together(map(apply, dict.fromkeys(remedy.replica for remedy in remedies)))
+        async with self._following:
+            due = [remedy for remedy in remedies if self._followed_at.get(remedy, 0) < since]
+            await in_turn([apply(name) for name in dict.fromkeys(remedy.replica for remedy in due)])
+            self._followed_at |= dict.fromkeys(due, time.monotonic())
         return bool(remedies)
 
     def _program(self, machine):

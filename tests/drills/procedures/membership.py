@@ -1,18 +1,14 @@
 """OPERATING and KEYS: "Replace, add or remove a replica", and "Backups"."""
 
-import asyncio
 import dataclasses
 import shutil
 from itertools import count, islice
 
 from tests.drills.homes import prepare_joining
 from tests.drills.steps import CLUSTER, SPARE, WHOLE_KEY, Need, discarding, step
-from tests.drills.terminal import together
-from tests.patience import within
+from tests.drills.terminal import in_turn, together
 
 _MAX_REPLICAS = 5
-_NEXT_MACHINE_SECONDS = within(1.0)
-"""If a command waits this long for other approvals, the operator moves on to the other machines."""
 
 
 def _resized(size):
@@ -36,13 +32,8 @@ async def renew_guard(site, machine):
     """Run `cluster renew-guard` on the replica's own machine and then, with shares, on the others."""
     words = ("cluster", "renew-guard", machine.name, "--yes")
 
-    own = asyncio.ensure_future(site.terminal.run(machine, *words))
-
-    async def approve_elsewhere():
-        await asyncio.wait([own], timeout=_NEXT_MACHINE_SECONDS)
-        await site.terminal.run_on([other for other in _approvers(site, machine) if other is not machine], *words)
-
-    await together([asyncio.wait_for(own, None), approve_elsewhere()])
+    order = sorted(_approvers(site, machine), key=lambda approver: approver is not machine)
+    await in_turn([site.terminal.run(approver, *words) for approver in order])
 
 
 async def _join(site, new):
