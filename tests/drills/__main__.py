@@ -28,7 +28,7 @@ from tests.drills.program import program_at
 from tests.drills.steps import STEPS
 
 _REPOSITORY = Path(__file__).resolve().parents[2]
-_SLICE_SIZE = 16
+_SLICE_SIZE = 14
 """Drills in one turn of CI: about two minutes on two cores."""
 
 

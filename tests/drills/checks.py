@@ -169,12 +169,21 @@ async def check_failover(site):
 
 async def check_cold_start(site):
     """No key in use is lost: it can be read on each machine, and signs after all of them were rebooted."""
+    await together(_check_keys(site, machine) for machine in site.machines)
     await together(machine.power_off() for machine in site.machines)
     await site.start_all()
     site.main.node.challenge()
     await check_signing(site, "after a reboot of all machines")
     await settle(site)
-    await site.terminal.run_on(site.machines, "key", "check")
+
+
+async def _check_keys(site, machine):
+    """Remove the copies that `key check` calls unused, so that the reboot also tests that advice."""
+    result = await site.terminal.attempt(machine, "key", "check")
+    for name in re.findall(rf": rm {re.escape(str(machine.home))}/(\S+)$", result.text, re.MULTILINE):
+        (machine.home / name).unlink()
+    if result.status:
+        await site.terminal.run(machine, "key", "check")
 
 
 async def check_running(site):

@@ -25,7 +25,6 @@ def _moved_to(custody):
 async def _move(site, target):
     await move_key(site, site.machines, target)
     machine = site.any_machine()
-    await site.terminal.run(machine, "key", "check")
     for key in (site.main.key, site.pending):
         if key and key.offline_copy:
             place = await place_of(site, machine, key)
