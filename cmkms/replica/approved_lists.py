@@ -25,6 +25,10 @@ _NOT_APPROVED: Final = (
     "key shares go only to replicas that an operator has approved on each machine, and these approvals do not match "
     "the members. Compare each fingerprint below with the one on its own machine, approve the members, and try again:"
 )
+_OUTDATED: Final = (
+    "a new chain is activated among the replicas in each machine's peer list, and these lists differ since a "
+    "membership change. Compare each fingerprint below with the one on its own machine, update them, and try again:"
+)
 _SHELL_WORD: Final = re.compile(r"[\w.:=#\[\]-]+")
 """An address may come from another replica, and operators paste the line into a shell."""
 
@@ -61,8 +65,7 @@ def list_differences(replica: Replica, chain: ReplicaChain) -> list[ListDifferen
     """
     if chain.roster is None:
         return []
-    members, me = chain.roster.members, replica.others.me
-    lists: dict[str, Mapping[str, bytes]] = {me: replica.listed, **{one.member: one.listed for one in replica.others}}
+    members, me, lists = chain.roster.members, replica.others.me, _peer_lists(replica)
     if chain.sharing is not None:
         # A membership change updates these lists in place, whereas the others date from the last connection.
         lists |= {me: chain.sharing.listed.typed, **chain.sharing.listed.lists}
@@ -81,6 +84,24 @@ def list_differences(replica: Replica, chain: ReplicaChain) -> list[ListDifferen
 def explain_differences(differences: Iterable[ListDifference]) -> str:
     """Return the refusal of a command that deals shares, with one remedy for each machine."""
     return "\n  ".join((_NOT_APPROVED, *map(str, differences)))
+
+
+def why_not_ready_for_new_chain(replica: Replica) -> str:
+    """Return the remedy if membership changes have left the machines with different peer lists; otherwise nothing.
+
+    A new chain has no roster yet, so the peer lists decide who activates it.
+    """
+    active = next((key for key in reversed(replica.chains.values()) if key.roster is not None), None)
+    if active is None or active.roster is None:
+        return ""
+    members = frozenset(member.id for member in active.roster.members)
+    lists = {owner: frozenset(listed) for owner, listed in _peer_lists(replica).items() if owner in members}
+    outdated = [found for found in list_differences(replica, active) if lists.get(found.replica) != members]
+    return "\n  ".join((_OUTDATED, *map(str, outdated))) if outdated and len({*lists.values()}) > 1 else ""
+
+
+def _peer_lists(replica: Replica) -> dict[str, Mapping[str, bytes]]:
+    return {replica.others.me: replica.listed, **{other.member: other.listed for other in replica.others}}
 
 
 def _line_of(member: Member, contacts: Iterable[Contact]) -> str:

@@ -22,7 +22,7 @@ from cmkms.core.votes.names import chain_of
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.monitoring.can_sign import node_served_elsewhere
 from cmkms.monitoring.status import OnChain
-from cmkms.replica.approved_lists import explain_differences, list_differences
+from cmkms.replica.approved_lists import explain_differences, list_differences, why_not_ready_for_new_chain
 from cmkms.replica.chain.chain import ReplicaChain
 from cmkms.replica.control import UNKNOWN_BEFORE, UNKNOWN_REQUEST
 from cmkms.replica.guard_recovery import lowering_objection
@@ -377,6 +377,7 @@ def _activation_status(replica: Replica, chain: ReplicaChain) -> Reply:
         "why": chain.waiting_for,
         "pub_key": chain.key.pub_key.hex(),
         "members": list(others.members),
+        "outdated": "" if chain.is_active else why_not_ready_for_new_chain(replica),
         "absent": absent(others, chain.chain_id),
         "nodes": sum(other.status.nodes for other in others if other.status is not None) + replica.nodes,
         "served": sum(node.state == "served" for nodes in chain.nodes.values() for node in nodes),

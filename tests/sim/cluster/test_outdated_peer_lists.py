@@ -7,7 +7,7 @@ import pytest
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.status import GuardPhase
 from cmkms.keys.guard_files import write_joins_note
-from cmkms.replica.approved_lists import list_differences
+from cmkms.replica.approved_lists import list_differences, why_not_ready_for_new_chain
 from cmkms.replica.operator_commands import operate
 from tests.sim.cluster.machines import Machines
 from tests.sim.cluster.operators import give_up_guard
@@ -88,3 +88,13 @@ def test_renewed_guard_rejoins_although_most_of_its_peer_list_is_gone(shrunk):
     assert cluster.run(10, until=lambda: cluster.process("node-1").chain.phase is GuardPhase.ARMED)
     cluster.kill("node-0")
     assert cluster.ask(prevote(101), within=30).signed
+
+
+def test_new_chain_waits_until_the_peer_lists_agree(shrunk):
+    cluster = shrunk.cluster
+    assert re.findall(r"` on (.+)", why_not_ready_for_new_chain(cluster.process("node-0").replica)) == [*THREE[1:]]
+    cluster.kill(*THREE[1:])
+    shrunk.list_at(THREE, THREE)
+    cluster.start(*THREE[1:])
+    cluster.run(3)
+    assert why_not_ready_for_new_chain(cluster.process("node-0").replica) == ""

@@ -188,6 +188,8 @@ def _why_incomplete(history: KeyHistory, without: list[str]) -> str:
     """Return which replicas are missing, and why guards refuse to start."""
     if history.begun:
         return ""
+    if history.outdated:
+        raise OperatorError(history.outdated)
     if unknown := sorted(set(without) - set(history.members)):
         raise OperatorError(f"--without {unknown[0]}: no such replica; there are {', '.join(history.members)}")
     if present := [member for member in without if member not in history.absent]:

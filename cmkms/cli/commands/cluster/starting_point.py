@@ -72,6 +72,8 @@ class KeyHistory(Struct, kw_only=True):
     """The last height that the guards skip, because another signer may have signed it; 0 for none."""
     left: bool = False
     """The key was exported to another signer, so the replicas sign nothing."""
+    outdated: str = ""
+    """Why the peer lists cannot activate a further chain, with the remedy."""
     node_troubles: tuple[str, ...] = ()
     """Why this replica is not connected to the nodes of this chain, one text for each address."""
 
