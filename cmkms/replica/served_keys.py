@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
-from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import KeyId
 
 if TYPE_CHECKING:
@@ -66,4 +65,4 @@ def _is_outgoing(key: ReplicaChain) -> bool:
         return False
     peers = (key.others.get(member.id) for member in key.roster.members)
     without = sum(peer is not None and key.chain_id not in peer.guards for peer in peers)
-    return key.highest_vote > NEVER or len(key.roster.members) - without < key.roster.needed
+    return key.voted_height > 0 or len(key.roster.members) - without < key.roster.needed

@@ -213,6 +213,7 @@ class ReplicaRunner:
             "listed": [str(peer) for peer in self._config.peers],
             "lines": self.network.lines() | {peer.id: str(peer) for peer in self._config.peers},
             "older": self.network.older_releases,
+            "catching_up": self.replica.others.cut_off or bool(self.replica.key_rotation.ineligible),
             "unreached": {link.id: link.detail for link in self.network.statuses() if link.detail},
         }
 

@@ -15,7 +15,7 @@ import typer
 from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.home_set import command_for_home
 from cmkms.cli.options import HomeDir, Timeout, Yes, argument, parse_given
-from cmkms.cli.replica_client import ReplicaClient, wait_for
+from cmkms.cli.replica_client import STEP_SECONDS, ReplicaClient, wait_for
 from cmkms.cli.terminal import confirm, printable
 from cmkms.config.model import Peer
 from cmkms.config.syntax import parse_peer, parse_replica_id
@@ -26,8 +26,8 @@ from cmkms.replica.control import Fields
 from cmkms.replica.served_keys import ServedKey
 
 _IS_MEMBER: Final = "signs already"
-_GREETING_SECONDS: Final = 1.0
-"""A replica that has just connected looks like an older release until its first messages arrive."""
+_SETTLE_SECONDS: Final = 5.0
+"""How long a replica that has just started gets to connect, to learn its peers' releases, and to fetch missing keys."""
 
 
 def add(
@@ -172,9 +172,9 @@ def _find_members(
         OperatorError: The members cannot change now.
     """
     replica = ReplicaClient(home)
-    cluster = replica.ask("machines")
-    if cluster["older"]:
-        time.sleep(_GREETING_SECONDS)
+    cluster, deadline = replica.ask("machines"), time.monotonic() + _SETTLE_SECONDS
+    while (cluster["older"] or cluster.get("catching_up")) and time.monotonic() < deadline:
+        time.sleep(STEP_SECONDS)
         cluster = replica.ask("machines")
     if not cluster["signing"]:
         raise OperatorError("this replica signs for no chain yet. Run the command on a replica that signs")
