@@ -8,9 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.common.tcp import listen
+from cmkms.config.model import HostPort
 from cmkms.core.errors import UnavailableError
 from cmkms.monitoring.http.app import REST_RATIO
-from cmkms.monitoring.http.server import MAX_CONNECTIONS, MAX_HEADER_BYTES
+from cmkms.monitoring.http.server import MAX_CONNECTIONS, MAX_HEADER_BYTES, HttpServer
 from tests.patience import within
 
 REQUEST = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
@@ -158,3 +159,22 @@ async def test_every_response_has_date_and_security_headers(served):
         assert headers["connection"] == "close"
         assert headers["date"].endswith(" GMT")
         assert "server" not in headers
+
+
+async def test_request_that_is_cancelled_after_stop_logs_no_error(caplog):
+    handling = asyncio.Future()
+
+    async def never_responds(_scope, _receive, _send):
+        handling.set_result(asyncio.current_task())
+        await asyncio.Future()
+
+    server = HttpServer(never_responds)
+    address = await server.start(await listen(HostPort("127.0.0.1", 0)))
+    _, writer = await asyncio.open_connection(address.host, address.port)
+    writer.write(REQUEST)
+    request = await handling
+    await server.stop()
+    request.cancel()
+    await asyncio.wait({request})
+    writer.close()
+    assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []

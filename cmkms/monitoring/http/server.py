@@ -100,7 +100,12 @@ class HttpServer:
                 message = {**message, "headers": [date, *_HEADERS, *message.get("headers", ())]}
             await send(message)
 
-        await self._app(scope, receive, respond)
+        try:
+            await self._app(scope, receive, respond)
+        except asyncio.CancelledError:
+            # The event loop cancels a request that outlasts `stop`, and uvicorn would log that as a crash.
+            if not connection.lost.done():
+                raise
 
 
 class _Connections:

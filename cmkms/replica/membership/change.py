@@ -194,23 +194,26 @@ class RosterChange:
         theirs = theirs or mine
         if theirs is None:
             return
-        if mine is None or mine.id != theirs.id:
-            # A renewed guard remembers the members, but perhaps from a backup that no proof at hand connects to.
-            is_renewed = self._chain.guard.joins and self._chain.phase is GuardPhase.UNBOUND
-            if mine is not None and not (is_renewed and theirs.number >= mine.number):
-                return
-            if not self._introduces(member, theirs):
-                return
-            if self._is_reported_by_most(theirs):
-                # This replica is new, and now knows the members.
-                self._chain.follow(theirs)
-                self.on_roster()
-            elif mine is not None:
-                return
+        if (mine is None or mine.id != theirs.id) and not self._learn_roster(member, theirs):
+            return
         other = self._chain.others.get(member)
         wanted = None if other is None else self.approvals.store_news(other.identity, theirs, news)
         if wanted is not None and self.approvals.sign_join(theirs, wanted):
             self._send_news()
+
+    def _learn_roster(self, member: str, theirs: Roster) -> bool:
+        """Follow a reported member list if the local guard is new. Returns whether news about that list counts."""
+        mine = self._chain.roster
+        # A renewed guard remembers the members, but perhaps from a backup that no proof at hand connects to.
+        is_renewed = self._chain.guard.joins and self._chain.phase is GuardPhase.UNBOUND
+        is_open = mine is None or (is_renewed and theirs.number >= mine.number)
+        if not is_open or not self._introduces(member, theirs):
+            return False
+        if not self._is_reported_by_most(theirs):
+            return mine is None
+        self._chain.follow(theirs)
+        self.on_roster()
+        return True
 
     def _introduces(self, member: str, roster: Roster) -> bool:
         """Return whether a new machine may accept this member list because another replica reports it.

@@ -162,6 +162,19 @@ async def test_a_wrong_port_in_the_line_of_a_new_machine_is_named(operator):
         await asyncio.to_thread(machines["node-0"].run, "cluster", "add", wrong, "--yes", "--timeout", "5")
 
 
+@pytest.mark.slow
+async def test_split_names_the_command_that_approves_a_new_member(operator):
+    await operator.found(*THREE[:2])
+    await operator.add("node-0", "node-2")
+    machine, split = operator.machines["node-1"], ("cluster", "change", "--shares", "--yes")
+    with pytest.raises(SignerProcessError, match="node-1 has not approved node-2") as refused:
+        await asyncio.to_thread(machine.run, *split)
+    for command, name in re.findall(r"`cmkms (cluster add [^`]+?)(?: --home \S+)?` on .*(node-\d)", str(refused.value)):
+        await asyncio.to_thread(operator.machines[name].run, *command.split(), "--yes")
+    await operator.the_chain_goes_on()
+    assert "node-0, node-1, node-2 get a share each" in await asyncio.to_thread(machine.run, *split, "--plan")
+
+
 def type_it(machines, name, command):
     if command.startswith("systemctl start"):
         machines.start(name)
@@ -184,6 +197,9 @@ def test_each_command_that_changes_something_is_run_by_a_test():
 
 
 ELSEWHERE = {
+    "key shares go only to replicas that an operator has approved": (
+        "tests/faults/cluster/test_remedies.py::test_split_names_the_command_that_approves_a_new_member"
+    ),
     "two live processes use the identity of one replica": (
         "tests/faults/cluster/test_copied_home.py::test_after_a_copied_home_is_deleted_the_original_gets_a_new_guard"
     ),
