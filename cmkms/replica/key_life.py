@@ -28,20 +28,21 @@ def key_states(chain: str, heights: Mapping[KeyId, int], stored: Mapping[str, Ro
 
     Args:
         chain: The chain.
-        heights: The height of the last vote of each live key, or 0.
+        heights: The height of each live key's guard.
         stored: The content of `keys.json`.
     """
+    entries = {key_id: stored.get(key_id, RotatedKey()) for key_id in keys_of(chain, {*heights, *stored})}
+    incumbent = next((key_id for key_id, entry in entries.items() if not (entry.has_ended or entry.is_discarded)), None)
+    # Commands that raise a chain's guards raise them all alike, so only a greater height shows that a key has voted.
+    last_vote = 0 if incumbent is None else heights.get(incumbent, 0)
     states: dict[KeyId, KeyState] = {}
-    for key_id in keys_of(chain, {*heights, *stored}):
-        record = stored.get(key_id, RotatedKey())
-        if record.has_ended:
-            states[key_id] = KeyState.DELETED if record.is_deleted else KeyState.RETIRED
-        elif record.is_foreign or (record.is_discarded and not heights.get(key_id)):
-            states[key_id] = KeyState.DISCARDED
-        elif heights.get(key_id) or KeyState.SIGNING not in states.values():
+    for key_id, entry in entries.items():
+        if entry.has_ended:
+            states[key_id] = KeyState.DELETED if entry.is_deleted else KeyState.RETIRED
+        elif key_id == incumbent or (heights.get(key_id, 0) > last_vote and not entry.is_foreign):
             states[key_id] = KeyState.SIGNING
         else:
-            states[key_id] = KeyState.PENDING
+            states[key_id] = KeyState.DISCARDED if entry.is_discarded else KeyState.PENDING
     return states
 
 

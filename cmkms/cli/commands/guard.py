@@ -33,6 +33,7 @@ from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, print_json, pri
 from cmkms.config.home import HomeLockedError
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.files import create_durably
+from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.membership.signed_statements import signs
@@ -337,14 +338,15 @@ def allow_height(
     allow these, stop each replica in turn, and run the command there.
     """
     files, *others = (key.files for key in load_keys(home, chain))
+    reachable = height + MAX_HEIGHT_JUMP  # The chain continues while the operator restarts the replicas.
     try:
-        ceiling = guard_recovery.allow_height(files, Disk(), height)
+        ceiling = guard_recovery.allow_height(files, Disk(), reachable)
     except HomeLockedError:
         open_skipped(ReplicaClient(home, chain), files.chain_id, height, confirm, yes=yes)
         return
     for other in others:
         if not inspect_guard(other).problems:
-            guard_recovery.allow_height(other, Disk(), height)
+            guard_recovery.allow_height(other, Disk(), reachable)
     typer.echo(
         f"{chain}: heights up to {ceiling} are allowed now" if ceiling else f"{chain}: any first height is allowed"
     )

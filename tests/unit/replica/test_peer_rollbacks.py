@@ -1,12 +1,14 @@
 """A guard that tells of less than before has forgotten what it may have answered for."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from cmkms.cluster.peers.messages import Hello
 from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.guard.status import GuardPhase, GuardStatus
-from cmkms.replica.peer_rollbacks import MOST_FILES, Rollback, RollbackWatch, SeenWatermark
+from cmkms.replica.peer_rollbacks import CROSSED_SECONDS, MOST_FILES, Rollback, RollbackWatch, SeenWatermark
 from tests.unit.core.guard.world import CHAIN, hrs
 
 NONCE = b"n" * 16
@@ -18,8 +20,13 @@ def at(height, round_=0, step=3, *, roster_id=FIRST):
 
 
 @pytest.fixture
-def watch():
-    watch = RollbackWatch()
+def clock():
+    return SimpleNamespace(now=0.0)
+
+
+@pytest.fixture
+def watch(clock):
+    watch = RollbackWatch(lambda: clock.now)
     assert watch.check("node-1", CHAIN, NONCE, 7, at(5, 0, 3)) is None
     return watch
 
@@ -42,3 +49,27 @@ def test_a_delayed_hello_is_no_rollback(watch, sequence, kept):
     hello = Hello(1, 1, "0", "node-1", bytes(16), 400, (), (claim, other))
     assert watch.fresh(hello).guards == ((claim, other) if kept else (other,))
     assert watch.trusts("node-1", CHAIN, NONCE)
+
+
+def connect(watch, sequence, boot=bytes(16)):
+    claim = GuardStatus(CHAIN, bytes(32), GuardPhase.ARMED, FIRST, NONCE, sequence, hrs(5, 0, 3), UNKNOWN)
+    watch.fresh(Hello(1, 1, "0", "node-1", boot, 400, (), (claim,)))
+    return watch.check("node-1", CHAIN, NONCE, sequence)
+
+
+def test_old_reports_on_a_crossed_connection_are_no_rollback(watch, clock):
+    assert [connect(watch, 7), connect(watch, 6)] == [None, None]
+    assert not watch.trusts("node-1", CHAIN, NONCE)
+    clock.now = 2 * CROSSED_SECONDS
+    assert connect(watch, 7) is None
+    assert watch.trusts("node-1", CHAIN, NONCE)
+
+
+def test_process_restored_with_its_memory_is_a_rollback_even_after_it_has_caught_up(watch, clock):
+    assert [connect(watch, 7), connect(watch, 6)] == [None, None]
+    clock.now = CROSSED_SECONDS
+    assert watch.check("node-1", CHAIN, NONCE, 9) == Rollback(NONCE, 7, 6)
+
+
+def test_lower_sequence_from_a_new_process_is_a_rollback_at_once(watch):
+    assert [connect(watch, 7), connect(watch, 6, boot=b"b" * 16)] == [None, Rollback(NONCE, 7, 6)]
