@@ -228,7 +228,7 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
     highest = max(guard.claim.hrs for guard in guards.values())
     if lowers_to is not None and (away or highest <= lowers_to):
         return _refused(
-            f"{', '.join(away)}: not there, and all guards are lowered at once"
+            f"{', '.join(away)}: not there, and all guards are lowered at once. Start it, and run this again"
             if away
             else f"the guards stand at {highest} at most, which is not above {lowers_to}: nothing to lower"
         )

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from cmkms.core.votes.names import KeyId
+from cmkms.monitoring.status import KeyState
 
 if TYPE_CHECKING:
     from cmkms.replica.chain.chain import ReplicaChain
@@ -41,10 +42,12 @@ class ServedKey(Struct, frozen=True):
 def served_keys(replica: Replica, in_use: ReplicaChain) -> list[ServedKey]:
     """Return the live keys of a chain: the one in use, then the others, the oldest first."""
     others = (key for key in replica.keys_of(in_use.chain_id) if key is not in_use)
+    keys = replica.key_rotation.keys(in_use.chain_id)
+    signing = [] if keys is None else keys.having(KeyState.SIGNING)
     return [
         ServedKey(
             KeyId(key.chain_id),
-            is_outgoing=key is not in_use and _is_outgoing(key),
+            is_outgoing=key is not in_use and (key.chain_id in signing or _is_abandoned(key)),
             is_active=key.is_active,
             in_shares=key.sharing is not None,
             is_exported=key.key_handover.gone > 0,
@@ -59,10 +62,10 @@ def current_keys(replica: Replica, in_use: ReplicaChain) -> list[ReplicaChain]:
     return [in_use, *(replica.chains[key.id] for key in served_keys(replica, in_use)[1:] if key.is_current)]
 
 
-def _is_outgoing(key: ReplicaChain) -> bool:
-    """Return whether a key that is not in use has been replaced, or was deleted on too many members to sign."""
+def _is_abandoned(key: ReplicaChain) -> bool:
+    """Return whether a key was deleted on so many members that it cannot sign."""
     if key.roster is None:
         return False
     peers = (key.others.get(member.id) for member in key.roster.members)
     without = sum(peer is not None and key.chain_id not in peer.guards for peer in peers)
-    return key.voted_height > 0 or len(key.roster.members) - without < key.roster.needed
+    return len(key.roster.members) - without < key.roster.needed

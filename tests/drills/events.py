@@ -119,6 +119,7 @@ class Disturbance:
         self._site = site
         self._event = event
         self._restored = None
+        self.is_over = asyncio.Event()
 
     async def strike(self, process):
         site = self._site
@@ -137,6 +138,7 @@ class Disturbance:
             await _roll_back(victim)
         elif (victim and victim.is_started) or self._event not in {"kill", "reboot"}:
             await STEPS[self._event].perform(site, victim)
+        self.is_over.set()
 
     async def repair(self):
         """Do what the event requires of the operator once the command has ended. Return whether there was anything."""

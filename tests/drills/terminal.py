@@ -84,6 +84,7 @@ class Terminal:
         """The commands that were run during the current step."""
         self.disturbance = None
         """The event that strikes during the current step's main command."""
+        self._struck = None
         self._following = asyncio.Lock()
         self._followed_at = {}
 
@@ -94,16 +95,19 @@ class Terminal:
         """
         disturbance = self.disturbance
         if disturbance and disturbance.command == self._program(machine).command_in(words):
-            self.disturbance = None
+            self.disturbance, self._struck = None, disturbance
             result = await self._execute(machine, words, disturbance)
-            was_repaired = await disturbance.repair()
-            if not result.status and not was_repaired:
-                return result
+            is_repeated = await disturbance.repair() or result.status
+        else:
+            was_calm = self._struck is None or self._struck.is_over.is_set()
+            result = await self._execute(machine, words)
+            # The event also hits the commands that run on other machines at the same time.
+            if is_repeated := result.status and not was_calm:
+                await self._struck.is_over.wait()
+        if is_repeated:
             result = await self._execute(machine, words)
             if done and re.search(done, result.refusal):
                 return result
-        else:
-            result = await self._execute(machine, words)
         for _ in range(_MAX_REMEDY_ROUNDS):
             if not result.status:
                 break

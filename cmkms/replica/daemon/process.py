@@ -303,11 +303,12 @@ class _Replica:
             self._log.warning("config.toml has changed: restart the replica, one machine after the other")
         before, removed, self._removed = self._chains.served.copy(), self._removed, set()
         opens_all = await self._chains.follow(_with_chains(self.config, config), removed, is_new=is_new)
-        self.config = self._chains.config
+        # A command may have saved a peer list meanwhile, which takes effect only with a restart.
+        self.config = _with_chains(self.config, self._chains.config)
         if opens_all:
             self._restart()
             return
-        self._config = self.config
+        self._config = _with_chains(self._config, self.config)
         if before != self._chains.served:
             self._log.info("config.toml has changed", chains=", ".join(self._chains.served))
 
@@ -471,7 +472,7 @@ class _Replica:
     async def _make_in_shares(self, config: NodeConfig, name: str) -> None:
         """Generate a chain's next key together with the other replicas, while the current key signs."""
         if (store := await asyncio.to_thread(open_shares, config, name)) is not None:
-            self._watch_sharing(sharing := self._runner.share(name, store))
+            self._watch_sharing(sharing := self._runner.share(name, store, self.config.peers))
             sharing.on_key = self.reload
 
     def _open_key(self, sharing: Sharing) -> None:

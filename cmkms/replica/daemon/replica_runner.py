@@ -22,7 +22,7 @@ from cmkms.cluster.peers.session import until_next
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.cluster.terms import FileTermStore
 from cmkms.cluster.timing import Timing
-from cmkms.config.model import NodeConfig
+from cmkms.config.model import NodeConfig, Peer
 from cmkms.core.membership.signed_statements import signs
 from cmkms.keys.derived_identities import authority_of
 from cmkms.keys.identity import Identity
@@ -124,7 +124,7 @@ class ReplicaRunner:
         sharings: list[Sharing] = []
         for chain_id, store in opened.shares.items():
             with opened.errors.catching(chain_id):
-                sharings.append(self._sharing(chain_id, store, log))
+                sharings.append(self._sharing(chain_id, store, config.peers, log))
         chains = tuple(chain for chain in opened.chains if chain.config.id not in opened.errors)
         self.replica: Final = Replica(
             info, ports, signs(identity.seed), process.key_home, chains, tuple(sharings), opened.errors.catching
@@ -219,15 +219,14 @@ class ReplicaRunner:
 
     # -------------------------------------------------------------------------------------------------------- inside
 
-    def share(self, chain_id: str, store: ShareStore) -> Sharing:
-        """Make one more key in shares, with the replicas that are connected."""
-        sharing = self.replica.sharings[chain_id] = self._sharing(chain_id, store, ChainsLog())
+    def share(self, chain_id: str, store: ShareStore, peers: tuple[Peer, ...]) -> Sharing:
+        """Generate one more key in shares. `peers` is the approved list, which may have changed since the start."""
+        sharing = self.replica.sharings[chain_id] = self._sharing(chain_id, store, peers, ChainsLog())
         for other in self.replica.others:
             sharing.peer_up(other.member, other.identity)
         return sharing
 
-    def _sharing(self, chain_id: str, store: ShareStore, log: Log) -> Sharing:
-        peers = self._config.peers
+    def _sharing(self, chain_id: str, store: ShareStore, peers: tuple[Peer, ...], log: Log) -> Sharing:
         ports = SharingPorts(
             send=lambda member, data: self._send(member, Shares(chain_id, data)),
             clock=boottime,

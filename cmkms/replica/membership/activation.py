@@ -14,7 +14,7 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, joined
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import chain_of, keys_of
 from cmkms.keys.guard_files import last_known_signature, missing_state
 from cmkms.monitoring.logs import Log
 from cmkms.replica.chain_state import ChainState
@@ -29,7 +29,8 @@ def absent(others: OtherReplicas, chain_id: str) -> dict[str, str]:
     reasons = others.absent()
     for other in others:
         if chain_id not in other.guards:
-            reasons[other.member] = f"connected, but does not serve chain {chain_of(chain_id)} with this key"
+            which = " with this key" if keys_of(chain_id, other.guards) else ""
+            reasons[other.member] = f"connected, but does not serve chain {chain_of(chain_id)}{which}"
     return reasons
 
 

@@ -95,6 +95,15 @@ class KeyExchange:
         }
         return [report for report in confirmed.values() if _is_missing(keys, report)]
 
+    def _wanted(self, keys: ValidatorKeys) -> list[KeyReport]:
+        """Return the keys to fetch. One member's word is enough for a discarded key, because it is never offered.
+
+        That matters when a cluster grows so much that most of its members are new.
+        """
+        discarded = (report for _, report in self.reports(keys) if report.state is KeyState.DISCARDED)
+        reports = [*self.missing(keys), *(one for one in discarded if one.is_active and _is_missing(keys, one))]
+        return list({one.key_id: one for one in reversed(reports) if one.key_id not in keys.served}.values())
+
     def _most(self, keys: ValidatorKeys) -> int:
         members = () if keys.in_use.roster is None else keys.in_use.roster.members
         return sum(member.id != self._others.me for member in members) // 2 + 1
@@ -107,9 +116,8 @@ class KeyExchange:
         for key_id in keys.having(KeyState.PENDING, KeyState.DISCARDED):
             if not keys.entry(key_id).is_discarded and (reason := self._why_discarded(keys, key_id)):
                 self._home.discard(key_id, reason)
-        for report in self.missing(keys):
-            if report.key_id not in keys.served and keys.has_room:
-                self._fetch(keys, report)
+        for report in self._wanted(keys) if keys.has_room else ():
+            self._fetch(keys, report)
         if keys.pending is not None:
             self._push(keys, keys.pending)
         self._publish(self._table(keys))
@@ -223,7 +231,7 @@ class KeyExchange:
             key = parse_key(message.key, _RECEIVED) if message.key else None
         except CmkmsError:
             return
-        wanted = next((report for report in self.missing(keys) if report.key_id == key_id), None)
+        wanted = next((report for report in self._wanted(keys) if report.key_id == key_id), None)
         if wanted is not None:
             if key is not None and key.pub_key == wanted.pub_key and not wanted.in_shares:
                 self._home.add(key_id, key, _entry_for(keys, wanted))

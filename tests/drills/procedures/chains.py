@@ -68,7 +68,7 @@ async def _restart_chain(site, lower_guards):
 async def reset(site):
     """A testnet starts again at height 1 under the same chain id."""
     words = ("cluster", "lower", "--to", "0", site.main.id, "--confirm", site.main.id)
-    await _restart_chain(site, lambda: site.terminal.run_on(site.machines, *words))
+    await _restart_chain(site, lambda: site.terminal.run_on(site.machines, *words, done="nothing to lower"))
 
 
 _STANDALONE = Need(lambda layout: layout.replicas == 1, "this is for a standalone replica")

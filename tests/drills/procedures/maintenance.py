@@ -6,7 +6,7 @@ import re
 from tests.drills.checks import serving_machine
 from tests.drills.homes import restart_in_turn
 from tests.drills.layout import Custody
-from tests.drills.outcomes import require
+from tests.drills.outcomes import until
 from tests.drills.steps import CLUSTER, Need, sets, step
 from tests.releases import LAST_RELEASE
 
@@ -78,8 +78,12 @@ async def relay(site):
     serving = await serving_machine(site, site.main)
     order = sorted(site.machines, key=lambda machine: machine is serving)
     await _point_at(site, order, site.main.node.address, f"tcp://{site.relay.address}")
-    code, reason = await site.relay.get("/readyz")
-    require(code == 200, f"the relay is not in use: {reason}")
+
+    async def unused():
+        code, reason = await site.relay.get("/readyz")
+        return "" if code == 200 else f"the relay is not in use: {reason}"
+
+    await until(unused)
 
 
 @step(needs=(Need(lambda layout: layout.relay, "there is no relay"),), then=sets(relay=False), reconfigures=True)

@@ -133,5 +133,6 @@ async def edit_peers(site):
     await site.start_all()
     machine = site.any_machine()
     await site.terminal.run(machine, "cluster", "wait")
+    members = [f"--member={member.name}" for member in site.machines]
     for network in site.networks:
-        await site.terminal.run(machine, "cluster", "change", network.id, "--yes")
+        await site.terminal.run(machine, "cluster", "change", network.id, *members, "--yes")

@@ -104,14 +104,17 @@ def renew_guard(
         )
     confirm(f"Give {name} a new guard?", yes=yes)
 
-    def pending(plan: Fields) -> str:
+    def pending(key: ReplicaClient, key_id: str) -> str:
+        if name not in key.ask("machines")["troubles"].get(key_id, {name}):
+            return ""  # The same command on another machine has finished the renewal.
+        plan = _plan_of(key, name)
         return plan.get("why", "") or ("" if name in plan["new"] else f"{name} has its old guard")
 
     # Each guard that is given up restarts the replica, which then forgets its approvals. So those come last.
-    for key in keys:
-        if is_here and pending(_plan_of(key, name)):
+    for key, key_id in zip(keys, lost, strict=True):
+        if is_here and wait_for(seconds, partial(pending, key, key_id), lambda _: ""):
             wait_for(seconds, partial(key.ask, "renew guard", member=name), lambda _: "")
-        wait_for(seconds, partial(_plan_of, key, name), pending, "Run this again")
+        wait_for(seconds, partial(pending, key, key_id), lambda why: why, "Run this again")
     affected = [chain for chain in chains if chain.chain in {*map(chain_of, lost)}]
     approve(affected, lambda key: {"members": [f"+{name}"]} if key.id in lost else None, seconds)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import time
 from base64 import b64decode
 from contextlib import suppress
 from functools import partial
@@ -39,7 +40,7 @@ from cmkms.config.load import load_config
 from cmkms.config.syntax import parse_recovery_key
 from cmkms.config.value_sources import Flags
 from cmkms.config.writing import check_flags
-from cmkms.core.errors import ConfigError, OperatorError
+from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
 from cmkms.core.files import read_bounded
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.hrs import HRS, Step
@@ -223,8 +224,14 @@ def handover(
     """Make another replica the leader. Run this on any replica."""
     before = ask_status(home).leader_id
     ReplicaClient(home).ask("hand over", to=to)
+    asked_at = time.monotonic()
 
     def pending(status: NodeStatus) -> str:
+        nonlocal asked_at
+        if status.leader_id == before and time.monotonic() > asked_at + _HANDOVER_SECONDS / 5:
+            asked_at = time.monotonic()  # A request is lost if it meets an election.
+            with suppress(OperatorError, UnavailableError):
+                ReplicaClient(home).ask("hand over", to=to)
         is_done = status.leader_id == to if to else status.leader_id not in {"", before}
         return "" if is_done else "there is no new leader yet"
 
