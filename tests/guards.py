@@ -29,9 +29,9 @@ def roster_in(guard):
 
 def vote_of(files, members, others):
     """Return the record of a guard that signed with `members`, and has voted for `others` as the next ones."""
-    roster = Roster(files.chain_id, files.key_hash, 1, NO_ROSTER.hash, members, len(members) // 2 + 1)
+    roster = Roster(files.key_id, files.key_hash, 1, NO_ROSTER.hash, members, len(members) // 2 + 1)
     ballot, begins, needed = 2, Watermark(NEVER), len(others) // 2 + 1
-    next_one = Roster(files.chain_id, files.key_hash, 2, roster.id.hash, others, needed, begins)
+    next_one = Roster(files.key_id, files.key_hash, 2, roster.id.hash, others, needed, begins)
     return PromiseRecord(roster, ballot, voted=LastVote(Choice(ballot, next_one)))
 
 
@@ -71,9 +71,9 @@ def open_alone(
 def _begin(guard, files, word):
     agrees, initial = b"", last_known_signature(files, guard.record) if word == UNKNOWN else word
     while True:
-        claim = guard.claim(files.chain_id, files.key_hash, initial=initial, agrees=agrees)
+        claim = guard.claim(files.key_id, files.key_hash, initial=initial, agrees=agrees)
         mine = ObservedGuard(files.member_id, files.identity, claim)
-        match next_step(files.chain_id, files.members, mine, {}, known=guard.members):
+        match next_step(files.key_id, files.members, mine, {}, known=guard.members):
             case Announce(digest=agrees):
                 pass
             case Bind() as bind:

@@ -16,7 +16,7 @@ from cmkms.config.load import load_config
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import OperatorError
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import ChainId
 from cmkms.keys.guard_files import home_state
 from cmkms.keys.state_file import StateFileError
 from cmkms.replica.chain_loading import KeyToComeError, LoadedChain, load_chain
@@ -30,9 +30,9 @@ def select_keys(config: NodeConfig, name: str | None) -> list[ChainConfig]:
         if len(chains) > 1:
             raise OperatorError(f"which chain? Name one of {', '.join(chains)}")
         (name,) = chains
-    if name in chains:
-        in_use = stored_key_in_use(config, name)
-        return [in_use, *(key for key in config.keys_of(name) if key != in_use)]
+    if (chain_id := ChainId(name)) in chains:
+        in_use = stored_key_in_use(config, chain_id)
+        return [in_use, *(key for key in config.keys_of(chain_id) if key != in_use)]
     if exact := [key for key in config.chains if key.id == name]:
         return exact
     raise OperatorError(f"no chain {name!r} in the configuration; it has {', '.join(chains)}")
@@ -45,7 +45,7 @@ def load_keys(home: str | None, name: str | None, *, all_keys: bool = False) -> 
     """
     config = _load_config(home)
     keys = select_keys(config, name)
-    return _load(config, select_keys(config, chain_of(keys[0].id)) if all_keys else keys)
+    return _load(config, select_keys(config, keys[0].chain_id) if all_keys else keys)
 
 
 def load_chains(home: str | None, name: str | None) -> list[LoadedChain]:

@@ -25,6 +25,7 @@ from cmkms.cluster.timing import fitting_ttl
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.home_detection import Kind, classify_folder
+from cmkms.config.ids import key_named
 from cmkms.config.load import list_faults
 from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
 from cmkms.config.settings import DEFAULT_TTL, HTTP_ADDR, KEY, NODE, RECOVERY, SHARES_TABLE
@@ -189,23 +190,23 @@ def _config_of(plan: HomeSet, node: Peer, home: Home, members: Sequence[Peer]) -
 def _write_shares(plan: HomeSet, homes: Mapping[Peer, Home], shares: Mapping[str, Epoch]) -> None:
     usual = plan.threshold == usual_threshold(len(plan.nodes))
     marker = KeyMarker(threshold=0 if usual else plan.threshold, why="" if usual else "cluster init --threshold")
-    chain_id = plan.flags.chain_id or ""
+    key_id = key_named(plan.flags.chain_id or "")
     at_noise = any(addr.startswith("noise://") for addr in plan.flags.validator_addr)
     # For such a node all replicas are one signer. Without the whole key they cannot derive its identity.
     signer = Identity.generate() if at_noise else None
     for node, home in homes.items():
-        write_key_marker(home, chain_id, marker)
+        write_key_marker(home, key_id, marker)
         if signer is not None:
-            write_identity(home.noise_key_file(chain_id), signer)
+            write_identity(home.noise_key_file(key_id), signer)
         if (epoch := shares.get(node.id)) is not None:
-            store = ShareStore(home, chain_id, marker)
+            store = ShareStore(home, key_id, marker)
             store.stage(epoch)
             store.use(epoch.id)
 
 
 def _key_reference(plan: HomeSet, home: Home, chain: HomeChain) -> str:
     """Return the reference to a chain's key. Each of several chains has a folder for its key and its state file."""
-    file = home.chain_key_file(chain.id) if len(plan.chains) > 1 else home.default_key_file
+    file = home.chain_key_file(key_named(chain.id)) if len(plan.chains) > 1 else home.default_key_file
     return chain.place or str(file.relative_to(home.path))
 
 

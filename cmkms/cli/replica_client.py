@@ -69,7 +69,7 @@ class ReplicaClient:
             return [ServedKey(progress["chain"], in_shares=progress["in_shares"])]
 
     def for_key(self, key: ServedKey) -> ReplicaClient:
-        return ReplicaClient(self._home, chain_of(key.id), key.id)
+        return ReplicaClient(self._home, key.chain_id, key.id)
 
     def require_approved(self, key: ServedKey, changing: Iterable[str] | None = None) -> None:
         """Raise OperatorError, with the remedy, unless the members of a key are approved to hold its shares.
@@ -83,16 +83,16 @@ class ReplicaClient:
             self.for_key(key).ask("check approvals", changing=None if changing is None else [*changing])
 
 
-def open_skipped(replica: ReplicaClient, chain: str, height: int, confirm: str | None, *, yes: bool = False) -> None:
+def open_skipped(replica: ReplicaClient, key_id: KeyId, height: int, confirm: str | None, *, yes: bool = False) -> None:
     """Let a running cluster sign a height that its guards skip, after the operator typed the chain id."""
     typer.echo(
         f"height {height} is skipped: this key may have signed it, before a restore or in another signer", err=True
     )
     what = f"sign height {height}: this key has signed nothing there, here or elsewhere, and no other signer runs"
-    confirm_by_chain_id(chain, confirm, what, yes=yes)
+    confirm_by_chain_id(key_id, confirm, what, yes=yes)
     replica.ask("open", height=height)
     typer.echo(
-        f"done: {chain_of(chain)} can sign height {height}. If its node does not ask for that again, restart the node"
+        f"done: {chain_of(key_id)} can sign height {height}. If its node does not ask for that again, restart the node"
     )
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from cmkms.cli.terminal import printable
+from cmkms.core.votes.names import KeyId
 from cmkms.monitoring.status import group_by_message, summarise_troubles
 from cmkms.replica.doctor import Finding
 
@@ -27,7 +28,7 @@ def aligned(names: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> Iterator
         yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
 
 
-def most_common(troubles: Mapping[str, str]) -> str:
+def most_common(troubles: Mapping[KeyId, str]) -> str:
     """Return the trouble that most chains have. It names none, because they change several times a second."""
     text, chains = max(group_by_message(troubles.items()).items(), key=lambda one: len(one[1]), default=("", [""]))
     return text.replace("CHAIN", chains[0]) if len(troubles) == 1 else text

@@ -13,8 +13,9 @@ from msgspec.structs import asdict
 
 from cmkms.core.errors import OperatorError
 
-if TYPE_CHECKING:  # `--help` waits for neither.
+if TYPE_CHECKING:  # `--help` waits for none of these.
     from cmkms.cli.options import OutputFormat
+    from cmkms.core.votes.names import KeyId
     from cmkms.replica.doctor import Finding
 
 _FINDING_LABELS: Final = {"good": ("ok", "green"), "doubt": ("warning", "yellow"), "bad": ("WRONG", "red")}
@@ -89,19 +90,21 @@ def confirm(question: str, *, yes: bool) -> None:
     raise typer.Exit(EXIT_FAILED)
 
 
-def confirm_by_chain_id(chain: str, confirmed: str | None, what: str, *, yes: bool = False) -> None:
+def confirm_by_chain_id(key_id: KeyId, confirmed: str | None, what: str, *, yes: bool = False) -> None:
     """Return only if the operator gave --yes or the chain id, or types the chain id now.
 
-    `chain` may be a key id. `what` follows "Type the chain id to". Raises OperatorError for another text.
+    `what` follows "Type the chain id to". Raises OperatorError for another text.
     """
     from cmkms.core.votes.names import chain_of, signs_for  # noqa: PLC0415 - `--help` does not wait for it
 
-    typed = chain if yes and confirmed is None else confirmed
+    typed = key_id if yes and confirmed is None else confirmed
     if typed is None:
         with _explain_no_answer("--confirm CHAIN"):
             typed = typer.prompt(f"Type the chain id to {what}", err=True)
-    if not signs_for(chain, typed):
-        raise OperatorError(f"what was typed, {typed!r}, is not the chain id, {chain_of(chain)!r}; nothing was changed")
+    if not signs_for(key_id, typed):
+        raise OperatorError(
+            f"what was typed, {typed!r}, is not the chain id, {chain_of(key_id)!r}; nothing was changed"
+        )
 
 
 @contextmanager

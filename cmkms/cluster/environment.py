@@ -11,6 +11,7 @@ from msgspec import Struct
 from cmkms.cluster.peers.messages import Contact, HelloMember, Message, NodeInfo, Report
 from cmkms.cluster.terms import TermStore
 from cmkms.common.timer import Timer
+from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.monitoring.can_sign import NodeSeen
 from cmkms.monitoring.logs import Log
 
@@ -27,7 +28,7 @@ class ReplicaInfo(Struct, frozen=True):
     ttl_seconds: float
     boot: bytes
     release: str
-    unserved: frozenset[str] = frozenset()
+    unserved: frozenset[KeyId] = frozenset()
     """Configured chains that could not be opened."""
 
     @property
@@ -55,7 +56,7 @@ class Environment(Struct, frozen=True):
     log: Log
     observer: Metrics
     nodes: Callable[[], int]
-    seen: Callable[[str], tuple[NodeSeen, ...]]
+    seen: Callable[[ChainId], tuple[NodeSeen, ...]]
     contacts: Callable[[], tuple[Contact, ...]]
     report: Callable[[str, Report], None] = lambda _member, _report: None
     lost: Callable[[str], None] = lambda _member: None

@@ -36,6 +36,7 @@ from cmkms.cluster.terms import TermStore
 from cmkms.cluster.timing import Timing
 from cmkms.common.timer import Timer
 from cmkms.core.errors import BrokenInvariantError, PeerError
+from cmkms.core.votes.names import KeyId
 
 _TERMS_A_SECOND: Final = 2
 _ENTRIES_A_SECOND: Final = 1000
@@ -97,7 +98,7 @@ class Leadership:
         self.yields_leadership = False
         """Whether this replica leads no more: see `yield_leadership`."""
         self._transfer_target: str | None = None
-        self._unsent: set[str] = set()
+        self._unsent: set[KeyId] = set()
         """Names of the view that the leader has not received."""
         self._next_broadcast_at = clock()
         self._raft = Raft(me, members, clock, terms, view, self._apply, self._send_message, self._leadership_changed)

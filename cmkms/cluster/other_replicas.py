@@ -17,7 +17,7 @@ from cmkms.cluster.peers.messages import Hello, KeyTable, NodeInfo, RelayedStatu
 from cmkms.common.binary import quoted
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.votes.hrs import HRS
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.monitoring.can_sign import NodeSeen
 from cmkms.signing.routing import LocalLeader, NoLeader, Route, ViaPeer
 
@@ -36,30 +36,30 @@ class OtherReplica(Struct):
     identity: bytes
     release: str
     heard: float
-    guards: dict[str, GuardStatus]
+    guards: dict[KeyId, GuardStatus]
     status: Status | None = None
     differences: tuple[str, ...] = ()
-    asked: dict[str, HRS] = field(default_factory=dict)
-    """What a node requests there, by chain that is not activated; or `NEVER`."""
+    asked: dict[KeyId, HRS] = field(default_factory=dict)
+    """What a node requests there, by key that is not activated; or `NEVER`."""
     node_info: NodeInfo | None = None
     """None from an older release."""
-    nodes: dict[str, tuple[NodeSeen, ...]] = field(default_factory=dict)
+    nodes: dict[ChainId, tuple[NodeSeen, ...]] = field(default_factory=dict)
     """How its nodes look from there, by chain."""
-    served: frozenset[str] = frozenset()
+    served: frozenset[ChainId] = frozenset()
     """The chains of which a node is connected there."""
     too_far: float = 0.0
     """See `LatencyWarning`."""
     accepts_watermark_updates: bool = False
     listed: dict[str, bytes] = field(default_factory=dict)
     """Its peer list when it connected: the identities by id, empty without a fingerprint."""
-    key_tables: dict[str, KeyTable] = field(default_factory=dict)
+    key_tables: dict[ChainId, KeyTable] = field(default_factory=dict)
     """By chain. Empty if its release sends none."""
 
-    def update_node_info(self, node_info: NodeInfo) -> frozenset[str]:
+    def update_node_info(self, node_info: NodeInfo) -> frozenset[ChainId]:
         """Store what it reports about its keys and nodes. Returns the chains that it began or ceased to serve."""
-        self.node_info, nodes = node_info, defaultdict[str, list[NodeSeen]](list)
+        self.node_info, nodes = node_info, defaultdict[ChainId, list[NodeSeen]](list)
         for node in node_info.nodes:
-            nodes[chain_of(node.chain_id)].append(node)  # Releases before key rotation keep a `#2` in the id.
+            nodes[chain_of(KeyId(node.chain_id))].append(node)  # Releases before key rotation keep a `#2` in the id.
         self.nodes = {chain_id: tuple(seen) for chain_id, seen in nodes.items()}
         served = (chain_id for chain_id, seen in nodes.items() if any(node.state == "served" for node in seen))
         before, self.served = self.served, frozenset(served)
@@ -77,7 +77,7 @@ class OtherReplicas(Struct):
     leadership: Leadership
     clock: Callable[[], float]
     quiet: float
-    trusts: Callable[[str, str, bytes], bool] = lambda _member, _chain_id, _nonce: True
+    trusts: Callable[[str, KeyId, bytes], bool] = lambda _member, _key_id, _nonce: True
     """Whether a replica's guard, by its nonce, was never seen rolled back."""
     _connected: dict[str, OtherReplica] = field(default_factory=dict)
     _seen: set[str] = field(default_factory=set)
@@ -133,7 +133,7 @@ class OtherReplicas(Struct):
         """Whether this replica hears no majority of the voters."""
         return self.heard <= len(self.leadership.members) // 2
 
-    def guards(self, chain_id: str) -> dict[str, ObservedGuard]:
+    def guards(self, key_id: KeyId) -> dict[str, ObservedGuard]:
         """Return the guards of a chain at connected replicas.
 
         A guard that was rolled back is omitted until its own replica reports it.
@@ -141,8 +141,8 @@ class OtherReplicas(Struct):
         return {
             other.member: ObservedGuard(other.member, other.identity, claim)
             for other in self._connected.values()
-            if (claim := other.guards.get(chain_id)) is not None
-            and (claim.phase not in _COUNTED or self.trusts(other.member, chain_id, claim.nonce))
+            if (claim := other.guards.get(key_id)) is not None
+            and (claim.phase not in _COUNTED or self.trusts(other.member, key_id, claim.nonce))
         }
 
     def statuses_to_relay(self) -> Iterator[tuple[str, RelayedStatus]]:
@@ -166,31 +166,29 @@ class OtherReplicas(Struct):
         found = None if member in self._connected else self._reported.get(member)
         return found if found and self.clock() - found[1].heard <= _RELAYED_SECONDS else None
 
-    def nodes(self, chain_id: str, own: tuple[NodeSeen, ...]) -> dict[str, tuple[NodeSeen, ...]]:
+    def nodes(self, chain_id: ChainId, own: tuple[NodeSeen, ...]) -> dict[str, tuple[NodeSeen, ...]]:
         """Return how each replica sees the nodes of a chain; empty if one of an older release may serve them."""
         if any(other.node_info is None and other.status is not None and other.status.nodes for other in self):
             return {}
         seen = [*self, *(found[1] for member in self._reported if (found := self.reported(member)))]
-        chain_id = chain_of(chain_id)
         reported = {other.member: other.nodes.get(chain_id, ()) for other in seen if other.node_info is not None}
         return {self.me: own, **reported}
 
-    def serving(self, chain_id: str) -> list[str]:
+    def serving(self, chain_id: ChainId) -> list[str]:
         """Return the connected replicas that seem to serve a node of this chain."""
-        chain_id = chain_of(chain_id)
         return [
             other.member
             for other in self
             if other.status is not None and other.status.nodes and (other.node_info is None or chain_id in other.served)
         ]
 
-    def is_able(self, member: str, chain_id: str) -> bool | None:
+    def is_able(self, member: str, key_id: KeyId) -> bool | None:
         """Return whether another replica reaches enough guards of a chain, by its own report; None if there is none."""
         found = self.reported(member)
         other = found[1] if found else self._connected.get(member)
         if other is None or other.status is None:
             return None
-        return chain_id in other.status.able
+        return key_id in other.status.able
 
     def reaches(self, member: str) -> bool:
         return member in self._connected
@@ -246,7 +244,7 @@ class OtherReplicas(Struct):
                 yield member, other.status
 
 
-def differences(other: OtherReplica, ours: Mapping[str, bytes]) -> tuple[str, ...]:
+def differences(other: OtherReplica, ours: Mapping[KeyId, bytes]) -> tuple[str, ...]:
     """Return how the chains of another replica differ from ours. `ours` has the hash of each key, by key id."""
     theirs = {claim.chain_id: claim.key_hash for claim in other.guards.values()}
     here, there = {*map(chain_of, ours)}, {*map(chain_of, theirs)}

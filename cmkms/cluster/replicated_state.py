@@ -13,9 +13,10 @@ from msgspec import Struct
 
 from cmkms.common.binary import NUMBER, Many, PeerProtocolError, Record, Sized, name, numbered
 from cmkms.core.votes.hrs import HRS, Step
+from cmkms.core.votes.names import KeyId
 from cmkms.keys.state_file import SignState
 
-LEASE: Final = ""
+LEASE: Final = KeyId("")
 """The name of the lease, among the names of chains."""
 
 MAX_CHAINS: Final = 256
@@ -49,7 +50,7 @@ class LeaseTaken(Struct, frozen=True, order=True):
 
 
 class _Released(NamedTuple):
-    chain_id: str
+    chain_id: KeyId
     state: SignState
 
 
@@ -86,50 +87,50 @@ _CONTENT: Final = Record(
 class View:
     """The last released signature of each chain, and the last leader.
 
-    `risen(chain_id)` is called after a merge changed this chain. `admit(chain_id, state)` verifies a signature from
+    `risen(key_id)` is called after a merge changed this chain. `admit(key_id, state)` verifies a signature from
     another replica, and returns what to store, or None.
     """
 
     def __init__(
         self,
-        released: Mapping[str, SignState] | None = None,
+        released: Mapping[KeyId, SignState] | None = None,
         lease: LeaseTaken | None = None,
         *,
-        risen: Callable[[str], None] = lambda _: None,
-        admit: Callable[[str, SignState], SignState | None] = lambda _, state: state,
+        risen: Callable[[KeyId], None] = lambda _: None,
+        admit: Callable[[KeyId, SignState], SignState | None] = lambda _, state: state,
     ) -> None:
         self.states = dict(released or {})
         self._risen, self._admit = risen, admit
         self.lease = lease
 
     @property
-    def names(self) -> set[str]:
+    def names(self) -> set[KeyId]:
         """The chains with a released signature, and `LEASE` if there was a leader."""
         return {*self.states, *([LEASE] if self.lease else [])}
 
-    def released(self, chain_id: str) -> SignState | None:
+    def released(self, key_id: KeyId) -> SignState | None:
         """Return the last known signature of this chain."""
-        return self.states.get(chain_id)
+        return self.states.get(key_id)
 
-    def merge(self, news: View | bytes) -> set[str]:
+    def merge(self, news: View | bytes) -> set[KeyId]:
         """Merge another view; returns the names that changed. Raises PeerError for invalid bytes."""
         other = news if isinstance(news, View) else View.decode(news)
-        risen = [chain_id for chain_id, state in sorted(other.states.items()) if self._join(chain_id, state)]
+        risen = [key_id for key_id, state in sorted(other.states.items()) if self._join(key_id, state)]
         newer = other.lease is not None and (self.lease is None or other.lease > self.lease)
         if newer:
             self.lease = other.lease
-        for chain_id in risen:
-            self._risen(chain_id)
+        for key_id in risen:
+            self._risen(key_id)
         return {*risen, *([LEASE] if newer else [])}
 
-    def encode(self, names: Iterable[str] | None = None) -> bytes:
+    def encode(self, names: Iterable[KeyId] | None = None) -> bytes:
         """Encode the view, or these names of it."""
         named = sorted(self.names if names is None else names)
         leases = [self.lease] if self.lease is not None and LEASE in named else []
-        chains = [_Released(chain_id, self.states[chain_id]) for chain_id in named if chain_id != LEASE]
+        chains = [_Released(key_id, self.states[key_id]) for key_id in named if key_id != LEASE]
         return _VERSION + _CONTENT.write(_Content(chains, leases))
 
-    def deltas(self, names: Iterable[str]) -> list[bytes]:
+    def deltas(self, names: Iterable[KeyId]) -> list[bytes]:
         """Encode these names in pieces of at most `MAX_DELTA_BYTES`."""
         named = sorted(names)
         return [self.encode(named[at : at + _CHAINS_IN_A_DELTA]) for at in range(0, len(named), _CHAINS_IN_A_DELTA)]
@@ -142,14 +143,14 @@ class View:
         content = _CONTENT.unpack(data, "a view", len(_VERSION))
         return View({chain.chain_id: chain.state for chain in content.chains}, max(content.leases, default=None))
 
-    def _join(self, chain_id: str, state: SignState) -> bool:
-        known = self.states.get(chain_id)
+    def _join(self, key_id: KeyId, state: SignState) -> bool:
+        known = self.states.get(key_id)
         if known is not None and _order(state) <= _order(known):
             return False
-        admitted = self._admit(chain_id, state)
+        admitted = self._admit(key_id, state)
         if admitted is None or (known is not None and _order(admitted) <= _order(known)):
             return False
-        self.states[chain_id] = admitted
+        self.states[key_id] = admitted
         return True
 
 

@@ -33,7 +33,7 @@ from cmkms.core.files import (
     why_denied,
     why_unreadable,
 )
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import ChainId, KeyId, chain_of
 
 _CURRENT_FILES: Final = "..data"
 """The link to the current files in a Kubernetes volume."""
@@ -92,38 +92,38 @@ class Home(Struct, frozen=True):
     saved_peers_file = _HomePath("priv/members.json")
     """The peer list, if a command of the operator has changed it."""
 
-    def chain_dir(self, chain_id: str) -> Path:
-        return self.data_dir / _file_name(chain_id)
+    def chain_dir(self, key_id: KeyId) -> Path:
+        return self.data_dir / _file_name(key_id)
 
-    def chain_key_file(self, chain_id: str) -> Path:
+    def chain_key_file(self, key_id: KeyId) -> Path:
         """The default key file of one of several chains. Each has its own folder."""
-        return self.priv_dir / _file_name(chain_id) / self.default_key_file.name
+        return self.priv_dir / _file_name(key_id) / self.default_key_file.name
 
-    def chain_state_file(self, chain_id: str) -> Path:
-        return self.chain_key_file(chain_id).with_name(self.default_state_file.name)
+    def chain_state_file(self, key_id: KeyId) -> Path:
+        return self.chain_key_file(key_id).with_name(self.default_state_file.name)
 
-    def guard_file(self, chain_id: str) -> Path:
-        return self.chain_dir(chain_id) / "guard"
+    def guard_file(self, key_id: KeyId) -> Path:
+        return self.chain_dir(key_id) / "guard"
 
-    def released_file(self, chain_id: str) -> Path:
+    def released_file(self, key_id: KeyId) -> Path:
         """The last signature that was released for one chain, with its sign-bytes."""
-        return self.chain_dir(chain_id) / "last_released.json"
+        return self.chain_dir(key_id) / "last_released.json"
 
-    def fuse_file(self, chain_id: str) -> Path:
+    def fuse_file(self, key_id: KeyId) -> Path:
         """Exists if the guard of one chain is disabled, and has the reason."""
-        return self.chain_dir(chain_id) / "fuse.json"
+        return self.chain_dir(key_id) / "fuse.json"
 
-    def activation_marker(self, chain_id: str) -> Path:
+    def activation_marker(self, key_id: KeyId) -> Path:
         """Names the guard that was activated for this chain. Without it, a lost guard would look like a first start."""
-        return self.priv_dir / "born" / f"{_file_name(chain_id)}.json"
+        return self.priv_dir / "born" / f"{_file_name(key_id)}.json"
 
-    def shares_marker(self, chain_id: str) -> Path:
+    def shares_marker(self, key_id: KeyId) -> Path:
         """Exists if this chain uses key shares, and has the public key."""
-        return self.priv_dir / "born" / f"{_file_name(chain_id)}.shares"
+        return self.priv_dir / "born" / f"{_file_name(key_id)}.shares"
 
-    def noise_key_file(self, chain_id: str) -> Path:
+    def noise_key_file(self, key_id: KeyId) -> Path:
         """The identity of all replicas for nodes at `noise://`, in the form of CometBFT's `node_key.json`."""
-        return self.priv_dir / "born" / f"{_file_name(chain_of(chain_id))}.noise"
+        return self.priv_dir / "born" / f"{_file_name(chain_of(key_id))}.noise"
 
     def known_peer_file(self, member: str) -> Path:
         """The fingerprint that another replica had at its first connection. Without it, any is accepted."""
@@ -131,9 +131,9 @@ class Home(Struct, frozen=True):
         return self.priv_dir / "peers" / f"{member}.pin"
 
 
-def _file_name(chain_id: str) -> str:
+def _file_name(id_: KeyId | ChainId) -> str:
     """Encode a chain id as one path component. A chain can have the id `..` or `a/b`."""
-    name = quote(chain_id, safe="")
+    name = quote(id_, safe="")
     return f"%{name}" if name in {".", ".."} else name
 
 

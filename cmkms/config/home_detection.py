@@ -17,6 +17,7 @@ from msgspec import Struct
 from cmkms.config.home import Home
 from cmkms.core.files import user_name
 from cmkms.core.guard.record_file import readable_record
+from cmkms.core.votes.names import KeyId
 
 _MAX_BYTES: Final = 256 * 1024
 """A longer file is no configuration."""
@@ -127,7 +128,7 @@ def _inspect(path: Path) -> Folder:
 def has_begun(home: Home) -> bool:
     """Return whether a guard of this home was ever activated, also if it is lost."""
     records = filter(None, map(readable_record, home.data_dir.glob("*/guard")))
-    return any(home.activation_marker("").parent.glob("*.json")) or any(record.armed for record in records)
+    return any(home.activation_marker(KeyId("")).parent.glob("*.json")) or any(record.armed for record in records)
 
 
 def _classify(path: Path) -> Folder:

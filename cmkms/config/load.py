@@ -38,7 +38,7 @@ from cmkms.config.value_sources import (
     toml_string,
 )
 from cmkms.core.errors import ConfigError
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import ChainId, KeyId
 
 MAX_REPLICAS: Final = 9
 """Nine replicas tolerate four failures. More add no safety, and every signature waits for a majority of them."""
@@ -346,7 +346,7 @@ def _read_chains(reader: Reader, home: Home) -> tuple[ChainConfig, ...]:
         inner.check_keys([setting.key for setting in settings.CHAIN_TABLE_SETTINGS], misplaced, settings.FORMER_KEYS)
         chain = _read_chain(inner, settings.CHAIN_TABLE_SETTINGS, home, several=several)
         if reader.faulty is not None and inner.problems:
-            reader.faulty[chain.id or inner.name] = "; ".join(inner.problems)
+            reader.faulty[chain.id or KeyId(inner.name)] = "; ".join(inner.problems)
         else:
             chains.append(_with_own_state(chain, chains, home))
     return tuple(chains)
@@ -362,14 +362,14 @@ def _with_own_state(chain: ChainConfig, before: list[ChainConfig], home: Home) -
 def _read_chain(reader: Reader, chain_settings: tuple[Setting, ...], home: Home, *, several: bool) -> ChainConfig:
     chain_id, validator_addr, *_, rpc = chain_settings
     key = reader.one(settings.KEY, partial(parse_key_reference, home=home.path))
-    name = reader.one(chain_id, syntax.parse_chain_id)
+    key_id = KeyId(reader.one(chain_id, syntax.parse_chain_id) or "")
     if reader.given(settings.STATE) is not None or key is None:
         state_file = reader.one(settings.STATE, partial(_path_within, home))
     else:
-        state_file = default_state_file(home, key, name if several else None)
+        state_file = default_state_file(home, key, key_id if several else None)
         reader.record(settings.STATE, (str(state_file),), "default")
     return ChainConfig(
-        id=name or "",
+        id=key_id,
         validator_addrs=tuple(filter(None, reader.many(validator_addr, syntax.parse_validator_addr))),
         key=key,
         state_file=state_file,
@@ -380,7 +380,7 @@ def _read_chain(reader: Reader, chain_settings: tuple[Setting, ...], home: Home,
     )
 
 
-def default_state_file(home: Home, key: KeyReference, one_of_several: str | None) -> Path:
+def default_state_file(home: Home, key: KeyReference, one_of_several: KeyId | None) -> Path:
     """Return the default state file: beside the key file, or where a key file would be.
 
     `one_of_several`: the chain's id if each chain has its own folder.
@@ -394,7 +394,7 @@ def _path_within(home: Home, text: str) -> Path:
     return Path(os.path.normpath(home.path / syntax.parse_path(text)))
 
 
-def without_faulty(config: NodeConfig, faulty: dict[str, str]) -> NodeConfig:
+def without_faulty(config: NodeConfig, faulty: dict[KeyId, str]) -> NodeConfig:
     """Remove chains that conflict with an earlier chain, and add the reasons to `faulty`."""
     kept: list[ChainConfig] = []
     for chain in config.chains:
@@ -413,10 +413,10 @@ def shared_by_chains(config: NodeConfig) -> list[str]:
         for name in _repeated(chain.id for chain in config.chains)
     ]
     owners: dict[str, str] = {}
-    first_keys: dict[str, ChainConfig] = {}
+    first_keys: dict[ChainId, ChainConfig] = {}
     for chain in {chain.id: chain for chain in config.chains}.values():
-        name, chain_id = toml_string(chain.id), toml_string(chain_of(chain.id))
-        first = first_keys.setdefault(chain_of(chain.id), chain)
+        name, chain_id = toml_string(chain.id), toml_string(chain.chain_id)
+        first = first_keys.setdefault(chain.chain_id, chain)
         if {*first.validator_addrs} != {*chain.validator_addrs}:
             message = (
                 f"{toml_string(first.id)} and {name} read as two keys of chain {chain_id}, but have different nodes"

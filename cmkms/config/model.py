@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from cmkms.config.home import Home
 from cmkms.config.key_reference import KeyReference
-from cmkms.core.votes.names import ChainId, chain_of, keys_of
+from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
 
 _PORTS_OF_NODES: Final = {26656: "its peers (P2P)", 26657: "its RPC", 26660: "Prometheus"}
 """CometBFT config/config.go."""
@@ -153,7 +153,7 @@ class ValidatorAddress(Struct, frozen=True):
 class ChainConfig(Struct, frozen=True):
     """One key of a chain that this replica signs for, with the chain's settings. `id` is the key id."""
 
-    id: str
+    id: KeyId
     validator_addrs: tuple[ValidatorAddress, ...]
     key: KeyReference
     state_file: Path
@@ -167,12 +167,15 @@ class ChainConfig(Struct, frozen=True):
     """Whether a rotation created this key. If so, the suffix of `id` is certainly not part of the chain id."""
 
     @property
+    def chain_id(self) -> ChainId:
+        return chain_of(self.id)
+
+    @property
     def warning(self) -> str:
         """Why this is probably a mistake; empty if it is not."""
-        chain = chain_of(self.id)
-        if not CELESTIA.fullmatch(chain) or self.raw_bytes:
+        if not CELESTIA.fullmatch(self.chain_id) or self.raw_bytes:
             return ""
-        return f'{chain}: this validator votes, and proposes no block, without raw_bytes = "celestia"'
+        return f'{self.chain_id}: this validator votes, and proposes no block, without raw_bytes = "celestia"'
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,7 +205,7 @@ class NodeConfig:
     """The source of the passphrase for shares; empty: `passphrase` of `[encrypted-file]`, if there is one."""
     peer_setting: tuple[Peer, ...] = ()
     """The value of `peer`. Commands may have changed the list since."""
-    faulty: Mapping[str, str] = field(default_factory=dict)
+    faulty: Mapping[KeyId, str] = field(default_factory=dict)
     """Chains with a mistake in their settings, and the mistake."""
     given: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     """The values from flags and variables, for commands that run without them (`given_outside_file`)."""
@@ -212,9 +215,9 @@ class NodeConfig:
     @property
     def chain_ids(self) -> tuple[ChainId, ...]:
         """The configured chains. `chains` has an entry for each of their live keys."""
-        return tuple(dict.fromkeys(chain_of(key.id) for key in self.chains))
+        return tuple(dict.fromkeys(key.chain_id for key in self.chains))
 
-    def keys_of(self, chain: str) -> list[ChainConfig]:
+    def keys_of(self, chain: ChainId) -> list[ChainConfig]:
         """Return the live keys of a chain, the oldest first."""
         by_id = {key.id: key for key in self.chains}
         return [by_id[key_id] for key_id in keys_of(chain, by_id)]

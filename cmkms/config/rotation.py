@@ -21,7 +21,7 @@ from cmkms.config.model import ChainConfig
 from cmkms.core.errors import ConfigError, DiskError, OperatorError
 from cmkms.core.files import read_bounded, write_durably
 from cmkms.core.json_text import read_json_as
-from cmkms.core.votes.names import keys_of
+from cmkms.core.votes.names import KeyId, keys_of
 
 IN_SHARES: Final = "in-shares"
 """The reference of a key that exists only as shares."""
@@ -64,11 +64,11 @@ class RotatedKey(Struct, frozen=True, omit_defaults=True):
         return bool(self.made_for) or self.is_discarded
 
 
-def read_rotated_keys(home: Home) -> dict[str, RotatedKey]:
+def read_rotated_keys(home: Home) -> dict[KeyId, RotatedKey]:
     """Return the entries by key id. Raises ConfigError for a damaged file."""
     path = home.rotated_keys_file
     try:
-        return read_json_as(read_bounded(path, _MAX_FILE_BYTES), dict[str, RotatedKey])
+        return read_json_as(read_bounded(path, _MAX_FILE_BYTES), dict[KeyId, RotatedKey])
     except FileNotFoundError:
         return {}
     except OperatorError as error:
@@ -78,7 +78,7 @@ def read_rotated_keys(home: Home) -> dict[str, RotatedKey]:
 
 
 @contextmanager
-def editing_rotated_keys(home: Home) -> Generator[dict[str, RotatedKey]]:
+def editing_rotated_keys(home: Home) -> Generator[dict[KeyId, RotatedKey]]:
     """Yield the entries, and write them back atomically. Raises DiskError, ConfigError.
 
     The replica's threads and commands all edit this file, so an edit locks its directory.
@@ -96,13 +96,13 @@ def editing_rotated_keys(home: Home) -> Generator[dict[str, RotatedKey]]:
         os.close(descriptor)
 
 
-def write_rotated_key(home: Home, key_id: str, entry: RotatedKey) -> None:
+def write_rotated_key(home: Home, key_id: KeyId, entry: RotatedKey) -> None:
     """Add or replace an entry. Raises DiskError, ConfigError."""
     with editing_rotated_keys(home) as keys:
         keys[key_id] = entry
 
 
-def update_rotated_key(home: Home, key_id: str, **changes: object) -> None:
+def update_rotated_key(home: Home, key_id: KeyId, **changes: object) -> None:
     """Change some fields of an entry, or add the entry. Raises DiskError, ConfigError."""
     with editing_rotated_keys(home) as keys:
         keys[key_id] = structs.replace(keys.get(key_id, RotatedKey()), **changes)
@@ -115,12 +115,12 @@ def with_later_keys(home: Home, chains: tuple[ChainConfig, ...]) -> tuple[ChainC
     return tuple(
         _later_key(home, chain, key_id, keys[key_id].key) if key_id in located else chain
         for chain in chains
-        for key_id in keys_of(chain.id, {chain.id, *located})
+        for key_id in keys_of(chain.chain_id, {chain.id, *located})
         if key_id not in keys or not keys[key_id].has_ended
     )
 
 
-def _later_key(home: Home, chain: ChainConfig, key_id: str, reference: str) -> ChainConfig:
+def _later_key(home: Home, chain: ChainConfig, key_id: KeyId, reference: str) -> ChainConfig:
     try:
         key = parse_key_reference(reference, home.path)
     except ValueError:

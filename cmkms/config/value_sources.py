@@ -33,6 +33,7 @@ from cmkms.config.settings import (
 )
 from cmkms.config.toml_mistakes import hint_for_value, read_toml
 from cmkms.core.errors import ConfigError, OperatorError
+from cmkms.core.votes.names import KeyId
 
 MAX_CONFIG_FILE_BYTES: Final = 256 * 1024
 """Enough for a thousand chains. A longer file is not a configuration."""
@@ -141,7 +142,7 @@ class Reader:
         self.values: list[EffectiveValue] = []
         self._flags, self._environ = flags or Flags(), environ or {}
         self.name = ""
-        self.faulty: dict[str, str] | None = None
+        self.faulty: dict[KeyId, str] | None = None
         """Chains with a mistake, and the mistake; None if a mistake in one chain's table stops all chains."""
 
     def within(self, name: str, table: object) -> Reader:

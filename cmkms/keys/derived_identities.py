@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.core.errors import UnavailableError
+from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.ed25519 import SEED_BYTES
 from cmkms.keys.identity import Identity, load_identity
@@ -30,12 +31,12 @@ def authority_of(key: ConsensusKey) -> Identity | None:
     return _derive(key, _AUTHORITY)
 
 
-def identity_for_nodes(home: Home, chain_id: str, key: ConsensusKey) -> Identity:
+def identity_for_nodes(home: Home, key_id: KeyId, key: ConsensusKey) -> Identity:
     """Return the identity at `noise://`, which all replicas share, because a node accepts one signer there.
 
     It is read from a file in the home, or else derived from the key. Raises UnavailableError without either.
     """
-    file = home.noise_key_file(chain_id)
+    file = home.noise_key_file(key_id)
     identity = _derive(key, _FOR_NODES) if is_missing(file) else load_identity(file)
     if identity is None:
         raise UnavailableError(

@@ -22,6 +22,7 @@ from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import Member, key_hash
 from cmkms.core.json_text import read_json_as
+from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, SignState, initial_watermark, parse_state, render_state
 from cmkms.keys.types import signed_by
 
@@ -37,7 +38,7 @@ class GuardFiles(Struct, frozen=True):
     """
 
     home: Home
-    chain_id: str
+    key_id: KeyId
     member_id: str
     identity: bytes
     key_type: str
@@ -48,17 +49,21 @@ class GuardFiles(Struct, frozen=True):
     typed: frozenset[bytes] = frozenset()
 
     @property
+    def chain_id(self) -> ChainId:
+        return chain_of(self.key_id)
+
+    @property
     def key_hash(self) -> bytes:
         return key_hash(self.key_type, self.pub_key)
 
     @property
     def path(self) -> Path:
-        return self.home.guard_file(self.chain_id)
+        return self.home.guard_file(self.key_id)
 
     @property
     def marker_file(self) -> Path:
         """The marker, which names the activated guard."""
-        return self.home.activation_marker(self.chain_id)
+        return self.home.activation_marker(self.key_id)
 
     @property
     def rosters_file(self) -> Path:
@@ -114,11 +119,9 @@ def roster_to_join(files: GuardFiles) -> Roster | None:
 
 def load_released(files: GuardFiles) -> SignState | None:
     """Read the last released signature; None without a usable file."""
-    path = files.home.released_file(files.chain_id)
+    path = files.home.released_file(files.key_id)
     try:
-        state = parse_state(
-            read_bounded(path, MAX_STATE_FILE_BYTES), str(path), files.chain_id, files.verify, ours=True
-        )
+        state = parse_state(read_bounded(path, MAX_STATE_FILE_BYTES), str(path), files.key_id, files.verify, ours=True)
     except (FileNotFoundError, CmkmsError):
         return None
     return state if state.signature is not None else None
@@ -126,7 +129,7 @@ def load_released(files: GuardFiles) -> SignState | None:
 
 def store_released(files: GuardFiles, disk: Disk, state: SignState) -> None:
     """Write the last released signature, with the number of its roster for `is_forgotten`. Raises DiskError."""
-    disk.create(files.home.released_file(files.chain_id), render_state(state, ours=True))
+    disk.create(files.home.released_file(files.key_id), render_state(state, ours=True))
 
 
 def is_forgotten(released: SignState, roster_number: int) -> bool:
@@ -139,7 +142,7 @@ def is_forgotten(released: SignState, roster_number: int) -> bool:
 
 def home_state(files: GuardFiles, path: Path | None = None) -> SignState | None:
     """Read the state file in the home, or another; None if there is none. Raises StateFileError, OperatorError."""
-    return state_at(path or files.state_file, files.chain_id, files.verify)
+    return state_at(path or files.state_file, files.key_id, files.verify)
 
 
 def missing_state(files: GuardFiles) -> str:
@@ -152,13 +155,13 @@ def missing_state(files: GuardFiles) -> str:
     )
 
 
-def state_at(path: Path, chain_id: str, verify: Callable[[bytes, bytes], bool]) -> SignState | None:
+def state_at(path: Path, key_id: KeyId, verify: Callable[[bytes, bytes], bool]) -> SignState | None:
     """Read a state file; None if there is none. Raises StateFileError, OperatorError."""
     try:
         data = read_bounded(path, MAX_STATE_FILE_BYTES)
     except FileNotFoundError:
         return None
-    return parse_state(data, str(path), chain_id, verify)
+    return parse_state(data, str(path), key_id, verify)
 
 
 def knows_more(state: SignState, record: GuardRecord) -> str:

@@ -34,6 +34,7 @@ from cmkms.core.errors import (
 )
 from cmkms.core.files import create_durably, make_private_dir, remove_durably, write_durably
 from cmkms.core.json_text import read_json_as
+from cmkms.core.votes.names import KeyId
 from cmkms.keys.amino_json import MAX_KEY_FILE_BYTES
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.file import encode_key, parse_key
@@ -56,10 +57,10 @@ _START_TIMEOUT_SECONDS: Final = 15.0
 
 
 class Owner(Struct, frozen=True):
-    """The replica and chain of a key."""
+    """The replica that holds a key, and the id of that key."""
 
     replica: str
-    chain: str
+    key_id: KeyId
 
 
 class KeyStores:
@@ -83,7 +84,7 @@ class KeyStores:
             )
         seconds = round(time.monotonic() - began, 3)
         self._log.info(
-            "consensus key read", chain=owner.chain, source=reference.place, address=key.address, seconds=seconds
+            "consensus key read", chain=owner.key_id, source=reference.place, address=key.address, seconds=seconds
         )
         return key
 
@@ -110,9 +111,9 @@ class KeyStores:
                 try:
                     key = self.load(copy, owner)
                 except CmkmsError as why:
-                    self._log.warning("the fall-back cannot be read", chain=owner.chain, reason=str(why))
+                    self._log.warning("the fall-back cannot be read", chain=owner.key_id, reason=str(why))
                 else:
-                    self._log.warning(notice, chain=owner.chain)
+                    self._log.warning(notice, chain=owner.key_id)
                     return key, notice
             if not cached.pub_key:
                 raise
@@ -126,7 +127,7 @@ class KeyStores:
     def _with_cached_pub_key(self, reference: KeyReference, owner: Owner) -> KeyReference:
         """Add the public key to a reference, if it was read from there before."""
         with suppress(ValueError):
-            cached = parse_key_reference(self._read_cache().get(owner.chain, ""), self._home)
+            cached = parse_key_reference(self._read_cache().get(owner.key_id, ""), self._home)
             if not reference.pub_key and replace(cached, pub_key="") == reference:
                 return cached
         return reference
@@ -141,12 +142,12 @@ class KeyStores:
     def _cache_pub_key(self, reference: KeyReference, owner: Owner) -> None:
         """Store the public key, for a start without the store."""
         cached = self._read_cache()
-        if cached.get(owner.chain) != (written := reference.written(self._home)):
+        if cached.get(owner.key_id) != (written := reference.written(self._home)):
             try:
                 make_private_dir(self._public_keys_file.parent)
-                write_durably(self._public_keys_file, json.dumps(cached | {owner.chain: written}).encode())
+                write_durably(self._public_keys_file, json.dumps(cached | {owner.key_id: written}).encode())
             except CmkmsError as error:
-                self._log.warning("the public key cannot be noted", chain=owner.chain, reason=str(error))
+                self._log.warning("the public key cannot be noted", chain=owner.key_id, reason=str(error))
 
     def _retry_while_unavailable(self, reference: KeyReference, owner: Owner, seconds: float) -> ConsensusKey:
         """Load a key; retry for `seconds` while its store is unreachable. Raises as `load`."""
@@ -155,7 +156,7 @@ class KeyStores:
             try:
                 return self.load(reference, owner)
             except UnavailableError as error:
-                self._log.warning("the consensus key cannot be read yet", chain=owner.chain, reason=str(error))
+                self._log.warning("the consensus key cannot be read yet", chain=owner.key_id, reason=str(error))
                 # Repeated attempts may lock the account.
                 if isinstance(error, RefusedError) or time.monotonic() >= until:
                     raise
@@ -178,7 +179,7 @@ class KeyStores:
         if chosen != "encrypted-file":
             raise ConfigError(f'[{reference.store}] fallback: expected "encrypted-file" or "none", not {chosen!r}')
         home = Home(self._home)
-        name = home.priv_dir / "fallback" / f"{home.chain_dir(owner.chain).name}.key"
+        name = home.priv_dir / "fallback" / f"{home.chain_dir(owner.key_id).name}.key"
         return KeyReference("encrypted-file", str(name), reference.pub_key)
 
     def _write_fallback(self, copy: KeyReference, owner: Owner, key: ConsensusKey) -> None:
@@ -195,7 +196,7 @@ class KeyStores:
             if isinstance(key, WholeKey):
                 self.create(copy, owner, key)
         except CmkmsError as error:
-            self._log.warning("the consensus key has no fall-back", chain=owner.chain, reason=str(error))
+            self._log.warning("the consensus key has no fall-back", chain=owner.key_id, reason=str(error))
 
     def defer(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
         """Return a key that is read at its first signature; or read it now if its public key is unknown."""
@@ -210,7 +211,7 @@ class KeyStores:
         write_error: AlreadyThereError | UnavailableError | None = None
         try:
             self._open(reference.store, owner).create(reference.name, key)
-            self._log.info("consensus key written", chain=owner.chain, to=reference.place, address=key.address)
+            self._log.info("consensus key written", chain=owner.key_id, to=reference.place, address=key.address)
         except (AlreadyThereError, UnavailableError) as error:
             # Another replica may have written the same key at the same time, which gives various errors.
             write_error = error
@@ -244,7 +245,7 @@ class KeyStores:
             return None
         from cmkms.keys.sealed import OwnSealer  # noqa: PLC0415 - as below
 
-        return OwnSealer("share", owner.replica, owner.chain, partial(self._passphrase, source, owner))
+        return OwnSealer("share", owner.replica, owner.key_id, partial(self._passphrase, source, owner))
 
     def make_passphrase(self, source: str, owner: Owner) -> bool:
         """Create a missing passphrase if `source` names a store. Returns whether it did. Raises as `load`."""
@@ -295,7 +296,7 @@ class KeyStores:
                 from cmkms.keys.sealed import OwnSealer, SealedFile  # noqa: PLC0415 - as above
 
                 passphrase = partial(self._passphrase, table.needed("passphrase"), owner)
-                return SealedFile(OwnSealer("consensus key", owner.replica, owner.chain, passphrase))
+                return SealedFile(OwnSealer("consensus key", owner.replica, owner.key_id, passphrase))
 
     def _passphrase(self, source: str, owner: Owner, *, again: bool) -> bytes:
         """Read the passphrase of encrypted files, which another store may have. config.toml never contains it."""

@@ -24,10 +24,10 @@ from nacl.utils import random as random_bytes
 from cmkms.common.unpicklable import Unpicklable
 from cmkms.config.files import is_missing
 from cmkms.config.home import read_secret
+from cmkms.config.ids import chain_named
 from cmkms.core.errors import AlreadyThereError, SecretFileError
 from cmkms.core.files import create_durably
 from cmkms.core.json_text import read_json
-from cmkms.core.votes.names import chain_of
 from cmkms.keys.file import encode_key
 from cmkms.keys.stores.store import TextStore
 from cmkms.keys.types import WholeKey
@@ -139,7 +139,7 @@ class OwnSealer:
         """Decrypt a file. The caller compares the key in it with the expected one. Raises OperatorError."""
         owner = sealed_for(content, path)
         bound_to = self._bound_to | {"cluster": owner.get("cluster", "")}
-        if chain_of(owner.get("chain", "")) == chain_of(bound_to["chain"]):
+        if chain_named(owner.get("chain", "")) == chain_named(bound_to["chain"]):
             # A new machine may have encrypted its key before it learned the key's id. The guard checks which key it is.
             bound_to["chain"] = owner.get("chain", "")
         if self._sealer is None:

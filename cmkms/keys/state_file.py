@@ -20,7 +20,7 @@ from cmkms.core.guard.record_format import MAX_SIGN_BYTES, RecordTooLargeError
 from cmkms.core.json_text import read_json
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import HRS, NEVER, Step, place_of
-from cmkms.core.votes.names import signs_for
+from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 
 MAX_STATE_FILE_BYTES: Final = 64 * 1024
@@ -64,7 +64,7 @@ class SignState(Struct, frozen=True):
 
 
 def parse_state(
-    data: bytes, source: str, chain_id: str, verify: Callable[[bytes, bytes], bool], *, ours: bool = False
+    data: bytes, source: str, key_id: KeyId, verify: Callable[[bytes, bytes], bool], *, ours: bool = False
 ) -> SignState:
     """Read any signer's state file, and check its chain and key. Raises StateFileError.
 
@@ -86,7 +86,7 @@ def parse_state(
         return SignState(hrs if exact else HRS(hrs.height, hrs.round, Step.PRECOMMIT), roster_number=roster_number)
     if sign_bytes is None or signature is None:
         _refuse(source, f"it has only one of `signature` and `signbytes`, so it is damaged; {_COPY_AGAIN}")
-    _check_sign_bytes(sign_bytes, hrs, chain_id, source)
+    _check_sign_bytes(sign_bytes, hrs, key_id, source)
     if not verify(sign_bytes, signature):
         _refuse(
             source,
@@ -159,14 +159,14 @@ def _number(value: object, name: str, source: str) -> int:
     return value
 
 
-def _check_sign_bytes(sign_bytes: bytes, hrs: HRS, chain_id: str, source: str) -> None:
+def _check_sign_bytes(sign_bytes: bytes, hrs: HRS, key_id: KeyId, source: str) -> None:
     try:
         parse_sign_bytes(sign_bytes)
         signed_on, signed = place_of(sign_bytes)
     except SignBytesError as error:
         _refuse(source, f"its signbytes are not those of a vote or proposal ({error})")
-    if not signs_for(chain_id, signed_on):
-        _refuse(source, f"it is of chain {_shown(signed_on)}, this is {chain_id!r}")
+    if not signs_for(key_id, signed_on):
+        _refuse(source, f"it is of chain {_shown(signed_on)}, this is {key_id!r}")
     if signed != hrs:
         _refuse(source, f"it says {hrs}, but its signbytes are of {signed}; {_COPY_AGAIN}")
 

@@ -6,6 +6,8 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
+from cmkms.core.votes.names import ChainId
+
 SignKind = Literal["proposal", "prevote", "precommit"]
 
 SignResult = Literal["signed", "replayed", "refused", "gone"]
@@ -33,7 +35,7 @@ class SignEvent(Struct, frozen=True):
     for the reader of the log. `seconds`: from the request's last byte to the answer's first.
     """
 
-    chain_id: str
+    chain_id: ChainId
     kind: SignKind
     height: int
     round: int
@@ -62,7 +64,7 @@ class RawBytesEvent(Struct, frozen=True):
     in bytes. The other fields are as in `SignEvent`.
     """
 
-    chain_id: str
+    chain_id: ChainId
     unique_id: str
     size: int
     who: str
@@ -79,7 +81,7 @@ class ConnectionEvent(Struct, frozen=True):
     `detail`: a sentence for the log. `remote_id`: the id of the node, if known.
     """
 
-    chain_id: str
+    chain_id: ChainId
     address: str
     state: str
     reason: str = ""

@@ -22,6 +22,7 @@ from prometheus_client import (
 )
 from prometheus_client.registry import Collector
 
+from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent, SignEvent, SignKind, SignResult
 from cmkms.monitoring.status import NodeStatus, unix
 
@@ -57,7 +58,7 @@ def new_registry() -> CollectorRegistry:
 class Metrics:
     """All metrics of one replica."""
 
-    def __init__(self, chains: Iterable[str]) -> None:
+    def __init__(self, chains: Iterable[ChainId]) -> None:
         """`chains`: the ids of the configured chains."""
         self._leader = ""
         self._registry = new_registry()
@@ -99,7 +100,7 @@ class Metrics:
         self._leader_changes = counter("cmkms_raft_leader_changes", "How often this replica saw a new leader.")
         self.begin_at_zero(*chains)
 
-    def begin_at_zero(self, *chains: str) -> None:
+    def begin_at_zero(self, *chains: ChainId) -> None:
         """Create all known series with 0, because Prometheus' `increase` misses a first value of 1."""
         kinds = get_args(SignKind)
         initial: Mapping[Counter | Histogram, Iterable[tuple[str, ...]]] = {
@@ -131,14 +132,14 @@ class Metrics:
         if event.reason and event.state != "connected":
             _series(self._reconnects, event.chain_id, event.address, event.reason).inc()
 
-    def guard_fsync(self, chain_id: str, seconds: float) -> None:
+    def guard_fsync(self, chain_id: ChainId, seconds: float) -> None:
         _series(self._fsync_seconds, chain_id).observe(seconds)
 
-    def quorum(self, chain_id: str, seconds: float) -> None:
+    def quorum(self, chain_id: ChainId, seconds: float) -> None:
         """Measure the time until enough guards accepted a vote, at the leader."""
         _series(self._quorum_seconds, chain_id).observe(seconds)
 
-    def forwarded(self, chain_id: str, result: ForwardResult) -> None:
+    def forwarded(self, chain_id: ChainId, result: ForwardResult) -> None:
         _series(self._forwarded, chain_id, result).inc()
 
     def leader(self, replica_id: str) -> None:
@@ -216,7 +217,8 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float]]:
     for peer in status.peers:
         yield "cmkms_peer_connected", {"peer": peer.id}, peer.connected
     for chain in status.chains:
-        labels, last = {"chain_id": chain.chain_id}, chain.last_signed
+        labels: dict[str, str] = {"chain_id": chain.chain_id}
+        last = chain.last_signed
         yield "cmkms_last_signed_height", labels, last.height if last else 0
         yield "cmkms_last_signed_round", labels, last.round if last else 0
         yield "cmkms_last_signed_step", labels, last.step if last else 0

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.events import MAX_REPORTED, SignEvent
 
 SLOW_SYNC_SECONDS: Final = 0.05
@@ -121,7 +122,7 @@ class Request(Struct, frozen=True):
 class RecentRequests:
     """The last requests and disk times."""
 
-    def __init__(self, me: str, chains: Iterable[str], clock: Callable[[], float] = time.time) -> None:
+    def __init__(self, me: str, chains: Iterable[ChainId], clock: Callable[[], float] = time.time) -> None:
         """`chains`: the configured chains. Requests for others are not kept. `clock`: Unix seconds."""
         self._me = me
         self._clock = clock
@@ -132,12 +133,12 @@ class RecentRequests:
         self._syncs: deque[float] = deque(maxlen=_MAX_SYNCS)
         self._peer_sync_seconds: dict[str, float] = {}
         self._reported_at = clock()
-        self._unanswered: dict[str, tuple[float, float]] = {}
+        self._unanswered: dict[ChainId, tuple[float, float]] = {}
         """The first and the last request without an answer since the last signature, by chain."""
         self.noticed: Callable[[Request], None] = lambda _request: None
         """Called with every request that is kept."""
 
-    def begin_chain(self, chain_id: str) -> None:
+    def begin_chain(self, chain_id: ChainId) -> None:
         self._requests.setdefault(chain_id, deque(maxlen=_MAX_REQUESTS))
         self.votes.setdefault(chain_id, MissedVotes())
 
@@ -171,10 +172,10 @@ class RecentRequests:
         self._unsent.clear()
         return unsent
 
-    def requests(self, chain_id: str) -> tuple[Request, ...]:
+    def requests(self, chain_id: ChainId) -> tuple[Request, ...]:
         return tuple(self._requests.get(chain_id, ()))
 
-    def refused(self, chain_id: str) -> SignEvent | None:
+    def refused(self, chain_id: ChainId) -> SignEvent | None:
         """Return the last refused request, if nothing was signed recently, or if every node is always refused."""
         recent = [request for request in self.requests(chain_id) if self._clock() - request.when <= _RECENT_SECONDS]
         if not recent or recent[-1].event.result != "refused":
@@ -190,17 +191,17 @@ class RecentRequests:
         are_refused = all(begun is not None and recent[-1].when - begun >= _REFUSED_SECONDS for begun in since.values())
         return recent[-1].event if are_refused or not is_signed else None
 
-    def quiet(self, chain_id: str) -> float:
+    def quiet(self, chain_id: ChainId) -> float:
         """Return how long ago a node sent the last request (s)."""
         requests = self._requests.get(chain_id)
         return self._clock() - requests[-1].when if requests else inf
 
-    def signed_at(self, chain_id: str) -> float | None:
+    def signed_at(self, chain_id: ChainId) -> float | None:
         """Return the time of the last signature, in Unix seconds; None if it is not known."""
         signed = (one.when for one in reversed(self.requests(chain_id)) if one.event.is_signed)
         return next(signed, None)
 
-    def in_vain(self, chain_id: str) -> float:
+    def in_vain(self, chain_id: ChainId) -> float:
         """Return how long nodes have waited for a signature (s)."""
         since, last = self._unanswered.get(chain_id, (0.0, 0.0))
         return last - since if self._clock() - last <= _NODE_RETRY_SECONDS else 0.0

@@ -15,8 +15,9 @@ from typing import Final, Literal
 from msgspec import Struct, field, json, to_builtins
 from msgspec.structs import replace
 
+from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.can_sign import Verdict
 
 _EARLIEST = -62_135_596_800.0
@@ -248,7 +249,7 @@ class ChainStatus(Verdict, frozen=True):
     wrong with the key here. `key_silent_since`: since when the key here cannot sign; empty if it can.
     """
 
-    chain_id: str
+    chain_id: ChainId
     address: str
     pub_key: PubKey
     guard: OwnGuardStatus
@@ -298,6 +299,7 @@ class PeerGuardStatus(Struct, frozen=True):
     """The guard of another replica, by its own report. `state`: see `OwnGuardStatus`; `reason`: why it is not ready."""
 
     chain_id: str
+    """The id of the guard's key, which `ServedChains.as_chains` replaces with that of its chain."""
     state: str
     generation: int
     sequence: int
@@ -376,8 +378,8 @@ class NodeStatus(Struct, frozen=True):
         """Return the status with only this chain; with all for None. Raises OperatorError for an unknown chain."""
         if chain_id is None:
             return self
-        if chain_id not in self.chain_ids and chain_of(chain_id) in self.chain_ids:
-            chain_id = chain_of(chain_id)
+        if chain_id not in self.chain_ids and chain_named(chain_id) in self.chain_ids:
+            chain_id = chain_named(chain_id)
         if chain_id not in self.chain_ids:
             raise OperatorError(f"no chain {chain_id!r} here; there are {', '.join(self.chain_ids) or 'none'}")
         peers = (
@@ -388,7 +390,7 @@ class NodeStatus(Struct, frozen=True):
         return replace(self, chains=chains, peers=tuple(peers))
 
     @property
-    def chain_ids(self) -> tuple[str, ...]:
+    def chain_ids(self) -> tuple[ChainId, ...]:
         return tuple(chain.chain_id for chain in self.chains)
 
     @property
@@ -446,7 +448,7 @@ class NodeStatus(Struct, frozen=True):
         offline = [f"{peer.id}: {peer.absence}" for peer in self.peers if not peer.connected]
         unarmed: list[str] = []
         for replica in filter(lambda replica: replica.connected, self.replicas):
-            states = {chain.chain_id: "not known" for chain in self.chains}
+            states: dict[str, str] = {chain.chain_id: "not known" for chain in self.chains}
             states |= {guard.chain_id: guard.state for guard in replica.guards}
             unarmed += [
                 f"{replica.id}: its guard of {name_some(chains)}: {describe_guard(state)}"

@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.errors import BrokenInvariantError, PeerError
+from cmkms.core.votes.names import ChainId
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.unhandled import run_callback
@@ -70,7 +71,7 @@ class ConnectionObserver(Protocol):
 class Caller(Struct, frozen=True):
     """Settings of the connections to nodes. `connect` creates one."""
 
-    chain_id: str
+    chain_id: ChainId
     """Only for events."""
     observer: ConnectionObserver
     identity_seed: bytes

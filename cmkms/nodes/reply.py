@@ -6,6 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cmkms.core.votes.names import ChainId
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.core.votes.values import Proposal, SignedMsgType, Vote
 from cmkms.monitoring.events import SignEvent, SignKind, SignResult
@@ -48,7 +49,7 @@ def describe_wrong_chain(chain_id: str, served: str) -> str:
 
 
 def sign_event(
-    request: SignVoteRequest | SignProposalRequest, answer: Answer | None, chain_id: str, who: str, seconds: float
+    request: SignVoteRequest | SignProposalRequest, answer: Answer | None, chain_id: ChainId, who: str, seconds: float
 ) -> SignEvent:
     """Return the event of an answered request, or of one whose node hung up first (None)."""
     kind: SignKind = "proposal"

@@ -15,7 +15,7 @@ from urllib.parse import quote, unquote, urlsplit
 from cmkms.core.errors import UnavailableError
 from cmkms.core.json_text import read_json
 from cmkms.core.votes.errors import WireFormatError
-from cmkms.core.votes.names import chain_of, signs_for
+from cmkms.core.votes.names import KeyId, chain_of, signs_for
 from cmkms.core.votes.signbytes import CanonicalMessage, encode_sign_bytes
 from cmkms.core.votes.values import NIL_BLOCK, BlockID, PartSetHeader, SignedMsgType, Timestamp
 from cmkms.monitoring.status import OnChain, duration, unix
@@ -85,14 +85,14 @@ class NodeRpc:
             raise UnavailableError(f"{self.name}: it answered {answer.status} {answer.reason}")
         return read_json(body)["result"]
 
-    def chain_status(self, chain_id: str, address: str) -> OnChain:
+    def chain_status(self, key_id: KeyId, address: str) -> OnChain:
         """Return the chain's view of this validator. Never raises: `trouble` says why nothing is known."""
         self.votes = ()
         try:
             status = self.ask("/status")
             network = str(status["node_info"]["network"])
-            if not signs_for(chain_id, network):
-                return OnChain(trouble=f"{self.name} is a node of {network[:_MAX_SHOWN]}, not of {chain_of(chain_id)}")
+            if not signs_for(key_id, network):
+                return OnChain(trouble=f"{self.name} is a node of {network[:_MAX_SHOWN]}, not of {chain_of(key_id)}")
             height = int(status["sync_info"]["latest_block_height"])
             if (height or status["sync_info"].get("catching_up")) and (why := _why_behind(status["sync_info"])):
                 return OnChain(height=height, trouble=f"{self.name} shows nothing current: {why}", is_behind=True)

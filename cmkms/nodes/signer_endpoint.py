@@ -12,6 +12,7 @@ from cmkms.config.model import ValidatorAddress
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.doubt_rules import ChainObservation
 from cmkms.core.key import Unsignable
+from cmkms.core.votes.names import ChainId
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.monitoring.events import RawBytesEvent, RawBytesResult, SignEvent
 from cmkms.monitoring.logs import Log
@@ -74,7 +75,7 @@ class ChainKeys:
         """Use these keys from now on. `rpcs`: the nodes that show which one votes."""
         self.all, self.validators = tuple(keys), ValidatorSets(rpcs)
 
-    def log_if_changed(self, chain_id: str, node: str, address: str) -> None:
+    def log_if_changed(self, chain_id: ChainId, node: str, address: str) -> None:
         """Log the key that a node receives, unless it is the same as before or there is no choice."""
         before = self._sent.get(node, "")
         self._sent[node] = address

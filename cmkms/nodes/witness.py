@@ -19,7 +19,7 @@ from cmkms.core import json_text
 from cmkms.core.errors import UnavailableError
 from cmkms.core.guard.doubt_rules import ChainObservation
 from cmkms.core.votes.hrs import HRS, NEVER, Step
-from cmkms.core.votes.names import signs_for
+from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.monitoring.status import unix
 from cmkms.nodes.backends import SAMPLES, Backends
 from cmkms.nodes.rpc import ABSENT, TIMEOUT_SECONDS, NodeRpc
@@ -39,14 +39,14 @@ _REPORT: Final = Decoder(ChainObservation)
 
 
 class Witness:
-    """One RPC address, queried about one chain and one validator address. An empty `chain_id` accepts any chain.
+    """One RPC address, queried about one chain and one validator address. An empty `key_id` accepts any chain.
 
     `addresses`: those of all the validator's keys, if it has had several. A node reports the key that it started with.
     """
 
-    def __init__(self, node: NodeRpc, chain_id: str, address: str, addresses: Collection[str] = ()) -> None:
+    def __init__(self, node: NodeRpc, key_id: KeyId, address: str, addresses: Collection[str] = ()) -> None:
         self._node = node
-        self._chain_id = chain_id
+        self._key_id = key_id
         self._address = address
         self.backends: Final = Backends(node, addresses or {address})
         self._powers: dict[str, int] = {}
@@ -64,7 +64,7 @@ class Witness:
         with suppress(UnavailableError, *_FAILURES):
             observed = self._observe_blocks(height)
             yield observed
-            if observed.is_own or (self._chain_id and not signs_for(self._chain_id, observed.chain_id)):
+            if observed.is_own or (self._key_id and not signs_for(self._key_id, observed.chain_id)):
                 return
             self.backends.classify()
             if self.backends.is_own_node:

@@ -20,6 +20,7 @@ from cmkms.config.model import ChainConfig, NodeConfig, Scheme, ValidatorAddress
 from cmkms.core.errors import OperatorError, SecretFileError, UnavailableError
 from cmkms.core.files import make_private_dir
 from cmkms.core.limits import is_service, why_hidden
+from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import ConsensusKey, KeyInShares, trouble_of
 from cmkms.keys.derived_identities import identity_for_nodes
 from cmkms.keys.guard_files import GuardFiles
@@ -55,18 +56,18 @@ class LoadedChain(Struct, frozen=True):
     former_nodes: tuple[ValidatorAddress, ...] = ()
 
 
-def open_shares(config: NodeConfig, chain_id: str) -> ShareStore | None:
+def open_shares(config: NodeConfig, key_id: KeyId) -> ShareStore | None:
     """Open a chain's key shares; None if its key is not in shares. Raises OperatorError, UnavailableError."""
-    marker = read_key_marker(config.home, chain_id)
+    marker = read_key_marker(config.home, key_id)
     if marker is None:
         return None
-    open_store = partial(ShareStore, config.home, chain_id, marker)
+    open_store = partial(ShareStore, config.home, key_id, marker)
     source = config.shares_sealed_by or str(config.key_stores.get("encrypted-file"))
-    place = (config.home.path, config.id, chain_id, source)
+    place = (config.home.path, config.id, key_id, source)
     if place in _SEALERS:
         with suppress(OperatorError):  # The file was changed since.
             return open_store(sealer=_SEALERS[place])
-    sealer = _share_sealer(config, chain_id)
+    sealer = _share_sealer(config, key_id)
     store = open_store(sealer=sealer)
     if sealer is not None:
         sealer.prepare()  # New shares arrive while votes are signed.
@@ -83,9 +84,9 @@ def unsplit_shares(config: NodeConfig, loaded: LoadedChain) -> ShareStore | None
     return ShareStore(config.home, loaded.config.id, KeyMarker(), whole, _share_sealer(config, loaded.config.id))
 
 
-def _share_sealer(config: NodeConfig, chain_id: str) -> OwnSealer | None:
+def _share_sealer(config: NodeConfig, key_id: KeyId) -> OwnSealer | None:
     stores = KeyStores(config.home.path, config.key_stores)
-    return stores.share_sealer(Owner(config.id, chain_id), config.shares_sealed_by)
+    return stores.share_sealer(Owner(config.id, key_id), config.shares_sealed_by)
 
 
 def load_chain(
@@ -110,7 +111,7 @@ def load_chain(
     identity = load_identity(config.home.identity_file)
     files = GuardFiles(
         home=config.home,
-        chain_id=chain.id,
+        key_id=chain.id,
         member_id=config.id,
         # Members are identified by the hash of their public identity key, which a certificate pin can contain, too.
         identity=hashlib.sha256(identity.public_key).digest(),

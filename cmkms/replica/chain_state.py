@@ -43,6 +43,7 @@ class ChainState:
         self._info = info
         self.others: Final = others
         self.opened: Final = opened
+        self.key_id: Final = opened.files.key_id
         self.chain_id: Final = opened.files.chain_id
         self.config: Final = opened.config
         self.files: Final = opened.files
@@ -69,7 +70,7 @@ class ChainState:
     @property
     def peer_guards(self) -> dict[str, ObservedGuard]:
         """The guards of the connected replicas, as they report them."""
-        return self.others.guards(self.chain_id)
+        return self.others.guards(self.key_id)
 
     @property
     def all_guards(self) -> dict[str, ObservedGuard]:

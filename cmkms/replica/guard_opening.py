@@ -40,7 +40,7 @@ from cmkms.core.membership.rules import RosterError
 from cmkms.core.membership.signed_statements import MembershipProof
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import NEVER
-from cmkms.core.votes.names import chain_of, number_of, signs_for
+from cmkms.core.votes.names import ChainId, KeyId, chain_of, number_of, signs_for
 from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, knows_more, last_known_signature, load_released
 
 SYSTEM_CLOCKS: Final = GuardClocks(wall=time.time, monotonic=lambda: time.clock_gettime(time.CLOCK_BOOTTIME))
@@ -61,7 +61,7 @@ def open_guard(
     Raises GuardRefusedError, StateFileError, GuardBusyError, GuardUnopenedError, OperatorError; DiskError if not even a
     new file can be written. Returns a disabled guard if its content cannot be trusted.
     """
-    disabled_state = DisabledState(disk, files.home.fuse_file(files.chain_id))
+    disabled_state = DisabledState(disk, files.home.fuse_file(files.key_id))
     if disabled_state.disabled is not None:
         return VotingGuard(files, None, disabled_state, clocks)
     marker, proofs = read_expected_guard(files.marker_file), _read_proofs(files)
@@ -86,14 +86,14 @@ def open_guard(
 
 def refused_guard(files: GuardFiles, disk: Disk, why: str) -> VotingGuard:
     """Return a placeholder for a guard that was refused while its replica runs. It accesses no file."""
-    disabled_state = DisabledState(disk, files.home.fuse_file(files.chain_id))
+    disabled_state = DisabledState(disk, files.home.fuse_file(files.key_id))
     return VotingGuard(files, None, disabled_state, SYSTEM_CLOCKS, refused=why)
 
 
 def new_record(files: GuardFiles) -> GuardRecord:
     nonce = random_bytes(NONCE_BYTES)
     return GuardRecord(
-        files.chain_id, files.member_id, files.key_hash, nonce, NO_ROSTER, 0, armed=False, hrs=NEVER, sign_bytes=None,
+        files.key_id, files.member_id, files.key_hash, nonce, NO_ROSTER, 0, armed=False, hrs=NEVER, sign_bytes=None,
         accepted_at=0,
     )  # fmt: skip
 
@@ -158,7 +158,7 @@ def _resume(
     if guard.closed is None and record.roster_id.number > FIRST_ROSTER:
         # The guard has promised or voted, and no file contains what. It could promise the opposite now.
         raise GuardRefusedError(
-            f"the guard of chain {files.chain_id} was taking part in a change of members, and the file beside "
+            f"the guard of chain {files.key_id} was taking part in a change of members, and the file beside "
             f"{files.marker_file} that says how is lost or damaged. What to do: {recovery_hint(files)}"
         )
     guard.joins = record.roster_id.number > FIRST_ROSTER or files.joins_file.exists()
@@ -206,7 +206,7 @@ def _objections(
         f"{files.path} is the guard of {what} {actual!r}, but the configuration says {expected!r}: put the right one "
         f"into the configuration, or: {recovery_hint(files)}"
         for what, actual, expected in (
-            ("chain", record.chain_id, files.chain_id),
+            ("chain", record.chain_id, files.key_id),
             ("replica", record.member_id, files.member_id),
         )
         if actual != expected
@@ -238,7 +238,7 @@ def _why_lost(files: GuardFiles, marker: ExpectedGuard | None) -> str:
     if marker is None:
         return ""
     return (
-        f"the guard of chain {files.chain_id} is lost: {files.marker_file} says that it was activated, but "
+        f"the guard of chain {files.key_id} is lost: {files.marker_file} says that it was activated, but "
         f"{files.path} is not there. Do NOT restore it from a backup. What to do: {recovery_hint(files)}"
     )
 
@@ -247,11 +247,11 @@ def _under_another_name(files: GuardFiles) -> str:
     """Two guards for one key would sign twice. So refuse a key's second name, also if the first one was removed."""
     for path in sorted(files.home.data_dir.glob("*/guard")):
         record = readable_record(path)
-        if record is None or record.key_hash != files.key_hash or record.chain_id == files.chain_id:
+        if record is None or record.key_hash != files.key_hash or record.chain_id == files.key_id:
             continue
-        if any(signs_for(record.chain_id, chain_id) for chain_id in (files.chain_id, chain_of(files.chain_id))):
+        if any(signs_for(record.chain_id, chain_id) for chain_id in (files.key_id, files.chain_id)):
             return (
-                f"{files.chain_id} has the key of {record.chain_id}, whose guard is {path}: one key has one guard. Use "
+                f"{files.key_id} has the key of {record.chain_id}, whose guard is {path}: one key has one guard. Use "
                 f"the name {record.chain_id}, or run `cmkms key rotate` for a new key"
             )
     return ""
@@ -261,7 +261,7 @@ def _key_objection(files: GuardFiles) -> str:
     """A guard never changes its key. The old guard keeps its watermark, in case the old key is used again."""
     new = "cmkms init --alone" if files.alone else "cmkms cluster init --key FILE"
     return (
-        f"this home has signed for chain {files.chain_id} with another consensus key ({files.path}). If the wrong key "
+        f"this home has signed for chain {files.key_id} with another consensus key ({files.path}). If the wrong key "
         f"file was copied here, put the old one back. If the validator has a new key, it needs new homes: make them "
         f"with `{new}`, start them in the place of these, and run `cmkms cluster begin --never-signed`"
     )
@@ -295,9 +295,9 @@ def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...])
     if not (others := _others_that_sign(files, proofs)):
         return ""
     return (
-        f"the peer list names {files.member_id} only, and {', '.join(others)} may sign for chain {files.chain_id}, "
+        f"the peer list names {files.member_id} only, and {', '.join(others)} may sign for chain {files.key_id}, "
         f"too. The peer list is no way to change who signs: put the old peer list back, run `cmkms cluster change "
-        f"{chain_of(files.chain_id)} --member {files.member_id}`, and shorten the list after that"
+        f"{files.chain_id} --member {files.member_id}`, and shorten the list after that"
     )
 
 
@@ -305,7 +305,7 @@ def _unlisted_founders(files: GuardFiles) -> str:
     record = readable_record(files.path)
     if files.marker_file.exists() or files.joins_file.exists() or (record is not None and record.armed):
         return ""  # No activation follows, so these names have no effect.
-    if number_of(files.chain_id) > 1 and record is not None:
+    if number_of(files.key_id) > 1 and record is not None:
         return ""  # A rotated key is activated with the members of its predecessor, whatever the peer list says.
     missing = [member.id for member in members_in(files.founders_file, None) if member.id not in files.members]
     if not missing:
@@ -321,8 +321,8 @@ def _rollback_objection(files: GuardFiles, record: GuardRecord) -> str:
     if released is None or released.hrs <= record.hrs or is_forgotten(released, record.roster_id.number):
         return ""
     return (
-        f"the guard of chain {files.chain_id} would go on from {record.hrs}, but "
-        f"{files.home.released_file(files.chain_id)} holds this key's signature at {released.hrs}: an older guard was "
+        f"the guard of chain {files.key_id} would go on from {record.hrs}, but "
+        f"{files.home.released_file(files.key_id)} holds this key's signature at {released.hrs}: an older guard was "
         f"restored. More may have been signed than that file knows. What to do: {recovery_hint(files)}"
     )
 
@@ -344,14 +344,14 @@ def state_objection(files: GuardFiles, record: GuardRecord) -> str:
     return (
         f"{files.state_file} says {state.hrs}, {why}: another signer has signed with this key since. Stop that "
         f"signer{whom}, then: cmkms state import --home {quote(str(files.home.path))} "
-        f"{quote(chain_of(files.chain_id))} {quote(str(files.state_file))}{where}"
+        f"{quote(files.chain_id)} {quote(str(files.state_file))}{where}"
     )
 
 
 def recovery_hint(files: GuardFiles) -> str:
     home = quote(str(files.home.path))
     if files.alone:
-        command = f"cmkms guard replace --home {home} {quote(chain_of(files.chain_id))}"
+        command = f"cmkms guard replace --home {home} {quote(files.chain_id)}"
         return f"`{command} --above HEIGHT`, with a HEIGHT above the newest block of the chain"
     return (
         f"while this replica runs, run `cmkms cluster renew-guard --home {home} {files.member_id}` here. Until then "
@@ -386,7 +386,7 @@ def _others_that_sign(files: GuardFiles, proofs: tuple[MembershipProof, ...]) ->
     # The guard went to other members, or was activated with them, and no file of this home names them any more.
     with_others = record is not None and record.roster_id.number > activated
     if with_others and record is not None:
-        with_others = record.roster_id != first_roster(files.chain_id, files.key_hash, files.member(record))
+        with_others = record.roster_id != first_roster(files.key_id, files.key_hash, files.member(record))
     return UNNAMED if with_others or (marker is None and files.joins_file.exists()) else ()
 
 
@@ -407,7 +407,7 @@ class GuardReport(Struct, frozen=True):
     `members`: the ids of its member list in order, if the marker has them.
     """
 
-    chain_id: str
+    key_id: KeyId
     path: Path
     record: GuardRecord | None
     disabled: DisabledReason | None
@@ -416,6 +416,10 @@ class GuardReport(Struct, frozen=True):
     members: tuple[str, ...] = ()
     successors: tuple[str, ...] = ()
     """The members now, if this replica was removed."""
+
+    @property
+    def chain_id(self) -> ChainId:
+        return chain_of(self.key_id)
 
     @property
     def state(self) -> str:
@@ -438,7 +442,7 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
     record, marker = None, None
     damage: tuple[str, ...] = ()
     successors: tuple[str, ...] = ()
-    disabled = read_disabled(files.home.fuse_file(files.chain_id))
+    disabled = read_disabled(files.home.fuse_file(files.key_id))
     if disabled is not None:
         problems.append(f"the guard is disabled: {disabled.reason}")
     try:
@@ -460,7 +464,7 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
         problems.append(str(error))
     members = () if marker is None else tuple(member.id for member in marker.members)
     reported = tuple(problem for problem in problems if problem)
-    return GuardReport(files.chain_id, files.path, record, disabled, damage, reported, members, successors)
+    return GuardReport(files.key_id, files.path, record, disabled, damage, reported, members, successors)
 
 
 def _successors(files: GuardFiles, record: GuardRecord, proofs: tuple[MembershipProof, ...]) -> tuple[str, ...]:
@@ -473,7 +477,7 @@ def _why_not_armed(files: GuardFiles, record: GuardRecord, successors: tuple[str
     if record.armed:
         return ""
     if successors:
-        return f"this replica was removed, and {', '.join(successors)} sign for {files.chain_id} without it"
+        return f"this replica was removed, and {', '.join(successors)} sign for {files.key_id} without it"
     if record.roster_id == NO_ROSTER:
-        return f"not activated yet: run `cmkms cluster begin {chain_of(files.chain_id)}` on one replica, while all run"
+        return f"not activated yet: run `cmkms cluster begin {files.chain_id}` on one replica, while all run"
     return f"not activated yet: it waits for the other members of list {record.roster_id}"

@@ -34,7 +34,6 @@ from cmkms.core.membership.files import keep_rosters, read_rosters, roster_of
 from cmkms.core.membership.rules import FIRST_BALLOT
 from cmkms.core.membership.signed_statements import MembershipProof, MembershipVote, Sign
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, end_of
-from cmkms.core.votes.names import chain_of
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, load_released, store_released, write_joins_note
 from cmkms.keys.state_file import SignState
@@ -99,7 +98,7 @@ def refuse_export(files: GuardFiles) -> None:
     if report.successors:
         raise GuardRefusedError(f"{report.problems[0]}: run `cmkms state export` there")
     if report.disabled is None and not may_have_answered(files):
-        raise GuardRefusedError(f"nothing was signed here for chain {files.chain_id}: {report.problems[0]}")
+        raise GuardRefusedError(f"nothing was signed here for chain {files.key_id}: {report.problems[0]}")
 
 
 def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
@@ -117,7 +116,7 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
         # The highest readable record may be an older one. A node that continues from it would sign the newest height
         # again.
         raise GuardRefusedError(
-            f"chain {files.chain_id} has no guard to export from: {report.problems[0]}. Nothing in this home says for "
+            f"chain {files.key_id} has no guard to export from: {report.problems[0]}. Nothing in this home says for "
             f"certain what was signed last. What to do: {recovery_hint(files)}"
         )
     lowered = released is not None and released.hrs > record.hrs and is_forgotten(released, record.roster_id.number)
@@ -157,7 +156,7 @@ def _opened(files: GuardFiles, disk: Disk, command: str) -> Generator[Guard]:
         guard = open_guard(without_state, disk)
         try:
             if guard.disabled:
-                why = f"the guard of {files.chain_id} is disabled ({guard.disabled})"
+                why = f"the guard of {files.key_id} is disabled ({guard.disabled})"
                 raise GuardRefusedError(f"{why}. What to do: {recovery_hint(files)}")
             if guard.phase is not GuardPhase.ARMED:
                 raise GuardRefusedError(_not_activated(files))
@@ -168,8 +167,8 @@ def _opened(files: GuardFiles, disk: Disk, command: str) -> Generator[Guard]:
 
 def _not_activated(files: GuardFiles) -> str:
     return (
-        f"the guard of chain {files.chain_id} is not activated yet: start all replicas, and run `cmkms cluster begin "
-        f"{chain_of(files.chain_id)} --from FILE` on one. If others sign already, run `cmkms cluster renew-guard "
+        f"the guard of chain {files.key_id} is not activated yet: start all replicas, and run `cmkms cluster begin "
+        f"{files.chain_id} --from FILE` on one. If others sign already, run `cmkms cluster renew-guard "
         f"{files.member_id}` here instead, while all run"
     )
 
@@ -230,7 +229,7 @@ def set_guard_aside(files: GuardFiles, disk: Disk, roster: Roster | None = None)
     if answered:
         write_joins_note(files, disk, roster)
     # The member lists last: if the marker says "alone", only they show that others may sign.
-    fuse = files.home.fuse_file(files.chain_id)
+    fuse = files.home.fuse_file(files.key_id)
     old = (files.path, fuse, files.marker_file, files.change_file, files.rosters_file)
     return tuple(_set_aside(disk, path, "given-up") for path in old if path.exists() or path.is_symlink())
 
@@ -245,12 +244,12 @@ def restart_activation(files: GuardFiles, disk: Disk) -> Path:
         _refuse_if_busy(files, disk)
         if may_have_answered(files):
             raise GuardRefusedError(
-                f"the activation of the guard of chain {files.chain_id} is finished, or the guard was given up or "
+                f"the activation of the guard of chain {files.key_id} is finished, or the guard was given up or "
                 f"joins the others. A guard that may have answered never starts over. If it is in trouble: "
                 f"{recovery_hint(files)}"
             )
         if not files.path.exists():
-            raise GuardRefusedError(f"chain {files.chain_id} has no guard here: the next start makes one")
+            raise GuardRefusedError(f"chain {files.key_id} has no guard here: the next start makes one")
         return _set_aside(disk, files.path, "restarted")
 
 
@@ -311,7 +310,7 @@ def plan_replacement(files: GuardFiles, source: Path | int, *, lowers: bool = Fa
         raise GuardRefusedError(f"{origin} says that nothing was ever signed; a guard that is activated has signed")
     bounds = {"the old guard's record, which can still be read, stands at": readable.hrs if readable else NEVER}
     # This key has signed it, so it is certain, whatever the guard's record contains.
-    bounds[f"{files.home.released_file(files.chain_id)} holds a signature at"] = released.hrs if released else NEVER
+    bounds[f"{files.home.released_file(files.key_id)} holds a signature at"] = released.hrs if released else NEVER
     for what, hrs in bounds.items():
         if hrs > seal:
             raise GuardRefusedError(
@@ -343,7 +342,7 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
             record, roster_id=roster.id, armed=True, hrs=plan.seal, allowed_height=note, accepted_at=lowered_at
         )
         write_expected_guard(files, disk, record, roster.link, roster.members)
-        released, fuse = files.home.released_file(files.chain_id), files.home.fuse_file(files.chain_id)
+        released, fuse = files.home.released_file(files.key_id), files.home.fuse_file(files.key_id)
         if plan.lowers and released.exists():
             # In its old place, the file would object to every height below it, now and at the next replacement.
             _set_aside(disk, released, "replaced")
@@ -368,8 +367,8 @@ def _successor(
         before = max((proof.roster for proof in proofs), key=lambda roster: roster.number)
     else:
         lost = plan.readable.roster_id if plan.readable else NO_ROSTER
-        before = Roster(files.chain_id, files.key_hash, lost.number, lost.hash, (member,), 1)
-    begins, chain, key = Watermark(plan.seal), files.chain_id, files.key_hash
+        before = Roster(files.key_id, files.key_hash, lost.number, lost.hash, (member,), 1)
+    begins, chain, key = Watermark(plan.seal), files.key_id, files.key_hash
     roster = Roster(chain, key, before.number + 1, before.id.hash, (member,), 1, begins, lowered=plan.lowers)
     return MembershipProof(
         before, roster, FIRST_BALLOT, (sign(MembershipVote(before.id.hash, FIRST_BALLOT, roster.id.hash)),)
@@ -399,7 +398,7 @@ def _why_not_alone(files: GuardFiles) -> str:
     listed = f"put the peer list with {', '.join(others)} back, and " if files.alone else ""
     return (
         f"a height or a state file is for a replica that signs alone, and {', '.join(others)} may sign for chain "
-        f"{files.chain_id} too: a guard made anew here could sign what they have signed otherwise. What to do: {listed}"
+        f"{files.key_id} too: a guard made anew here could sign what they have signed otherwise. What to do: {listed}"
         f"{recovery_hint(replace(files, members=(files.member_id, *others)))}. If none of them can ever sign again, "
         f"only new homes help, from above all that was signed"
     )

@@ -18,7 +18,6 @@ from cmkms.config.model import NodeConfig
 from cmkms.config.rotation import read_rotated_keys
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError
 from cmkms.core.files import remove_durably
-from cmkms.core.votes.names import chain_of
 from cmkms.keys.file import parse_key
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.types import address_of
@@ -89,12 +88,12 @@ def _chains_using(config: NodeConfig, pub_key: bytes) -> set[str]:
     for chain in config.chains:
         try:
             if load_chain(config, chain, ask=False).key.pub_key == pub_key:
-                users.add(chain_of(chain.id))
+                users.add(chain.chain_id)
         except KeyToComeError:
             continue
         except CmkmsError as error:
             raise KeyInUseError(
-                f"key {address_of(pub_key)} was not deleted, because {chain_of(chain.id)} may sign with it. Fix or "
+                f"key {address_of(pub_key)} was not deleted, because {chain.chain_id} may sign with it. Fix or "
                 f"remove that chain, whose key cannot be read: {error}"
             ) from error
     return users

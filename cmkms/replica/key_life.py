@@ -19,11 +19,13 @@ from collections.abc import Mapping
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.config.rotation import RotatedKey, read_rotated_keys
 from cmkms.core.guard.record_file import readable_record
-from cmkms.core.votes.names import KeyId, keys_of
+from cmkms.core.votes.names import ChainId, KeyId, keys_of
 from cmkms.monitoring.status import KeyState
 
 
-def key_states(chain: str, heights: Mapping[KeyId, int], stored: Mapping[str, RotatedKey]) -> dict[KeyId, KeyState]:
+def key_states(
+    chain: ChainId, heights: Mapping[KeyId, int], stored: Mapping[KeyId, RotatedKey]
+) -> dict[KeyId, KeyState]:
     """Return the state of every key of a chain, the oldest first.
 
     Args:
@@ -51,13 +53,13 @@ def key_in_use(heights: Mapping[KeyId, int], states: Mapping[KeyId, KeyState]) -
     return max(heights, key=lambda key_id: (states[key_id] is KeyState.SIGNING, heights[key_id]))
 
 
-def stored_heights(config: NodeConfig, chain: str) -> dict[KeyId, int]:
+def stored_heights(config: NodeConfig, chain: ChainId) -> dict[KeyId, int]:
     """Return the height in the local guard of each live key of a chain. This works beside a running replica."""
-    records = {KeyId(key.id): readable_record(config.home.guard_file(key.id)) for key in config.keys_of(chain)}
+    records = {key.id: readable_record(config.home.guard_file(key.id)) for key in config.keys_of(chain)}
     return {key_id: 0 if record is None else record.hrs.height for key_id, record in records.items()}
 
 
-def stored_key_in_use(config: NodeConfig, chain: str) -> ChainConfig:
+def stored_key_in_use(config: NodeConfig, chain: ChainId) -> ChainConfig:
     """Return the key of a configured chain that voted last, by the files of this home. Raises ConfigError."""
     heights = stored_heights(config, chain)
     key_id = key_in_use(heights, key_states(chain, heights, read_rotated_keys(config.home)))

@@ -14,7 +14,7 @@ from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.hrs import NEVER
-from cmkms.core.votes.names import chain_of, number_of
+from cmkms.core.votes.names import KeyId, chain_of, number_of
 from cmkms.replica.chain.chain import ReplicaChain
 
 LOOK_SECONDS: Final = 0.4
@@ -32,11 +32,11 @@ class LeaderPlacement:
 
     def __init__(
         self,
-        chains: Mapping[str, ReplicaChain],
+        chains: Mapping[KeyId, ReplicaChain],
         others: OtherReplicas,
         clock: Callable[[], float],
         nodes: Callable[[], int],
-        unserved: frozenset[str] = frozenset(),
+        unserved: frozenset[KeyId] = frozenset(),
     ) -> None:
         """`nodes` counts the nodes that are served here. `unserved`: the chains that could not be opened here."""
         self._unserved = unserved
@@ -135,7 +135,7 @@ class LeaderPlacement:
         best = max(ranks, key=lambda member: ranks[member], default="")
         return best if best and ranks[best] > (able, sound) else ""
 
-    def _signed_for(self, heard: Iterable[OtherReplica]) -> set[str]:
+    def _signed_for(self, heard: Iterable[OtherReplica]) -> set[KeyId]:
         """Return the chains that the leader should serve: those here, and those that most other replicas have guards
         for.
 
@@ -143,19 +143,21 @@ class LeaderPlacement:
         configured here, the report of one replica is not enough: it could invent chains to become the best leader.
         """
         armed = Counter(
-            chain_id
+            key_id
             for other in heard
-            for chain_id in other.guards.keys() - self._chains.keys()
-            if other.guards[chain_id].phase is GuardPhase.ARMED
+            for key_id in other.guards.keys() - self._chains.keys()
+            if other.guards[key_id].phase is GuardPhase.ARMED
         )
         quorum = majority(len(self._others.leadership.members))
-        return {*self._chains, *self._unserved, *(chain_id for chain_id, count in armed.items() if count >= quorum)}
+        return {*self._chains, *self._unserved, *(key_id for key_id, count in armed.items() if count >= quorum)}
 
-    def _without_replaced(self, names: Iterable[str]) -> set[str]:
+    def _without_replaced(self, key_ids: Iterable[KeyId]) -> set[KeyId]:
         """Drop the keys that signed before the present one of their chain: replicas retire them at different times."""
-        later = [name for name, chain in self._chains.items() if number_of(name) > 1 and chain.highest_vote > NEVER]
-        signed = {chain_of(name): number_of(name) for name in sorted(later, key=number_of)}
-        return {name for name in names if not later or number_of(name) >= signed.get(chain_of(name), 1)}
+        later = [
+            key_id for key_id, chain in self._chains.items() if number_of(key_id) > 1 and chain.highest_vote > NEVER
+        ]
+        signed = {chain_of(key_id): number_of(key_id) for key_id in sorted(later, key=number_of)}
+        return {key_id for key_id in key_ids if not later or number_of(key_id) >= signed.get(chain_of(key_id), 1)}
 
     def handover_target(self) -> str:
         """Return the replica that should lead now; empty if this one is the best, or if it is too early."""
@@ -180,10 +182,10 @@ class LeaderPlacement:
         return most if asked[most] >= (MIN_ASKED if serves else 1) else ""
 
 
-def _able(other: OtherReplica, chains: Collection[str]) -> int:
+def _able(other: OtherReplica, chains: Collection[KeyId]) -> int:
     return 0 if other.status is None else len({*other.status.able}.intersection(chains))
 
 
-def _is_sound(other: OtherReplica, chains: Iterable[str]) -> bool:
-    claims = (other.guards.get(chain_id) for chain_id in chains)
+def _is_sound(other: OtherReplica, chains: Iterable[KeyId]) -> bool:
+    claims = (other.guards.get(key_id) for key_id in chains)
     return all(claim is not None and claim.phase is GuardPhase.ARMED for claim in claims)

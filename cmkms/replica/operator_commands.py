@@ -12,13 +12,14 @@ from typing import Any, Final, cast
 from msgspec import ValidationError, convert, to_builtins
 
 from cmkms.cluster.peers.messages import MAX_MEMBERS
+from cmkms.config.ids import key_named
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, InitialWatermark, WatermarkKind, unusable
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import NO_NONCE, GuardPhase, GuardStatus
 from cmkms.core.membership.signed_statements import Machine
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, end_of
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.monitoring.can_sign import node_served_elsewhere
 from cmkms.monitoring.status import OnChain
@@ -54,12 +55,12 @@ def operate(replica: Replica, request: dict[str, Any]) -> Reply:
 
 
 def _operate_guards(replica: Replica, request: dict[str, Any]) -> Reply:
-    chain_id = request.get("chain")
-    if chain_id is None and len(replica.chains) == 1:
-        (chain_id,) = replica.chains
-    chain = replica.chains.get(chain_id) if isinstance(chain_id, str) else None
+    named = request.get("chain")
+    if named is None and len(replica.chains) == 1:
+        (named,) = replica.chains
+    chain = replica.chains.get(key_named(named)) if isinstance(named, str) else None
     if chain is None:
-        asked = "which chain?" if chain_id is None else f"chain {_as_json(chain_id)} is not served here:"
+        asked = "which chain?" if named is None else f"chain {_as_json(named)} is not served here:"
         return _refused(f"{asked} this replica serves {_chains_of(replica.chains)}")
     if request.get("lower_to") is not None and (why := lowering_objection(chain.files.state_file)):
         return _refused(why)
@@ -134,10 +135,9 @@ def _check_approvals(replica: Replica, chain: ReplicaChain, request: dict[str, A
 
 def _operate_shares(replica: Replica, request: dict[str, Any]) -> Reply:
     """Carry out a command about key shares. Their chain may not be served yet."""
-    chain_id, known = request.get("chain"), [*replica.chains, *replica.sharings]
-    if chain_id is None and len({*known}) == 1:
-        chain_id = known[0]
-    sharing, chain = replica.sharings.get(chain_id or ""), replica.chains.get(chain_id or "")
+    named, known = request.get("chain"), [*replica.chains, *replica.sharings]
+    key_id = known[0] if named is None and len({*known}) == 1 else key_named(named or "")
+    sharing, chain = replica.sharings.get(key_id), replica.chains.get(key_id)
     if sharing is None:
         if chain is None:
             return _refused(f"which chain? This replica serves {_chains_of(known)}")
@@ -159,7 +159,7 @@ def _without_sharing(chain: ReplicaChain, request: dict[str, Any]) -> Reply:
         return _refused(_IS_WHOLE)
     members = [part.replica for part in chain.availability.parts]
     obstacle = {"needs_reopening": True} if isinstance(chain.key, WholeKey) else {"is_external": True}
-    return {"ok": True, **whole_key_status(chain.chain_id, chain.key.pub_key, members), **obstacle}
+    return {"ok": True, **whole_key_status(chain.key_id, chain.key.pub_key, members), **obstacle}
 
 
 def _do_with_shares(replica: Replica, sharing: Sharing, request: dict[str, Any]) -> str:
@@ -171,7 +171,7 @@ def _do_with_shares(replica: Replica, sharing: Sharing, request: dict[str, Any])
         case {"do": "delete old shares"}:
             return sharing.delete_old()
         case {"do": "set threshold", "threshold": int(threshold), "why": str(reason)}:
-            served = replica.chains.get(sharing.chain_id)
+            served = replica.chains.get(sharing.key_id)
             roster = None if served is None else served.roster
             if roster is not None and roster.needed != threshold:
                 return f"{roster.needed} sign together: `cmkms shares threshold` of this release changes that"
@@ -185,7 +185,7 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
 
     A change without effect on a whole key is refused, unless the request sets `may_be_done`.
     """
-    roster, name = chain.roster, chain_of(chain.chain_id)
+    roster, name = chain.roster, chain.chain_id
     if roster is None:
         armed = [member.member_id for member in chain.all_guards.values() if member.claim.phase is GuardPhase.ARMED]
         if armed:
@@ -234,7 +234,7 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
         )
     return {
         "ok": True,
-        "chain": chain.chain_id,
+        "chain": chain.key_id,
         "changes": changes or lowers_to is not None,
         "from": roster.number,
         "members": [machine.id for machine in machines],
@@ -367,18 +367,18 @@ def _activation_status(replica: Replica, chain: ReplicaChain) -> Reply:
     others, on_chain = replica.others, chain.on_chain.newest_report or OnChain(trouble="no node is asked")
     guards, current = chain.all_guards, current_keys(replica, chain)
     chain.asked.note(chain.asked_now.height)
-    waits = any((chain.asked_now.height, *(other.asked.get(chain.chain_id, NEVER).height for other in others)))
+    waits = any((chain.asked_now.height, *(other.asked.get(chain.key_id, NEVER).height for other in others)))
     armed = [member for member, guard in guards.items() if guard.claim.phase is GuardPhase.ARMED]
     return {
         "ok": True,
-        "chain": chain.chain_id,
+        "chain": chain.key_id,
         "begun": bool(armed) or chain.is_active,
         "signing": [] if chain.roster is None else [member.id for member in chain.roster.members],
         "why": chain.waiting_for,
         "pub_key": chain.key.pub_key.hex(),
         "members": list(others.members),
         "outdated": "" if chain.is_active else why_not_ready_for_new_chain(replica),
-        "absent": absent(others, chain.chain_id),
+        "absent": absent(others, chain.key_id),
         "nodes": sum(other.status.nodes for other in others if other.status is not None) + replica.nodes,
         "served": sum(node.state == "served" for nodes in chain.nodes.values() for node in nodes),
         "elsewhere": node_served_elsewhere(chain.nodes, 0),
@@ -404,7 +404,7 @@ def _activation_status(replica: Replica, chain: ReplicaChain) -> Reply:
 def _begin(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Reply:
     """Apply the operator's statement: `initial`, where the key starts, and `members`, whose guards start."""
     if chain.is_active:
-        return _refused(f"chain {chain.chain_id} has begun already")
+        return _refused(f"chain {chain.key_id} has begun already")
     try:
         initial = convert(request.get("initial"), InitialWatermark)
         members = convert(request.get("members"), list[str])
@@ -412,13 +412,13 @@ def _begin(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Re
         return _refused(f"expected where the key stands, and the replicas that begin: {error}")
     if initial.kind is not WatermarkKind.STATE and initial != NEVER_SIGNED:
         return _refused("expected a state, or that the key has never signed")
-    if why := unusable(initial, chain.chain_id):
-        return _refused(f"this is no state of chain {chain.chain_id}: {why}")
+    if why := unusable(initial, chain.key_id):
+        return _refused(f"this is no state of chain {chain.key_id}: {why}")
     for member, guard in chain.all_guards.items():
         if guard.claim.beyond.hrs > initial.hrs:
             return _refused(f"{member} knows of {guard.claim.beyond.hrs.words}: the key cannot begin below that")
     together = tuple(member for member in replica.others.members if member in members)
-    why = replica.begin(chain.chain_id, initial, together)
+    why = replica.begin(chain.key_id, initial, together)
     return _refused(why) if why else _activation_status(replica, chain)
 
 
@@ -432,7 +432,7 @@ def _progress(chain: ReplicaChain) -> Reply:
     wanted = roster_change.approvals.wanted
     return {
         "ok": True,
-        "chain": chain.chain_id,
+        "chain": chain.key_id,
         "under_way": wanted is not None or chain.is_closed,
         "why": roster_change.why,
         "generation": 0 if roster is None else roster.number,
@@ -451,7 +451,7 @@ def _describe_guard(claim: GuardStatus) -> str:
     return f"{guard_state_name(claim.phase, claim.roster_id)}, at {claim.hrs}{why}"
 
 
-def _chains_of(key_ids: Iterable[str]) -> str:
+def _chains_of(key_ids: Iterable[KeyId]) -> str:
     return ", ".join(dict.fromkeys(map(chain_of, key_ids))) or "no chain"
 
 

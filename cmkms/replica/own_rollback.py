@@ -14,34 +14,35 @@ from cmkms.cluster.peers.messages import SignedSequence
 from cmkms.core.guard.guard import Guard
 from cmkms.core.membership.rules import RosterError
 from cmkms.core.membership.signed_statements import GuardProgress, Sign, SignedStatement, progress_in, read
+from cmkms.core.votes.names import KeyId
 from cmkms.replica.chain_state import ChainState
 
 
 class SignedSequences:
     """The statements of this replica about its guards, and those that it keeps for the others."""
 
-    def __init__(self, chains: Mapping[str, ChainState], identity: bytes, boot: bytes, sign: Sign) -> None:
+    def __init__(self, chains: Mapping[KeyId, ChainState], identity: bytes, boot: bytes, sign: Sign) -> None:
         """`identity` is that of this replica; `boot` names its process."""
         self._chains, self._identity, self._boot, self._sign = chains, identity, boot, sign
-        self._own: dict[str, tuple[GuardProgress, SignedSequence]] = {}
-        self._kept: dict[tuple[str, str], tuple[GuardProgress, SignedSequence]] = {}
+        self._own: dict[KeyId, tuple[GuardProgress, SignedSequence]] = {}
+        self._kept: dict[tuple[str, KeyId], tuple[GuardProgress, SignedSequence]] = {}
         """The last statements of each other replica, by replica and chain."""
-        self._began: dict[str, int] = {}
+        self._began: dict[KeyId, int] = {}
         """The sequence number of each own guard file at the start of this process."""
 
     def sign_changes(self) -> list[SignedSequence]:
         """Sign the state of the own guards. Returns the statements that changed since the last call."""
         found: list[SignedSequence] = []
-        for chain_id, chain in self._chains.items():
+        for key_id, chain in self._chains.items():
             record = None if chain.guard.disabled else chain.guard.record
             if record is None:
                 continue
             now = GuardProgress(record.nonce, self._boot, record.sequence)
-            self._began.setdefault(chain_id, record.sequence)
-            if chain_id not in self._own or self._own[chain_id][0] != now:
+            self._began.setdefault(key_id, record.sequence)
+            if key_id not in self._own or self._own[key_id][0] != now:
                 signed = self._sign(now)
-                message = SignedSequence(chain_id, signed.body, signed.key, signed.signature)
-                self._own[chain_id] = now, message
+                message = SignedSequence(key_id, signed.body, signed.key, signed.signature)
+                self._own[key_id] = now, message
                 found.append(message)
         return found
 
@@ -73,14 +74,14 @@ class SignedSequences:
         elif signed.identity == self._identity:
             self._check_own_past(message.chain_id, chain.guard, signed)
 
-    def _check_own_past(self, chain_id: str, guard: Guard, signed: SignedStatement) -> None:
+    def _check_own_past(self, key_id: KeyId, guard: Guard, signed: SignedStatement) -> None:
         if (record := guard.record) is None:
             return
         try:
             before = read(signed, GuardProgress, record.nonce)
         except RosterError:
             return  # It is about another file.
-        began = self._began.setdefault(chain_id, record.sequence)
+        began = self._began.setdefault(key_id, record.sequence)
         forgot = record.sequence < before.sequence if before.boot == self._boot else began <= before.sequence
         if forgot:
             guard.disable(

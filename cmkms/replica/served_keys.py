@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
-from cmkms.core.votes.names import KeyId
+from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.monitoring.status import KeyState
 
 if TYPE_CHECKING:
@@ -34,6 +34,10 @@ class ServedKey(Struct, frozen=True):
     height: int = 0
 
     @property
+    def chain_id(self) -> ChainId:
+        return chain_of(self.id)
+
+    @property
     def is_current(self) -> bool:
         """Whether the key signs now, or will as soon as its transaction is in a block."""
         return self.is_active and not self.is_outgoing
@@ -46,8 +50,8 @@ def served_keys(replica: Replica, in_use: ReplicaChain) -> list[ServedKey]:
     signing = [] if keys is None else keys.having(KeyState.SIGNING)
     return [
         ServedKey(
-            KeyId(key.chain_id),
-            is_outgoing=key is not in_use and (key.chain_id in signing or _is_abandoned(key)),
+            key.key_id,
+            is_outgoing=key is not in_use and (key.key_id in signing or _is_abandoned(key)),
             is_active=key.is_active,
             in_shares=key.sharing is not None,
             is_exported=key.key_handover.gone > 0,
@@ -67,5 +71,5 @@ def _is_abandoned(key: ReplicaChain) -> bool:
     if key.roster is None:
         return False
     peers = (key.others.get(member.id) for member in key.roster.members)
-    without = sum(peer is not None and key.chain_id not in peer.guards for peer in peers)
+    without = sum(peer is not None and key.key_id not in peer.guards for peer in peers)
     return len(key.roster.members) - without < key.roster.needed

@@ -14,7 +14,7 @@ from cmkms.cluster.replicated_state import View
 from cmkms.core.guard.roster_id import FIRST_ROSTER
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import place_of
-from cmkms.core.votes.names import signs_for
+from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.keys.state_file import SignState
 from cmkms.replica.chain.chain import ReplicaChain
 
@@ -22,27 +22,23 @@ from cmkms.replica.chain.chain import ReplicaChain
 class SignatureExchange:
     """The last released signature of each chain, as this replica and the replicated state have it."""
 
-    def __init__(self, chains: Mapping[str, ReplicaChain], known: Mapping[str, SignState]) -> None:
+    def __init__(self, chains: Mapping[KeyId, ReplicaChain], known: Mapping[KeyId, SignState]) -> None:
         """`chains` may still be empty. `known`: the signatures on this replica's disk."""
         self._chains = chains
-        self._published: dict[str, SignState | None] = {}
+        self._published: dict[KeyId, SignState | None] = {}
         self.view: Final = View(known, risen=self._risen, admit=self._admit)
 
     def publish_new(self, release: Callable[[View], None]) -> None:
         """Publish signatures that were released here and are not published yet."""
-        for chain_id, chain in self._chains.items():
+        for key_id, chain in self._chains.items():
             released = chain.signatures.last
-            if (
-                released is not self._published.get(chain_id)
-                and released is not None
-                and released.signature is not None
-            ):
-                self._published[chain_id] = released
-                release(View({chain_id: released}))
+            if released is not self._published.get(key_id) and released is not None and released.signature is not None:
+                self._published[key_id] = released
+                release(View({key_id: released}))
 
-    def _admit(self, chain_id: str, state: SignState) -> SignState | None:
+    def _admit(self, key_id: KeyId, state: SignState) -> SignState | None:
         """Verify a signature of the replicated state: its height is that of the bytes, and our key has signed them."""
-        chain = self._chains.get(chain_id)
+        chain = self._chains.get(key_id)
         if chain is None or state.sign_bytes is None or state.signature is None:
             return None
         if state is chain.signatures.last:
@@ -51,20 +47,16 @@ class SignatureExchange:
             signed_on, hrs = place_of(state.sign_bytes)
         except SignBytesError:
             return None
-        if (
-            hrs != state.hrs
-            or not signs_for(chain_id, signed_on)
-            or not chain.verify(state.sign_bytes, state.signature)
-        ):
+        if hrs != state.hrs or not signs_for(key_id, signed_on) or not chain.verify(state.sign_bytes, state.signature):
             return None
         # A signature does not contain the member list. With a future one it would take precedence over all later
         # signatures.
         newest = chain.roster.number if chain.roster is not None else FIRST_ROSTER
         return replace(state, roster_number=min(state.roster_number, newest))
 
-    def _risen(self, chain_id: str) -> None:
+    def _risen(self, key_id: KeyId) -> None:
         """The replicated state has a newer signature. Use it to answer repeated requests."""
-        state = self.view.released(chain_id)
-        if state is not None and state is not self._chains[chain_id].signatures.last:
-            self._published[chain_id] = state
-            self._chains[chain_id].signatures.learn(state)
+        state = self.view.released(key_id)
+        if state is not None and state is not self._chains[key_id].signatures.last:
+            self._published[key_id] = state
+            self._chains[key_id].signatures.learn(state)

@@ -11,6 +11,7 @@ from typing import Final, Literal, NamedTuple
 
 from msgspec.structs import replace
 
+from cmkms.core.votes.names import KeyId
 from cmkms.keys.state_file import SignState
 from cmkms.privval.messages import SignVoteRequest, encode_request
 from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed, is_answer_to
@@ -53,9 +54,9 @@ class _RelayedRequest(NamedTuple):
 class Forwarder:
     """Forwards the requests of one chain, and handles the answers."""
 
-    def __init__(self, chain_id: str, routing: Routing, signatures: Signatures, first_rpc: int) -> None:
+    def __init__(self, key_id: KeyId, routing: Routing, signatures: Signatures, first_rpc: int) -> None:
         """`first_rpc` is random, so that answers to an earlier process do not count."""
-        self._chain_id = chain_id
+        self._key_id = key_id
         self._routing = routing
         self._signatures = signatures
         self._rpc = first_rpc
@@ -71,7 +72,7 @@ class Forwarder:
         hops, request = 1 if route.member == route.leader else MAX_HOPS, encode_request(pending.request)
         budget_ms = round(SERVED_SECONDS * 1000)
         if not self._routing.link(
-            route.member, Forward(self._rpc, self._chain_id, route.leader, hops, budget_ms, request)
+            route.member, Forward(self._rpc, self._key_id, route.leader, hops, budget_ms, request)
         ):
             return False
         pending.rpcs.append(self._rpc)
@@ -173,7 +174,7 @@ class Forwarder:
 
     def reply(self, member: str, rpc: int, answer: Answer | NotLeader) -> None:
         """Answer another replica."""
-        self._routing.link(member, Forwarded(rpc, self._chain_id, answer))
+        self._routing.link(member, Forwarded(rpc, self._key_id, answer))
 
     def peer_down(self, member: str) -> None:
         """Drop the relayed requests to and from a disconnected replica."""

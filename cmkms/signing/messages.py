@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from cmkms.core.votes.names import KeyId
 from cmkms.signing.answers import Answer
 
 
@@ -15,7 +16,7 @@ class Forward(Struct, frozen=True):
     """
 
     rpc: int
-    chain_id: str
+    chain_id: KeyId
     target: str
     hops: int
     budget_ms: int
@@ -33,5 +34,5 @@ class Forwarded(Struct, frozen=True):
     """The answer to a `Forward`."""
 
     rpc: int
-    chain_id: str
+    chain_id: KeyId
     answer: Answer | NotLeader

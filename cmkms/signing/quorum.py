@@ -55,7 +55,7 @@ class MajorityQuorum:
         """
         self._me = me
         self._roster = guards
-        self._chain_id = guards.chain_id
+        self._key_id = guards.chain_id
         self._key_hash = guards.key_hash
         self._roster_id = guards.id
         self._members = {member.id: member for member in guards.members}
@@ -201,7 +201,7 @@ class MajorityQuorum:
         for member in members:
             rpc = self._next_rpc()
             self._peeks[rpc] = member
-            self._send(member, Peek(rpc, self.term, self._chain_id))
+            self._send(member, Peek(rpc, self.term, self._key_id))
         self._ask_again_later()
 
     def _handle_peek(self, member: str, peeked: Peeked) -> None:
@@ -261,7 +261,7 @@ class MajorityQuorum:
         if self.term is None:
             return
         rpc = self._next_rpc()
-        vote.question = Accept(rpc, self.term, self._chain_id, self._key_hash, self._roster_id, vote.sign_bytes)
+        vote.question = Accept(rpc, self.term, self._key_id, self._key_hash, self._roster_id, vote.sign_bytes)
         vote.asked_at = self._clock()
         self._by_rpc[rpc] = vote
         for member in self._order:
@@ -310,7 +310,7 @@ class MajorityQuorum:
             answer.digest == vote.digest
             and answer.hrs == vote.hrs
             and answer.roster_id == self._roster_id
-            and answer.chain_id == self._chain_id
+            and answer.chain_id == self._key_id
         )
 
     def _decide(self, vote: PendingVote) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Collection
 from typing import Final
 
 from cmkms.core.key import OnSignature
-from cmkms.core.votes.names import signs_for
+from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.privval.messages import SignRawBytesRequest
 from cmkms.signing.keys import SigningKey
 
@@ -23,8 +23,8 @@ _MAX_SHOWN: Final = 40
 class RawBytes:
     """Signs for one chain what has one of these ids."""
 
-    def __init__(self, chain_id: str, ids: Collection[str], key: SigningKey) -> None:
-        self._chain_id = chain_id
+    def __init__(self, key_id: KeyId, ids: Collection[str], key: SigningKey) -> None:
+        self._key_id = key_id
         self.ids = ids
         self._key = key
 
@@ -39,7 +39,7 @@ class RawBytes:
         """Say why this is not signed; empty if it is."""
         if not self.ids:
             return "signatures over raw bytes are off for this chain: see raw_bytes in config.toml"
-        if not signs_for(self._chain_id, request.chain_id):
+        if not signs_for(self._key_id, request.chain_id):
             return "this connection signs for another chain"
         if not request.unique_id:
             return "raw bytes are signed with a unique id only, and this request has none"

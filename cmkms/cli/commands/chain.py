@@ -17,6 +17,7 @@ from cmkms.cli.replica_client import ReplicaClient, ask_status, home_at, wait_fo
 from cmkms.cli.terminal import confirm, print_json, printable
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
+from cmkms.config.ids import chain_named, key_named
 from cmkms.config.load import load_running_config
 from cmkms.config.rotation import RotatedKey, read_rotated_keys
 from cmkms.config.settings import CHAIN_ID
@@ -25,7 +26,7 @@ from cmkms.config.value_sources import Flags, given_outside_file, read_config_te
 from cmkms.config.writing import with_chain, without_chain, write_config
 from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
 from cmkms.core.files import make_private_dir
-from cmkms.core.votes.names import chain_of, keys_of
+from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.keys.types import ED25519, WholeKey
 from cmkms.monitoring.status import ChainStatus
@@ -54,9 +55,9 @@ def add(
     continues where it was. A chain that is new here is activated by `cmkms cluster begin`, once, when all have it.
     """
     at = home_at(home)
-    parse_given("CHAIN", chain, parse_chain_id)
+    key_id = key_named(parse_given("CHAIN", chain, parse_chain_id))
     nodes = [str(parse_given("--validator-addr", addr, parse_validator_addr)) for addr in validator_addr]
-    reference, whole = _choose_key(at, chain, key, new_key=new_key)
+    reference, whole = _choose_key(at, key_id, key, new_key=new_key)
     values: dict[str, str | list[str]] = {"id": chain, "validator_addr": nodes, "key": reference}
     if rpc:
         urls = [parse_given("--rpc", url, parse_rpc) for url in rpc]
@@ -64,10 +65,10 @@ def add(
     before = _read_config(at)
     content, lines = with_chain(before, values)
     # Mistakes in the settings of other chains are older, and do not matter here.
-    if why := load_running_config(Flags(home=str(at.path)), os.environ, content).faulty.get(chain):
+    if why := load_running_config(Flags(home=str(at.path)), os.environ, content).faulty.get(key_id):
         raise OperatorError(why)
     if whole is not None:
-        make_private_dir((own := at.chain_key_file(chain)).parent)
+        make_private_dir((own := at.chain_key_file(key_id)).parent)
         write_key_file(own, whole)
         if new_key:
             typer.echo(f"Made {own}. Keep a copy offline, and give it to the other machines by --key.")
@@ -87,7 +88,7 @@ def remove(chain: Chain, home: HomeDir = None, yes: Yes = False) -> None:
     config = load_running_config(Flags(home=str(at.path)), os.environ)
     ids = config.chain_ids
     # A machine that was set up after a rotation may have the id of that key in its file.
-    names = (chain, *keys_of(chain, (*read_rotated_keys(at), *(key.id for key in config.chains))))
+    names = (chain, *keys_of(chain_named(chain), (*read_rotated_keys(at), *(key.id for key in config.chains))))
     content = next((text for name in names if (text := without_chain(before, name)) is not None), None)
     if content is None and (chain in ids or chain not in _served(home)):
         raise OperatorError(f"{at.config_file} has no chain {chain} that can be removed; it has {', '.join(ids)}")
@@ -123,19 +124,19 @@ def _state(chain: ChainStatus) -> str:
     return "can sign" if chain.can_sign else chain.waiting_for
 
 
-def _choose_key(home: Home, chain: str, key: str | None, *, new_key: bool) -> tuple[str, WholeKey | None]:
+def _choose_key(home: Home, key_id: KeyId, key: str | None, *, new_key: bool) -> tuple[str, WholeKey | None]:
     """Return the value of `key` for config.toml, and the key to write into the home, if any."""
-    own = home.chain_key_file(chain)
+    own = home.chain_key_file(key_id)
     reference = str(own.relative_to(home.path))
     if new_key:
         if key is not None or not is_missing(own):
             raise OperatorError(f"--generate-key: {key or own} exists already. To use that key, leave this option out")
         return reference, generate_key(ED25519)
     if key is None:
-        has_later_key = any(key.key and not key.has_ended for key in _rotated_keys(home, chain))
-        if is_missing(own) and is_missing(home.shares_marker(chain)) and not has_later_key:
+        has_later_key = any(key.key and not key.has_ended for key in _rotated_keys(home, chain_of(key_id)))
+        if is_missing(own) and is_missing(home.shares_marker(key_id)) and not has_later_key:
             raise OperatorError(
-                f"give the key of {chain} by --key FILE, the same on every machine. For a new validator, use "
+                f"give the key of {key_id} by --key FILE, the same on every machine. For a new validator, use "
                 f"--generate-key on the first machine"
             )
         return reference, None
@@ -148,11 +149,11 @@ def _choose_key(home: Home, chain: str, key: str | None, *, new_key: bool) -> tu
     if is_missing(own):
         return reference, whole
     if load_key_file(own).pub_key != whole.pub_key:
-        raise OperatorError(f"{own}: is another key of {chain}, which may have signed here. Move it away first")
+        raise OperatorError(f"{own}: is another key of {key_id}, which may have signed here. Move it away first")
     return reference, None
 
 
-def _rotated_keys(home: Home, chain: str) -> list[RotatedKey]:
+def _rotated_keys(home: Home, chain: ChainId) -> list[RotatedKey]:
     stored = read_rotated_keys(home)
     return [stored[key_id] for key_id in keys_of(chain, stored)]
 
@@ -186,11 +187,11 @@ def _reload(home: str | None, chain: str, *, is_served: bool) -> None:
         typer.echo("done. The replica is not running: it uses the new settings from its next start")
         return
 
-    def shown(chains: dict[str, ChainStatus]) -> ChainStatus | None:
+    def shown(chains: dict[ChainId, ChainStatus]) -> ChainStatus | None:
         # The status lists a served `net#2` as `net`. After a removal, `net` may be another chain that stays.
-        return chains.get(chain) or (chains.get(chain_of(chain)) if is_served else None)
+        return chains.get(ChainId(chain)) or (chains.get(chain_named(chain)) if is_served else None)
 
-    def pending(chains: dict[str, ChainStatus]) -> str:
+    def pending(chains: dict[ChainId, ChainStatus]) -> str:
         return "" if (shown(chains) is not None) == is_served else "the replica has not read it yet"
 
     chains = wait_for(LOADING_SECONDS, lambda: {one.chain_id: one for one in ask_status(home).chains}, pending)

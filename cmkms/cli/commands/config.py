@@ -22,7 +22,6 @@ from cmkms.config.settings import CHAIN_TABLE, RPC
 from cmkms.config.syntax import parse_rpc
 from cmkms.config.value_sources import EffectiveValue, Flags
 from cmkms.core.errors import CmkmsError, OperatorError
-from cmkms.core.votes.names import chain_of
 from cmkms.replica.chain_loading import LoadedChain
 from cmkms.replica.doctor import Finding
 from cmkms.replica.doctor.cluster import diagnose_cluster, diagnose_guard, diagnose_validators, diagnose_witnesses
@@ -121,9 +120,9 @@ def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:
     else:
         yield from diagnose_cluster(running)
         disabled = {chain.chain_id for chain in running.chains if chain.guard.fuse and not running.peers}
-        yield from (diagnose_guard(chain) for chain in chains if chain_of(chain.config.id) in disabled)
+        yield from (diagnose_guard(chain) for chain in chains if chain.config.chain_id in disabled)
     for chain in chains:
-        if chain.config == stored_key_in_use(config, chain.config.id):
+        if chain.config == stored_key_in_use(config, chain.config.chain_id):
             yield from diagnose_witnesses(chain)
     given = dict.fromkeys(url for chain in config.chains for url in chain.rpc)
     for url in given if rpc is None else filter(None, [parse_given("--rpc", rpc, parse_rpc)]):

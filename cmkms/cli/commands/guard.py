@@ -38,7 +38,6 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.membership.signed_statements import signs
 from cmkms.core.votes.hrs import HRS, NEVER, Step
-from cmkms.core.votes.names import chain_of
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.identity import load_identity
 from cmkms.keys.state_file import SignState
@@ -65,7 +64,7 @@ state = typer.Typer()
 def _fields(report: GuardReport) -> dict[str, Any]:
     record, disabled = report.record, report.disabled
     return {
-        "chain_id": report.chain_id,
+        "chain_id": report.key_id,
         "path": str(report.path),
         "height": record.hrs.height if record else None,
         "round": record.hrs.round if record else None,
@@ -95,7 +94,7 @@ def _watermark(record: GuardRecord) -> str:
 
 def _text_fields(report: GuardReport) -> Iterator[tuple[str, object]]:
     record, disabled = report.record, report.disabled
-    yield "chain", report.chain_id
+    yield "chain", report.key_id
     yield "file", report.path
     yield "state", describe_guard(report.state)
     if record is not None:
@@ -138,7 +137,7 @@ def verify(chain: MaybeChain = None, home: HomeDir = None) -> None:
     for report in reports:
         good = [f"good, at {report.record.hrs}"] if report.record and not report.problems else []
         for line in (*good, *report.problems, *(f"damage: {damage}" for damage in report.damage)):
-            typer.echo(f"{report.chain_id}: {printable(line)}")
+            typer.echo(f"{report.key_id}: {printable(line)}")
     if any(report.problems for report in reports):
         raise typer.Exit(EXIT_FAILED)
 
@@ -155,7 +154,7 @@ def show_state(chain: MaybeChain = None, home: HomeDir = None, output: Output = 
         for report in reports:
             record = None if report.successors else report.record
             text = "; ".join(report.problems) if record is None else _watermark(record)
-            typer.echo(f"{report.chain_id}: {printable(text)}")
+            typer.echo(f"{report.key_id}: {printable(text)}")
     _fail_if_lost(all_files, reports)
 
 
@@ -220,11 +219,11 @@ def replace(
         typer.echo("THE GUARD IS LOWERED: the key can sign the heights above again, with other content.", err=True)
     typer.echo("It signs alone. Continue only if no other replica or node signs with this key.", err=True)
     what = "let its guard forget what it has signed" if lower else "replace its guard"
-    confirm_by_chain_id(in_use.chain_id, confirm, what, yes=yes)
+    confirm_by_chain_id(in_use.key_id, confirm, what, yes=yes)
     sign = signs(load_identity(in_use.home.identity_file).seed)
     for files, plan in plans:
         record = guard_recovery.replace_guard(files, Disk(), plan, sign)
-        typer.echo(f"{files.chain_id}: has a new guard, blocked up to {record.hrs}. The old guard's file is kept")
+        typer.echo(f"{files.key_id}: has a new guard, blocked up to {record.hrs}. The old guard's file is kept")
 
 
 def _is_broken(files: GuardFiles) -> bool:
@@ -269,11 +268,11 @@ def _give_up(guards: Sequence[GuardFiles], confirm: str | None, *, yes: bool) ->
                 "others sign without it, and may stop if one more fails.",
                 err=True,
             )
-    confirm_by_chain_id(guards[0].chain_id, confirm, "give up this replica's guard", yes=yes)
+    confirm_by_chain_id(guards[0].key_id, confirm, "give up this replica's guard", yes=yes)
     for files in guards:
         for path in guard_recovery.give_up_guard(files, Disk()):
             typer.echo(f"kept: {path}")
-    chain = chain_of(guards[0].chain_id)
+    chain = guards[0].chain_id
     then = f"; then, where one signs: cmkms cluster change {chain}" if answered else ": a new guard is activated"
     typer.echo(f"{chain}: given up. Start this replica{then}")
 
@@ -281,7 +280,7 @@ def _give_up(guards: Sequence[GuardFiles], confirm: str | None, *, yes: bool) ->
 def _print_guard(files: GuardFiles, report: GuardReport) -> None:
     last = f", at {report.record.hrs}" if report.record else ""
     typer.echo(
-        f"chain     {files.chain_id}\n"
+        f"chain     {files.key_id}\n"
         f"replica   {files.member_id}, of {', '.join(member_ids(files))}\n"
         f"guard     {describe_guard(report.state)}{last}: {report.path}",
         err=True,
@@ -309,13 +308,13 @@ def birth(
     report = inspect_guard(files)
     if not restart:
         for line in (describe_guard(report.state), *report.problems):
-            typer.echo(f"{files.chain_id}: {printable(line)}")
+            typer.echo(f"{files.key_id}: {printable(line)}")
         return
     _print_guard(files, report)
     typer.echo("Continue only if no replica's guard is ready. `cmkms guard show` shows it on each replica.", err=True)
-    confirm_by_chain_id(files.chain_id, confirm, "set this replica's guard aside", yes=yes)
+    confirm_by_chain_id(files.key_id, confirm, "set this replica's guard aside", yes=yes)
     aside = guard_recovery.restart_activation(files, Disk())
-    typer.echo(f"{files.chain_id}: the guard was set aside as {aside.name}; the next start makes a new one")
+    typer.echo(f"{files.key_id}: the guard was set aside as {aside.name}; the next start makes a new one")
     if not files.alone:
         typer.echo("Do the same on every other replica that waits for this activation, then start them all.", err=True)
 
@@ -342,7 +341,7 @@ def allow_height(
     try:
         ceiling = guard_recovery.allow_height(files, Disk(), reachable)
     except HomeLockedError:
-        open_skipped(ReplicaClient(home, chain), files.chain_id, height, confirm, yes=yes)
+        open_skipped(ReplicaClient(home, chain), files.key_id, height, confirm, yes=yes)
         return
     for other in others:
         if not inspect_guard(other).problems:
@@ -404,7 +403,7 @@ def export(
     try:
         last = _stop_signing_here(keys)
     except HomeLockedError:
-        last, running = _stop_signing_everywhere(home, chain_of(in_use.config.id)), True
+        last, running = _stop_signing_everywhere(home, in_use.config.chain_id), True
     content = render_for(signer, last)
     if out is None:
         typer.echo(content.decode(), nl=False)

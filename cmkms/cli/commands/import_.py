@@ -34,6 +34,7 @@ from cmkms.cli.options import argument, flag, takes_settings
 from cmkms.cli.tables import aligned, short_address
 from cmkms.cli.terminal import printable
 from cmkms.common.hardening import harden_process
+from cmkms.config.ids import key_named
 from cmkms.config.model import CELESTIA, HostPort, Peer, Scheme
 from cmkms.config.syntax import parse_listen_addr, parse_validator_addr
 from cmkms.config.value_sources import Flags
@@ -156,7 +157,7 @@ def _read_chain(chain_id: str | None, found: list[ForeignChain]) -> _Imported:
     if chain_id is not None:
         # If the key is in a device, the signature in the state is not checked here. The cut-over checks it.
         verify = partial(signed_by, key.pub_key) if key else lambda *_: True
-        state, where = last_signature_of(found, chain_id, verify)
+        state, where = last_signature_of(found, key_named(chain_id), verify)
         last = state.hrs
     return _Imported(chain_id, key, why, tuple(nodes), tuple(found), last, where, tuple(left_out))
 

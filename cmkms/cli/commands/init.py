@@ -17,6 +17,7 @@ from cmkms.cli.options import flag, parse_given, takes_settings
 from cmkms.cli.terminal import print_steps
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
+from cmkms.config.ids import chain_named, key_named
 from cmkms.config.load import foreign_pin, load_unfinished
 from cmkms.config.model import Peer
 from cmkms.config.settings import ALLOW_UNSAFE_DISK
@@ -65,7 +66,7 @@ def init(
     if own is not None and (fault := foreign_pin(peers, own, identity.public_key.hex())):
         raise OperatorError(f"{home.identity_file}: {fault}; the home has no config.toml yet")
     if shares:
-        write_key_marker(home, flags.chain_id or "", KeyMarker(key))
+        write_key_marker(home, key_named(flags.chain_id or ""), KeyMarker(key))
     create_durably(home.config_file, render_sample(flags).encode())
     what = "a replica that is the only signer" if alone or len(peers) == 1 else "a replica"
     typer.echo(f"Made the home of {what}: {home.path}")
@@ -85,15 +86,16 @@ def _parse_public_key(text: str) -> bytes:
     return key
 
 
-def _set_public_key(home: Home, chain_id: str, key: bytes) -> None:
+def _set_public_key(home: Home, name: str, key: bytes) -> None:
     """Write the public key that the others share into a home. A running replica finds it there."""
-    configured = load_unfinished(Flags(home=str(home.path)), os.environ).keys_of(chain_id)
+    configured = load_unfinished(Flags(home=str(home.path)), os.environ).keys_of(chain_named(name))
     # The home may have been set up with the id of a rotated key, or may have adopted one.
-    markers = {name: read_key_marker(home, name) for name in (chain_id, *(live.id for live in configured))}
-    known = (name for name, marker in markers.items() if marker is not None and marker.key == key)
-    key_id = next(known, None) or next((name for name, marker in markers.items() if marker is not None), chain_id)
+    named = key_named(name)
+    markers = {key_id: read_key_marker(home, key_id) for key_id in (named, *(live.id for live in configured))}
+    known = (one for one, marker in markers.items() if marker is not None and marker.key == key)
+    key_id = next(known, None) or next((one for one, marker in markers.items() if marker is not None), named)
     if (marker := markers[key_id]) is None:
-        raise OperatorError(f"{home.path}: waits for no key share of chain {chain_id}. Nothing was changed")
+        raise OperatorError(f"{home.path}: waits for no key share of chain {named}. Nothing was changed")
     if marker.key not in {b"", key}:
         raise OperatorError(f"{home.path}: has a share of another key, {marker.key.hex()}. Nothing was changed")
     write_key_marker(home, key_id, replace(marker, key=key))

@@ -23,6 +23,7 @@ from cmkms.cli.terminal import print_json, printable
 from cmkms.common.hardening import harden_process
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
+from cmkms.config.ids import chain_named, key_named
 from cmkms.config.key_reference import KeyReference, parse_key_reference
 from cmkms.config.load import default_state_file, load_config, load_unfinished
 from cmkms.config.model import ChainConfig, NodeConfig
@@ -31,7 +32,7 @@ from cmkms.config.value_sources import Flags, read_config_text
 from cmkms.config.writing import with_values, write_setting
 from cmkms.core.errors import OperatorError, UnavailableError, needs_operator
 from cmkms.core.files import make_private_dir
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import KeyId
 from cmkms.keys.bech32 import bech32
 from cmkms.keys.consensus import ConsensusKey, KeyInShares
 from cmkms.keys.derived_identities import identity_for_nodes
@@ -85,7 +86,7 @@ def generate(home: HomeDir = None, chain_id: _WhichChain = None, key_type: KeyTy
         # With several chains, each key has a folder, which may be missing.
         make_private_dir(chain.key.path.parent)
     stores.create(chain.key, owner, key)
-    typer.echo(_format_forms(_forms(config.home, owner.chain, chain.key.place, key)))
+    typer.echo(_format_forms(_forms(config.home, owner.key_id, chain.key.place, key)))
     typer.echo(_REGISTER)
     can_be_copied = isinstance(stores.load(chain.key, owner), WholeKey)
     typer.echo("Keep a copy offline, because nobody else can restore the key." if can_be_copied else _NO_COPY)
@@ -116,33 +117,33 @@ def show(
         print_json(found[0] if len(found) == 1 else found)
         return
     for key, forms in zip(keys, found, strict=True):
-        heading = printable(f"\nchain {chain_of(key.id)}\n") if len(keys) > 1 else ""
+        heading = printable(f"\nchain {key.chain_id}\n") if len(keys) > 1 else ""
         typer.echo(heading + _format_forms(forms))
     if KeyState.DISCARDED in {states[key.id] for key in keys}:
         typer.echo(_DISCARDED)
 
 
-def _states(config: NodeConfig, keys: Sequence[ChainConfig]) -> dict[str, KeyState]:
+def _states(config: NodeConfig, keys: Sequence[ChainConfig]) -> dict[KeyId, KeyState]:
     stored = read_rotated_keys(config.home)
     return {
         key_id: state
-        for chain in {chain_of(key.id) for key in keys}
+        for chain in {key.chain_id for key in keys}
         for key_id, state in key_states(chain, stored_heights(config, chain), stored).items()
     }
 
 
-def _is_being_generated(home: Home, key_id: str) -> bool:
+def _is_being_generated(home: Home, key_id: KeyId) -> bool:
     marker = read_key_marker(home, key_id) if key_id else None
     return marker is not None and not marker.key
 
 
 def _look_up(config: NodeConfig, chain: ChainConfig, chain_id: str | None, prefix: str) -> _Forms:
     stores, owner = _stores_for(config, chain, chain_id)
-    if _is_being_generated(config.home, owner.chain):
+    if _is_being_generated(config.home, owner.key_id):
         raise OperatorError("there is no key yet. The replicas make it when all are connected. Start them")
-    marker = read_key_marker(config.home, owner.chain) if owner.chain else None
+    marker = read_key_marker(config.home, owner.key_id) if owner.key_id else None
     key = stores.load(chain.key, owner) if marker is None else KeyInShares(marker.key)
-    return _forms(config.home, owner.chain, chain.key.place if marker is None else "none: in shares", key, prefix)
+    return _forms(config.home, owner.key_id, chain.key.place if marker is None else "none: in shares", key, prefix)
 
 
 @app.command()
@@ -153,7 +154,7 @@ def check(home: HomeDir = None) -> None:
     faults: list[str] = []
     temporary = 0
     for chain in config.chains:
-        name = chain_of(chain.id)
+        name = chain.chain_id
         try:
             loaded = load_chain(config, chain)
         except (OperatorError, UnavailableError) as error:
@@ -193,7 +194,7 @@ def move(
     with _one_at_a_time(config.home.path):
         target = parse_given("--to", to, partial(parse_key_reference, home=config.home.path))
         whole = [key for key in keys if is_missing(config.home.shares_marker(key.id))] or keys
-        in_use = stored_key_in_use(config, keys[0].id)
+        in_use = stored_key_in_use(config, keys[0].chain_id)
         first = in_use if in_use in whole else whole[0]
         # The reader may close the pipe after the first line, so nothing is printed until all keys are moved.
         lines = [line for key in whole for line in _move(config, key, chain_id, target, is_beside=key != first)]
@@ -265,9 +266,10 @@ def _config_with_key(config: NodeConfig, chain: ChainConfig, target: KeyReferenc
     return edited
 
 
-def _refuse_shares(home: Home, chain_id: str) -> None:
+def _refuse_shares(home: Home, key_id: KeyId) -> None:
     """Raise OperatorError if this chain uses key shares, because a whole key beside them would be another key."""
-    markers = [home.shares_marker(chain_id)] if chain_id else [*home.shares_marker("").parent.glob("*.shares")]
+    own = home.shares_marker(key_id)
+    markers = [own] if key_id else [*own.parent.glob("*.shares")]
     if any(not is_missing(marker) for marker in markers):
         raise OperatorError(
             f"{home.path}: this chain uses key shares, and no replica has the whole key. Nothing was changed. `cmkms "
@@ -280,14 +282,14 @@ def _keys_named(config: NodeConfig, chain_id: str | None, *, every_chain: bool =
     chains = config.chain_ids
     if chains == ("",) or (chain_id is None and (every_chain or len(chains) == 1)):  # The chain may have no id yet.
         return list(config.chains)
-    keys = [] if chain_id is None else config.keys_of(chain_id)
-    if not (named := [key for key in keys if chain_id in {chain_of(key.id), key.id}]):
+    keys = [] if chain_id is None else config.keys_of(chain_named(chain_id))
+    if not (named := [key for key in keys if chain_id in {key.chain_id, key.id}]):
         raise OperatorError(f"which chain? Add --chain-id with one of {', '.join(chains)}")
     return named
 
 
 def _stores_for(config: NodeConfig, key: ChainConfig, chain_id: str | None) -> tuple[KeyStores, Owner]:
-    return KeyStores(config.home.path, config.key_stores), Owner(config.id, key.id or chain_id or "")
+    return KeyStores(config.home.path, config.key_stores), Owner(config.id, key.id or key_named(chain_id or ""))
 
 
 def _format_forms(forms: _Forms) -> str:
@@ -296,7 +298,7 @@ def _format_forms(forms: _Forms) -> str:
     )
 
 
-def _forms(home: Home, chain_id: str, place: str, key: ConsensusKey, prefix: str = "cosmos") -> _Forms:
+def _forms(home: Home, key_id: KeyId, place: str, key: ConsensusKey, prefix: str = "cosmos") -> _Forms:
     forms: _Forms = {
         "file": place,
         "type": key.type_name,
@@ -307,5 +309,5 @@ def _forms(home: Home, chain_id: str, place: str, key: ConsensusKey, prefix: str
         "create_validator": sdk_pub_key(key.pub_key),
     }
     with suppress(UnavailableError):
-        forms["noise_id"] = peer_id(identity_for_nodes(home, chain_id, key).public_key)
+        forms["noise_id"] = peer_id(identity_for_nodes(home, key_id, key).public_key)
     return forms

@@ -19,7 +19,7 @@ from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.config.rotation import RotatedKey, read_rotated_keys, update_rotated_key
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import OperatorError
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.keys.types import address_of
 from cmkms.monitoring.status import KeyState
 from cmkms.replica.chain_loading import KeyToComeError, load_chain
@@ -40,20 +40,22 @@ def delete_retired(
     harden_process()
     has_unloaded = discarded and _unload_discarded(home, yes=yes)
     config = load_config(Flags(home=home), os.environ)
-    retired = {name: key for name, key in read_rotated_keys(config.home).items() if key.pub_key and not key.is_deleted}
+    retired = {
+        key_id: key for key_id, key in read_rotated_keys(config.home).items() if key.pub_key and not key.is_deleted
+    }
     if not retired and not has_unloaded:
         states = "retired or discarded" if discarded else "retired"
         raise OperatorError(f"no key of this machine is {states}. `cmkms status` shows how far a rotation is")
     kept: list[str] = []
-    for name, key in retired.items():
+    for key_id, key in retired.items():
         pub_key = bytes.fromhex(key.pub_key)
-        ask = partial(_confirm_deletion, name, key, yes=yes or (has_unloaded and key.is_discarded))
+        ask = partial(_confirm_deletion, key_id, key, yes=yes or (has_unloaded and key.is_discarded))
         try:
             files = delete_key(config, pub_key, served=_chains_served_with(home, address_of(pub_key)), confirm=ask)
         except KeyInUseError as error:
             kept.append(str(error))
             continue
-        update_rotated_key(config.home, name, is_deleted=True)
+        update_rotated_key(config.home, key_id, is_deleted=True)
         for file in files:
             typer.echo(f"{file}: deleted")
         if not files:
@@ -70,15 +72,15 @@ def _unload_discarded(home: str | None, *, yes: bool) -> bool:
     config = load_config(Flags(home=home), os.environ)
     stored, unused = read_rotated_keys(config.home), _discarded_keys(home)
     pub_keys = {key.id: _pub_key(config, key) for key in config.chains if stored.get(key.id, RotatedKey()).is_discarded}
-    addresses = {name: pub_key and address_of(bytes.fromhex(pub_key)) for name, pub_key in pub_keys.items()}
-    names = [name for name, address in addresses.items() if (chain_of(name), address) in unused]
-    if not names:
+    addresses = {key_id: pub_key and address_of(bytes.fromhex(pub_key)) for key_id, pub_key in pub_keys.items()}
+    key_ids = [key_id for key_id, address in addresses.items() if (chain_of(key_id), address) in unused]
+    if not key_ids:
         return False
-    for name in names:
-        typer.echo(printable(f"{chain_of(name)}: discarded key {addresses[name] or 'that was never generated'}"))
+    for key_id in key_ids:
+        typer.echo(printable(f"{chain_of(key_id)}: discarded key {addresses[key_id] or 'that was never generated'}"))
     confirm("If the transaction for such a key reaches the chain, the validator stops signing. Delete?", yes=yes)
-    for name in names:
-        update_rotated_key(config.home, name, pub_key=pub_keys[name], is_deleted=not pub_keys[name])
+    for key_id in key_ids:
+        update_rotated_key(config.home, key_id, pub_key=pub_keys[key_id], is_deleted=not pub_keys[key_id])
     ReplicaClient(home).ask("load")
     return True
 
@@ -104,10 +106,10 @@ def _chains_served_with(home: str | None, address: str) -> list[str]:
         return []
 
 
-def _confirm_deletion(name: str, key: RotatedKey, files: Sequence[Path], *, yes: bool) -> None:
+def _confirm_deletion(key_id: KeyId, key: RotatedKey, files: Sequence[Path], *, yes: bool) -> None:
     address = address_of(bytes.fromhex(key.pub_key))
     if not key.is_discarded:
-        typer.echo(printable(f"{chain_of(name)}: validator {address}, signed last at height {key.last_height}"))
+        typer.echo(printable(f"{chain_of(key_id)}: validator {address}, signed last at height {key.last_height}"))
         typer.echo(
             f"No chain on this machine signs with it. Unless it is used elsewhere, also delete its backups and any old "
             f"signer's copy: {danger_of(key)}."

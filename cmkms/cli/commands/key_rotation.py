@@ -15,6 +15,7 @@ from msgspec import convert
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient, wait_for
 from cmkms.cli.terminal import confirm, print_json, printable
+from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import chain_of
 from cmkms.keys.file import sdk_pub_key
@@ -144,7 +145,7 @@ def _wait_until_ready(replica: ReplicaClient, plan: RotationPlan, timeout: float
 
 def _abort(replica: ReplicaClient, output: OutputFormat, timeout: float, *, yes: bool) -> None:
     key_id = str(replica.ask("abort rotation")["key"])
-    confirm(f"Discard the pending key of {printable(chain_of(key_id))}? It will never be offered again", yes=yes)
+    confirm(f"Discard the pending key of {printable(chain_named(key_id))}? It will never be offered again", yes=yes)
 
     def waiting(reply: Fields) -> str:
         members = ", ".join(reply["pending_on"])

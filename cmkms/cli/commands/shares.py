@@ -21,6 +21,7 @@ from cmkms.cli.replica_client import ReplicaClient, wait_for
 from cmkms.cli.terminal import print_json, printable
 from cmkms.common.hardening import harden_process
 from cmkms.config.home import Home, HomeLock, check_private_dir
+from cmkms.config.ids import chain_named, key_named
 from cmkms.config.load import load_config, load_unfinished
 from cmkms.config.model import NodeConfig
 from cmkms.config.rotation import RotatedKey, read_rotated_keys, write_rotated_key
@@ -161,7 +162,7 @@ def seal(
         chains = {chain.id: marker for chain in config.chains if (marker := read_key_marker(config.home, chain.id))}
         if not chains:
             raise OperatorError(f"{config.home.path}: has no key shares. `cmkms key move` encrypts a whole key")
-        is_new = stores.make_passphrase(by, Owner(config.id, ""))
+        is_new = stores.make_passphrase(by, Owner(config.id, KeyId("")))
         for chain, marker in chains.items():
             owner = Owner(config.id, chain)
             before, after = stores.share_sealer(owner, config.shares_sealed_by), stores.share_sealer(owner, by)
@@ -209,32 +210,33 @@ def rename(
 
 
 class _Move(NamedTuple):
-    old_id: str
-    new_id: str
+    old_id: KeyId
+    new_id: KeyId
     source: ShareStore
     target: ShareStore
 
 
-def _renamed_keys(home: Home, old: str, new: str) -> list[tuple[str, str]]:
+def _renamed_keys(home: Home, old: str, new: str) -> list[tuple[KeyId, KeyId]]:
     """Return the old and new id of each key that has yet to move. config.toml may name either chain.
 
     The key in use becomes the first key of the new chain, and comes last. Later keys that have not signed follow it.
     """
     stored = read_rotated_keys(home)
-    ids = keys_of(old, {old, *stored}) if old == chain_of(old) else [KeyId(old)]
+    chain, named = chain_named(old), key_named(old)
+    ids = keys_of(chain, {named, *stored}) if old == chain else [named]
     records = {key: readable_record(home.guard_file(key)) for key in ids if not stored.get(key, RotatedKey()).has_ended}
     heights = {key: 0 if record is None else record.hrs.height for key, record in records.items()}
     if not heights:
         return []
-    in_use = key_in_use(heights, key_states(old, heights, stored))
-    renamed: list[tuple[str, str]] = [(in_use, new)]
+    in_use = key_in_use(heights, key_states(chain, heights, stored))
+    renamed: list[tuple[KeyId, KeyId]] = [(in_use, key_named(new))]
     for key, height in heights.items():
         if number_of(key) > number_of(in_use) and not height:
             renamed.append((key, key_id_of(ChainId(new), len(renamed) + 1)))
     return [pair for pair in reversed(renamed) if read_key_marker(home, pair[0]) is not None]
 
 
-def _plan_move(config: NodeConfig, stores: KeyStores, old: str, new: str) -> _Move:
+def _plan_move(config: NodeConfig, stores: KeyStores, old: KeyId, new: KeyId) -> _Move:
     marker = read_key_marker(config.home, old) or KeyMarker()
     if read_key_marker(config.home, new) not in {None, marker}:
         raise OperatorError(f"{config.home.path}: has shares of another key for chain {chain_of(new)} already")
@@ -247,13 +249,13 @@ def _plan_move(config: NodeConfig, stores: KeyStores, old: str, new: str) -> _Mo
     return _Move(old, new, source, target)
 
 
-def _open_store(config: NodeConfig, stores: KeyStores, chain: str, marker: KeyMarker) -> ShareStore:
-    sealer = stores.share_sealer(Owner(config.id, chain), config.shares_sealed_by)
-    return ShareStore(config.home, chain, marker, sealer=sealer)
+def _open_store(config: NodeConfig, stores: KeyStores, key_id: KeyId, marker: KeyMarker) -> ShareStore:
+    sealer = stores.share_sealer(Owner(config.id, key_id), config.shares_sealed_by)
+    return ShareStore(config.home, key_id, marker, sealer=sealer)
 
 
 def _show_all(keys: Sequence[Fields]) -> None:
-    typer.echo(f"chain       {printable(chain_of(keys[0]['chain']))}")
+    typer.echo(f"chain       {printable(chain_named(keys[0]['chain']))}")
     for info in keys:
         if info is not keys[0]:
             typer.echo()
@@ -350,20 +352,20 @@ def combine(
         typer.echo(f"The chain has a further key in shares. `--chain-id {other}` rebuilds that one.")
 
 
-def _keys_to_combine(configs: Sequence[NodeConfig], chain: str | None) -> list[str]:
+def _keys_to_combine(configs: Sequence[NodeConfig], chain: str | None) -> list[KeyId]:
     """Return the key to rebuild, then the chain's other keys in shares. The home that has signed furthest decides."""
-    candidates: list[tuple[int, list[str]]] = []
+    candidates: list[tuple[int, list[KeyId]]] = []
     for config in configs:
         if chain is None and len(config.chain_ids) > 1:
             names = ", ".join(config.chain_ids)
             raise OperatorError(f"{config.home.path}: which chain? Add --chain-id with one of {names}")
-        first, *others = (key.id for key in select_keys(config, chain))
-        shared = [key for key in others if read_key_marker(config.home, key) is not None]
-        candidates.append((stored_heights(config, first)[KeyId(first)], [first, *shared]))
+        first, *others = select_keys(config, chain)
+        shared = [key.id for key in others if read_key_marker(config.home, key.id) is not None]
+        candidates.append((stored_heights(config, first.chain_id)[first.id], [first.id, *shared]))
     return max(candidates, key=lambda candidate: candidate[0])[1]
 
 
-def _shares_in(config: NodeConfig, key_id: str, recovery: Path | None) -> list[Epoch]:
+def _shares_in(config: NodeConfig, key_id: KeyId, recovery: Path | None) -> list[Epoch]:
     """Return the shares in a home, also those that it keeps for others. Raises UnavailableError if its replica runs."""
     with HomeLock(config.home, "cmkms shares combine"):
         marker = read_key_marker(config.home, key_id)

@@ -18,6 +18,7 @@ from cmkms.cli.migration.sources import explain_denied, find_chains, parse_docum
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import read_bounded
 from cmkms.core.votes.hrs import NEVER
+from cmkms.core.votes.names import KeyId
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, SignState, parse_state
 from cmkms.keys.types import signed_by
 
@@ -36,7 +37,7 @@ class LastSignature(Struct, frozen=True):
 
 
 @explain_denied()
-def read_last_signature(paths: Sequence[Path], chain_id: str, pub_key: bytes) -> LastSignature:
+def read_last_signature(paths: Sequence[Path], key_id: KeyId, pub_key: bytes) -> LastSignature:
     """Return the last signature of `pub_key` on a chain by another signer, which must be stopped.
 
     `paths`: state files, or anything that `cmkms import` reads. The key itself can be missing.
@@ -45,9 +46,9 @@ def read_last_signature(paths: Sequence[Path], chain_id: str, pub_key: bytes) ->
     state is damaged or of another key, or if the signer keeps its state in more homes than were named.
     """
     named = ", ".join(map(str, paths))
-    homes_of_chain = [chain for chain in find_chains(paths) if chain.id in {None, chain_id}]
+    homes_of_chain = [chain for chain in find_chains(paths) if chain.id in {None, key_id}]
     if not homes_of_chain:
-        raise OperatorError(f"{named}: has no chain {chain_id!r}")
+        raise OperatorError(f"{named}: has no chain {key_id!r}")
     with_state = [chain for chain in homes_of_chain if chain.state_files]
     if not with_state:
         raise OperatorError(f"{named}: is a key, not a state. Name the state file, or, {_OTHERWISE}")
@@ -72,17 +73,17 @@ def read_last_signature(paths: Sequence[Path], chain_id: str, pub_key: bytes) ->
                 f"{chain.key_file}: is another key (public key {theirs}) than the key here ({ours}), so the state "
                 f"beside it does not count. Give the state of the key here; {_OTHERWISE}"
             )
-    state, where = last_signature_of(found, chain_id, partial(signed_by, pub_key))
+    state, where = last_signature_of(found, key_id, partial(signed_by, pub_key))
     return LastSignature(state, where, is_proven=state.signature is not None or None not in keys)
 
 
 @explain_denied()
 def last_signature_of(
-    found: list[ForeignChain], chain_id: str, verify: Callable[[bytes, bytes], bool]
+    found: list[ForeignChain], key_id: KeyId, verify: Callable[[bytes, bytes], bool]
 ) -> tuple[SignState, str]:
     """Return the highest state in these homes, and its file. Raises OperatorError if a state is damaged."""
     files = [path for chain in found for path in chain.state_files]
-    states = {path: _read(path, chain_id, verify) for path in files if path.exists()}
+    states = {path: _read(path, key_id, verify) for path in files if path.exists()}
     if not states:
         return SignState(NEVER), "there is no state file"
     path, last = max(states.items(), key=lambda item: (item[1].hrs, item[1].sign_bytes is not None))
@@ -94,13 +95,13 @@ def last_signature_of(
     return last, str(path)
 
 
-def _read(path: Path, chain_id: str, verify: Callable[[bytes, bytes], bool]) -> SignState:
+def _read(path: Path, key_id: KeyId, verify: Callable[[bytes, bytes], bool]) -> SignState:
     content = read_bounded(path, MAX_STATE_FILE_BYTES)
     document = parse_document(read_text(path)) or {}
     if "last_height" in document:
         # This old form has sign-bytes that no node asks for any more, so only height, round and step count.
         content = json.dumps({name: document.get(f"last_{name}") for name in ("height", "round", "step")}).encode()
     if not path.name.endswith(SHARE_STATE):
-        return parse_state(content, str(path), chain_id, verify)
+        return parse_state(content, str(path), key_id, verify)
     # The partial signature verifies with no key, but a whole signature may have been made from it.
-    return SignState(parse_state(content, str(path), chain_id, lambda _bytes, _signature: True).hrs)
+    return SignState(parse_state(content, str(path), key_id, lambda _bytes, _signature: True).hrs)

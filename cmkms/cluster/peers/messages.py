@@ -43,6 +43,7 @@ from cmkms.core.guard.roster_id import NONCE_BYTES, RosterId
 from cmkms.core.guard.rpc import Accept, Answered, Outranked, Peek, Peeked
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.core.votes.hrs import HRS, MAX_ROUND, NEVER, Step
+from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.monitoring.can_sign import NodeSeen, NodeState
 from cmkms.monitoring.events import MAX_REPORTED, Maintenance, SignEvent, SignKind, SignResult
 from cmkms.monitoring.status import KeyState
@@ -143,7 +144,8 @@ NODE: Final = Record(
 Flag = Annotated[bool, FLAG]
 Byte = Annotated[int, U8]
 Number = Annotated[int, U64]
-ChainId = Annotated[str, CHAIN_ID]
+KeyName = Annotated[KeyId, CHAIN_ID]
+ChainName = Annotated[ChainId, CHAIN_ID]
 Replica = Annotated[str, REPLICA]
 Replicas = Annotated[tuple[str, ...], REPLICAS]
 Text = Annotated[str, TEXT]
@@ -199,7 +201,7 @@ class Status(OwnMessage, frozen=True):
     leader: Replica
     hears: Replicas
     nodes: Annotated[int, U32]
-    able: Annotated[tuple[str, ...], Many("H", MAX_GUARDS, CHAIN_ID)]
+    able: Annotated[tuple[KeyId, ...], Many("H", MAX_GUARDS, CHAIN_ID)]
     guards: Claims
 
 
@@ -218,7 +220,7 @@ class RaftMessage(OwnMessage, frozen=True):
 class SignedSequence(OwnMessage, frozen=True):
     """A guard's sequence number, signed by its own replica (`replica/own_rollback.py`). Optional."""
 
-    chain_id: ChainId
+    chain_id: KeyName
     body: Annotated[bytes, Sized[bytes]("B", 255)]
     key: Digest
     signature: Annotated[bytes, exactly(64)]
@@ -232,7 +234,7 @@ class DisableGuard(OwnMessage, frozen=True):
     `nonce` is the boot nonce of the replaced process.
     """
 
-    chain_id: ChainId
+    chain_id: KeyName
     nonce: Annotated[bytes, NONCE_OR_NOTHING]
     sequence: Number
 
@@ -240,7 +242,7 @@ class DisableGuard(OwnMessage, frozen=True):
 class GiveUpGuard(OwnMessage, frozen=True):
     """An operator replaces the receiver's guard. Only releases before `SignedSequence` obey."""
 
-    chain_id: ChainId
+    chain_id: KeyName
 
 
 class ActivationProgress(OwnMessage, frozen=True):
@@ -250,7 +252,7 @@ class ActivationProgress(OwnMessage, frozen=True):
     `asked`: what a node requests now, or `NEVER`.
     """
 
-    chain_id: ChainId
+    chain_id: KeyName
     members: Replicas
     asked: Annotated[HRS, PLACE]
 
@@ -258,14 +260,14 @@ class ActivationProgress(OwnMessage, frozen=True):
 class Shares(OwnMessage, frozen=True):
     """A message of `signing/shares/messages.py`."""
 
-    chain_id: ChainId
+    chain_id: KeyName
     data: Data
 
 
 class RosterMessage(OwnMessage, frozen=True):
     """A message of `replica/membership/messages.py`. Optional."""
 
-    chain_id: ChainId
+    chain_id: KeyName
     data: Data
 
 
@@ -287,7 +289,7 @@ class Contacts(OwnMessage, frozen=True):
 class ObservedPrecommit(OwnMessage, frozen=True):
     """A precommit by this key that a block contains: another signer may have made it. Optional."""
 
-    chain_id: ChainId
+    chain_id: KeyName
     sign_bytes: SignBytes
     signature: Signature
 
@@ -298,7 +300,7 @@ class UnsignedHeight(OwnMessage, frozen=True):
     The other fields are for older releases, which read the message as a node's view of all rounds.
     """
 
-    chain_id: ChainId
+    chain_id: KeyName
     height: Number
     newest: Number = 0
     made: Annotated[float, UNIX_SECONDS] = 0.0
@@ -324,7 +326,7 @@ class LatencyWarning(OwnMessage, frozen=True):
 class FailingKey(Struct, frozen=True):
     """A consensus key that does not sign at the sender, and why."""
 
-    chain_id: ChainId
+    chain_id: KeyName
     why: Text
 
 
@@ -357,7 +359,7 @@ class NewKey(OwnMessage, frozen=True):
     such keys.
     """
 
-    chain_id: ChainId = ""
+    chain_id: KeyName = KeyId("")
     makes: Flag = False
     key: Annotated[bytes, Sized[bytes]("H", MAX_KEY_BYTES)] = b""
 
@@ -368,11 +370,15 @@ class NewKey(OwnMessage, frozen=True):
 class KeyReport(Struct, frozen=True):
     """One key of the sender. `pub_key` is empty unless it serves the key; `is_active`: its guards are activated."""
 
-    key_id: ChainId
+    key_id: KeyName
     state: Annotated[KeyState, numbered(dict(enumerate(KeyState)))]
     pub_key: Annotated[bytes, of_length(0, 32, 33)] = b""
     in_shares: Flag = False
     is_active: Flag = False
+
+    @property
+    def chain_id(self) -> ChainId:
+        return chain_of(self.key_id)
 
 
 class KeyTable(OwnMessage, frozen=True):
@@ -382,7 +388,7 @@ class KeyTable(OwnMessage, frozen=True):
     chain, the sender announces that it sends such tables.
     """
 
-    chain_id: ChainId = ""
+    chain_id: ChainName = ChainId("")
     keys: Annotated[tuple[KeyReport, ...], Many("H", MAX_GUARDS, Record(KeyReport))] = ()
     problem: Text = ""
     retired_at: Number = 0
@@ -391,7 +397,7 @@ class KeyTable(OwnMessage, frozen=True):
 class KeyRequest(OwnMessage, frozen=True):
     """Ask for a whole key that the sender lacks. Optional. `proof`: a signature by another key of the same chain."""
 
-    chain_id: ChainId
+    chain_id: KeyName
     proof: Annotated[bytes, SIGNATURE]
 
 
@@ -435,7 +441,8 @@ class AcceptForm(Form[Accept]):
         name = at + _QUESTION.size
         asked = name + name_bytes
         end = asked + sign_bytes
-        return Accept(rpc, term, data[name:asked].decode(), key, RosterId(number, hash_), data[asked:end]), end
+        key_id: KeyId = data[name:asked].decode()  # type: ignore[assignment]  # `KeyId()` would cost a call per vote.
+        return Accept(rpc, term, key_id, key, RosterId(number, hash_), data[asked:end]), end
 
 
 class AnsweredForm(Form[Answered]):
@@ -484,10 +491,10 @@ class AnsweredForm(Form[Answered]):
             raise ValueError(f"a chain id of {name_bytes} bytes")
         name = at + _ANSWER.size
         end = name + name_bytes
-        chain_id = data[name:end].decode()
+        key_id: KeyId = data[name:end].decode()  # type: ignore[assignment]  # As in `AcceptForm`.
         verdict, end = self._verdict.read(data, end)
         place, roster_id = HRS(height, round_, _STEPS[step]), RosterId(number, hash_)
-        return Answered(rpc, chain_id, roster_id, place, digest, nonce, counted(sequence), verdict), end
+        return Answered(rpc, key_id, roster_id, place, digest, nonce, counted(sequence), verdict), end
 
 
 REFUSED_BECAUSE: Final = numbered(

@@ -18,6 +18,7 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, RosterId, roster_hash
 from cmkms.core.json_text import read_json
+from cmkms.core.votes.names import KeyId
 
 _MAX_MARKER_BYTES: Final = 16 * 1024
 _FORMAT: Final = 1
@@ -35,7 +36,7 @@ class GuardLocation(Protocol):
     """The paths and identities of one guard: one chain and key at one replica."""
 
     @property
-    def chain_id(self) -> str: ...
+    def key_id(self) -> KeyId: ...
     @property
     def member_id(self) -> str: ...  # of this replica
     @property
@@ -81,7 +82,7 @@ class ExpectedGuard(Struct, frozen=True):
     def is_of(self, files: GuardLocation) -> bool:
         """Return whether it is of this chain, key and replica. Only then the other members may be asked."""
         own = self.member(files.member_id)
-        expected = roster_hash(files.chain_id, files.key_hash, self.link, self.members)
+        expected = roster_hash(files.key_id, files.key_hash, self.link, self.members)
         return own is not None and own.identity == files.identity and expected == self.roster_id.hash
 
     def member(self, member_id: str) -> Member | None:
@@ -118,7 +119,7 @@ def readable_expected_guard(path: Path) -> ExpectedGuard | None:
         return None
 
 
-def render_expected_guard(marker: ExpectedGuard, chain_id: str) -> bytes:
+def render_expected_guard(marker: ExpectedGuard, chain_id: KeyId) -> bytes:
     fields: dict[str, Any] = {
         "format": _FORMAT,
         "chain_id": chain_id,
@@ -157,7 +158,7 @@ def members_in(path: Path, record: GuardRecord | None) -> tuple[Member, ...]:
 def _write(path: Path, files: GuardLocation, disk: Disk, record: GuardRecord, marker: ExpectedGuard) -> None:
     if why := marker.mismatch(record):
         raise BrokenInvariantError(f"{path} would not fit its guard: {why}")
-    disk.create(path, render_expected_guard(marker, files.chain_id))
+    disk.create(path, render_expected_guard(marker, files.key_id))
 
 
 def parse_members(fields: list[dict[str, Any]]) -> tuple[Member, ...]:

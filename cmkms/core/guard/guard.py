@@ -48,7 +48,7 @@ from cmkms.core.guard.roster_id import (
 from cmkms.core.guard.rpc import digest_of
 from cmkms.core.guard.status import LIFE, GuardPhase, GuardStatus, short_reason
 from cmkms.core.votes.hrs import HRS, NEVER, Step, just_below, place_of
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import KeyId, chain_of
 
 
 class Guard:
@@ -348,7 +348,7 @@ class Guard:
 
     def claim(
         self,
-        chain_id: str,
+        chain_id: KeyId,
         key_hash: bytes,
         *,
         initial: InitialWatermark = UNKNOWN,

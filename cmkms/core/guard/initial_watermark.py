@@ -16,7 +16,7 @@ from cmkms.core.guard.record_format import MAX_SIGN_BYTES
 from cmkms.core.guard.roster import Watermark
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import HRS, NEVER, place_of
-from cmkms.core.votes.names import signs_for
+from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 
 _MAX_ACCEPTED_AT: Final = 2**63 - 1
@@ -63,7 +63,7 @@ def joined(reported: Iterable[InitialWatermark]) -> InitialWatermark:
     return InitialWatermark(WatermarkKind.STATE, hrs, sign_bytes, max(state.accepted_at for state in highest))
 
 
-def unusable(reported: InitialWatermark, chain_id: str) -> str:
+def unusable(reported: InitialWatermark, chain_id: KeyId) -> str:
     """Return why a value of another machine cannot be a guard's watermark; empty if it can."""
     if reported.kind is not WatermarkKind.STATE:
         return ""
@@ -85,7 +85,7 @@ def unusable(reported: InitialWatermark, chain_id: str) -> str:
     )
 
 
-def possible(stand: Watermark, chain_id: str) -> Watermark:
+def possible(stand: Watermark, chain_id: KeyId) -> Watermark:
     """Return a valid watermark: without the bytes if they are of another place, chain or kind."""
     holds = InitialWatermark(WatermarkKind.STATE, stand.hrs, stand.sign_bytes)
     return Watermark(stand.hrs) if unusable(holds, chain_id) else stand

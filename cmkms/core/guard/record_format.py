@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.roster_id import NONCE_BYTES, RosterId
 from cmkms.core.votes.hrs import HRS, Step
+from cmkms.core.votes.names import KeyId
 
 RECORD_BYTES: Final = 512
 """One logical sector of any disk in use."""
@@ -64,7 +65,7 @@ class GuardRecord(Struct, frozen=True):
     `allowed_height` is one of: a height that its operator allowed; `UNPROVEN`; `GONE`; None.
     """
 
-    chain_id: str
+    chain_id: KeyId
     member_id: str
     key_hash: bytes
     nonce: bytes
@@ -185,7 +186,7 @@ def _unpack(data: bytes) -> GuardRecord:
         raise RecordDamagedError(f"record version {version}; this release reads version {_VERSION}")
     try:
         return GuardRecord(
-            chain_id=chain_id[:chain_length].decode(),
+            chain_id=KeyId(chain_id[:chain_length].decode()),
             member_id=member_id[:member_length].decode(),
             key_hash=key_hash,
             nonce=nonce,

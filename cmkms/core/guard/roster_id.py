@@ -13,6 +13,7 @@ from typing import Final
 from msgspec import Struct
 
 from cmkms.core.votes.hrs import HRS
+from cmkms.core.votes.names import KeyId
 
 NONCE_BYTES: Final = 16
 """128 random bits identify one guard file."""
@@ -56,7 +57,7 @@ def key_hash(key_type: str, pub_key: bytes) -> bytes:
     return _digest(_KEY_DOMAIN, key_type.encode(), pub_key)
 
 
-def roster_hash(chain_id: str, key: bytes, previous: bytes, members: tuple[Member, ...]) -> bytes:
+def roster_hash(chain_id: KeyId, key: bytes, previous: bytes, members: tuple[Member, ...]) -> bytes:
     """Return the 32-byte hash of a roster: chain, key hash, the roster before it, members in order of id."""
     parts = [chain_id.encode(), key, previous]
     for member in sorted(members, key=lambda member: member.id):
@@ -64,12 +65,12 @@ def roster_hash(chain_id: str, key: bytes, previous: bytes, members: tuple[Membe
     return _digest(_DOMAIN, *parts)
 
 
-def first_roster(chain_id: str, key: bytes, *members: Member) -> RosterId:
+def first_roster(chain_id: KeyId, key: bytes, *members: Member) -> RosterId:
     """Return the roster of an activation with these members."""
     return next_roster(chain_id, key, NO_ROSTER, members)
 
 
-def next_roster(chain_id: str, key: bytes, before: RosterId, members: tuple[Member, ...]) -> RosterId:
+def next_roster(chain_id: KeyId, key: bytes, before: RosterId, members: tuple[Member, ...]) -> RosterId:
     """Return the roster of these members that follows `before`."""
     return RosterId(before.number + 1, roster_hash(chain_id, key, before.hash, members))
 

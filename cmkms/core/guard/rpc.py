@@ -14,6 +14,7 @@ from msgspec import Struct
 from cmkms.core.guard.decide import Decision
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.votes.hrs import HRS
+from cmkms.core.votes.names import KeyId
 
 
 @lru_cache(maxsize=16)
@@ -30,7 +31,7 @@ class Accept(Struct, frozen=True):
 
     rpc: int
     term: int
-    chain_id: str
+    chain_id: KeyId
     key_hash: bytes
     roster_id: RosterId
     sign_bytes: bytes
@@ -46,7 +47,7 @@ class Answered(Struct, frozen=True):
     """The answer to an `Accept`. `digest`: the hash of the requested bytes. `sequence`: of the durable record."""
 
     rpc: int
-    chain_id: str
+    chain_id: KeyId
     roster_id: RosterId
     hrs: HRS
     digest: bytes
@@ -60,7 +61,7 @@ class Peek(Struct, frozen=True):
 
     rpc: int
     term: int
-    chain_id: str
+    chain_id: KeyId
 
 
 class Peeked(Struct, frozen=True):
@@ -68,7 +69,7 @@ class Peeked(Struct, frozen=True):
 
     rpc: int
     term: int
-    chain_id: str
+    chain_id: KeyId
     roster_id: RosterId
     nonce: bytes
     sequence: int

@@ -16,6 +16,7 @@ from cmkms.core.guard.roster_id import NO_ROSTER
 from cmkms.core.guard.rpc import Accept, Answered, Outranked, Peek, Peeked, digest_of
 from cmkms.core.guard.status import NO_NONCE
 from cmkms.core.votes.hrs import NEVER
+from cmkms.core.votes.names import KeyId
 
 MAX_TERM: Final = 2**63 - 1
 
@@ -35,7 +36,7 @@ class GuardService:
 
     def __init__(
         self,
-        chain_id: str,
+        chain_id: KeyId,
         guard: ServiceGuard,
         newest_term: Callable[[], int] = lambda: MAX_TERM,
         *,

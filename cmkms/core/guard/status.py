@@ -16,6 +16,7 @@ from cmkms.core.guard.record_format import GONE, UNPROVEN
 from cmkms.core.guard.roster_id import NO_ROSTER, NONCE_BYTES, Member, RosterId
 from cmkms.core.guard.rpc import digest_of
 from cmkms.core.votes.hrs import HRS, NEVER, end_of
+from cmkms.core.votes.names import KeyId
 
 MAX_REASON_BYTES: Final = 500
 """A status is sent up to five times per second, and a reason is a sentence."""
@@ -57,7 +58,7 @@ class GuardStatus(Struct, frozen=True):
     bytes. `holds`: the SHA-256 of the bytes accepted at `hrs`; empty if `hrs` is blocked.
     """
 
-    chain_id: str
+    chain_id: KeyId
     key_hash: bytes
     phase: GuardPhase
     roster_id: RosterId = NO_ROSTER

@@ -24,6 +24,7 @@ from cmkms.core.json_text import read_json, read_json_as, unpack
 from cmkms.core.membership.legacy_change import Change
 from cmkms.core.membership.signed_statements import MembershipProof, PromiseRecord
 from cmkms.core.votes.hrs import HRS, Step
+from cmkms.core.votes.names import KeyId
 
 _MOST_KEPT: Final = 256
 """Number of rosters that are kept. A replica that missed more gets a new guard."""
@@ -92,9 +93,7 @@ def roster_of(files: GuardLocation, marker: ExpectedGuard, proven: tuple[Members
     """Return the roster in the marker. For older ones `needed` is a majority."""
     members, roster_id = marker.members, marker.roster_id
     found = next((elected.roster for elected in proven if elected.roster.id == roster_id), None)
-    return found or Roster(
-        files.chain_id, files.key_hash, roster_id.number, marker.link, members, majority(len(members))
-    )
+    return found or Roster(files.key_id, files.key_hash, roster_id.number, marker.link, members, majority(len(members)))
 
 
 def read_older_change(files: GuardLocation) -> Change | None:
@@ -103,7 +102,7 @@ def read_older_change(files: GuardLocation) -> Change | None:
         found = parse_change(read_bounded(files.change_file, MAX_CLOSED_BYTES))
     except (FileNotFoundError, OperatorError):
         return None
-    is_ours = found is not None and (found.chain_id, found.key_hash) == (files.chain_id, files.key_hash)
+    is_ours = found is not None and (found.chain_id, found.key_hash) == (files.key_id, files.key_hash)
     return found if is_ours else None
 
 
@@ -114,7 +113,7 @@ def parse_change(data: bytes) -> Change | None:
         if fields["format"] != _FORMAT:
             return None
         return Change(
-            name_of(fields["chain_id"]),
+            KeyId(name_of(fields["chain_id"])),
             bytes.fromhex(fields["key_hash"]),
             int(fields["number"]),
             bytes.fromhex(fields["previous_hash"]),

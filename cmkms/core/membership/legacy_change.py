@@ -12,6 +12,7 @@ from cmkms.core.guard.roster_id import Member, RosterId, lowered_link, majority,
 from cmkms.core.membership.rules import OLD_BALLOT, Choice
 from cmkms.core.membership.signed_statements import LastVote, PromiseRecord
 from cmkms.core.votes.hrs import HRS
+from cmkms.core.votes.names import KeyId
 
 
 class Change(Struct, frozen=True):
@@ -20,7 +21,7 @@ class Change(Struct, frozen=True):
     `previous`: the link in the hash of the old one. `lowers_to`: where all guards start again.
     """
 
-    chain_id: str
+    chain_id: KeyId
     key_hash: bytes
     number: int
     previous: bytes

@@ -11,31 +11,32 @@ Use `signs_for` to compare a key id with the chain id of a vote.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import lru_cache
-from typing import Final, NewType
+from typing import Final, NewType, TypeVar
 
 ChainId = NewType("ChainId", str)
 KeyId = NewType("KeyId", str)
 
 _LATER: Final = re.compile(r"(.+)#([2-9]|[1-9][0-9]{1,3})")
-_remembered: Final = lru_cache(maxsize=1024)
-"""Ids are parsed for each vote, and for each chain several times a second."""
+_T = TypeVar("_T")
+_remembered: Final[Callable[[Callable[[KeyId], _T]], Callable[[KeyId], _T]]] = lru_cache(maxsize=1024)
+"""Ids are parsed for each vote. The annotation keeps the parameter type, which `lru_cache` would erase."""
 
 
-def keys_of(chain: str, keys: Iterable[str]) -> list[KeyId]:
-    """Return those of `keys` that belong to a chain, the oldest first. A key id stands for its chain."""
-    return sorted((KeyId(key) for key in keys if chain_of(key) == chain_of(chain)), key=number_of)
+def keys_of(chain: ChainId, keys: Iterable[KeyId]) -> list[KeyId]:
+    """Return those of `keys` that belong to a chain, the oldest first."""
+    return sorted((key for key in keys if chain_of(key) == chain), key=number_of)
 
 
 @_remembered
-def chain_of(key: str) -> ChainId:
+def chain_of(key: KeyId) -> ChainId:
     """Return the chain that a key signs for."""
     later = _LATER.fullmatch(key)
     return ChainId(key if later is None else later[1])
 
 
-def signs_for(key: str, chain_id: str) -> bool:
+def signs_for(key: KeyId, chain_id: str) -> bool:
     """Return whether a key may sign for this chain.
 
     Both readings of an ambiguous id share one watermark, so admitting both cannot cause a double-sign. Once a guard
@@ -45,7 +46,7 @@ def signs_for(key: str, chain_id: str) -> bool:
 
 
 @_remembered
-def number_of(key: str) -> int:
+def number_of(key: KeyId) -> int:
     """Return which key of its chain this is, from 1."""
     later = _LATER.fullmatch(key)
     return 1 if later is None else int(later[2])

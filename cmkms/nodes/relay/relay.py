@@ -11,6 +11,7 @@ from typing import Final
 
 from cmkms.common.tcp import listen, why_only_here
 from cmkms.config.model import ValidatorAddress
+from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.identity import Identity
 from cmkms.keys.types import address_of
 from cmkms.monitoring.events import ConnectionEvent
@@ -58,11 +59,11 @@ class Relay:
         )
         self._listener = ReplicaListener(identity.seed, config.replicas, self._dispatcher, self.monitor, fatal)
         self._dispatcher.on_slow = self._request_chain_state
-        self._witness = Witness(NodeRpc(config.node_rpc), "", address_of(pub_key)) if config.node_rpc else None
+        self._witness = Witness(NodeRpc(config.node_rpc), KeyId(""), address_of(pub_key)) if config.node_rpc else None
         self._height = 0
         """The height whose state a replica may need before it signs."""
         self._chain_state_wanted = asyncio.Event()
-        self._link = Link(config.node, RelayCaller("", self, identity.seed, identity, fatal, self._dispatcher))
+        self._link = Link(config.node, RelayCaller(ChainId(""), self, identity.seed, identity, fatal, self._dispatcher))
 
     async def run(self) -> None:
         try:

@@ -100,7 +100,7 @@ class CatchUp:
         beyond = last_known_signature(self._files, record)
         if beyond != UNKNOWN:
             guard.raise_to(beyond.hrs, beyond.sign_bytes, elsewhere=True)
-            self._log.warning(SIGNED_ELSEWHERE, chain=self._files.chain_id, signed_at=str(beyond.hrs))
+            self._log.warning(SIGNED_ELSEWHERE, chain=self._files.key_id, signed_at=str(beyond.hrs))
         record = guard.record or record
         if state.signature is not None and state.hrs == record.hrs:
             # The others apply it like any signature, and raise their guards. This guard may have been raised before, at
@@ -111,4 +111,4 @@ class CatchUp:
     def _warn(self, event: str, why: str) -> None:
         if why and why != self._logged:
             self._logged = why
-            self._log.warning(event, chain=self._files.chain_id, why=why)
+            self._log.warning(event, chain=self._files.key_id, why=why)

@@ -27,7 +27,6 @@ from cmkms.core.guard.status import GuardPhase, GuardStatus, short_reason
 from cmkms.core.membership.files import read_rosters, roster_of
 from cmkms.core.membership.signed_statements import MembershipProof, Sign
 from cmkms.core.votes.hrs import HRS, NEVER
-from cmkms.core.votes.names import chain_of
 from cmkms.keys.consensus import AsyncKey, trouble_of
 from cmkms.keys.guard_files import home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
@@ -83,13 +82,13 @@ class ReplicaChain(ChainState):
         self.witnesses: Final = Witnesses(self, environment)
         self.guard.doubts.others = self
         self.service: Final = GuardService(
-            self.chain_id, self.guard, lambda: others.leadership.term, objection=self._objection
+            self.key_id, self.guard, lambda: others.leadership.term, objection=self._objection
         )
         self.guards: Final = Guards(self, info, environment, self.service)
         self.asked: Final = HighestRequest(environment.clock)
         routing = Routing(others, environment.send, self.verify, self._others_would_reject)
         self.signer = Signer(
-            self.chain_id,
+            self.key_id,
             self.guards.key,
             self.signatures,
             environment.timer,
@@ -100,7 +99,7 @@ class ReplicaChain(ChainState):
         )
         self.signer.pause(self.guard.refused or "not activated yet")
         self.signer.on_repeat = self.witnesses.asked_again
-        name = chain_of(self.chain_id)
+        name = self.chain_id
         self.signer.forwarder.on_result = lambda result: environment.observer.forwarded(name, result)
         waiting = self.guard.refused or "it starts"
         self._activation = Activation(self, environment.log, never_signed=opened.never_signed, waiting=waiting)
@@ -119,9 +118,9 @@ class ReplicaChain(ChainState):
         files, activation = self.files, self._activation
         if self.guard.refused or activation.refused:
             why = short_reason(self.guard.refused or activation.refused)
-            return GuardStatus(self.chain_id, files.key_hash, GuardPhase.REFUSED, reason=why)
+            return GuardStatus(self.key_id, files.key_hash, GuardPhase.REFUSED, reason=why)
         reported = self.guard.claim(
-            self.chain_id,
+            self.key_id,
             files.key_hash,
             initial=activation.initial,
             agrees=activation.agrees,
@@ -162,7 +161,7 @@ class ReplicaChain(ChainState):
         """Until the chain is active: whose guards start, and the height that a node requests."""
         if self.is_active:
             return None
-        return ActivationProgress(self.chain_id, self._activation.members, self.asked_now)
+        return ActivationProgress(self.key_id, self._activation.members, self.asked_now)
 
     def handle_activation_progress(self, reported: ActivationProgress) -> None:
         """Another replica reports its progress."""
@@ -210,9 +209,9 @@ class ReplicaChain(ChainState):
             case ViaPeer(member=member, leader=leader):
                 # What counts is which replicas the leader reaches. If it does not report that, use the view of this
                 # replica, or of the one that forwards our requests.
-                reported = self.others.is_able(leader, self.chain_id)
+                reported = self.others.is_able(leader, self.key_id)
                 able = (
-                    (self.is_able or bool(self.others.is_able(member, self.chain_id))) if reported is None else reported
+                    (self.is_able or bool(self.others.is_able(member, self.key_id))) if reported is None else reported
                 )
                 key = next((part.key for part in now.parts if part.replica == leader and not now.shared), "")
                 return replace(now, holder=leader, is_able=able, key=key)
@@ -293,7 +292,7 @@ class ReplicaChain(ChainState):
         """The own guard is armed. Ask it and the other members from now on."""
         guard = self.guard
         if self.is_active or guard.record is None:
-            raise BrokenInvariantError(f"the guards of {self.chain_id} are activated twice, or without this one")
+            raise BrokenInvariantError(f"the guards of {self.key_id} are activated twice, or without this one")
         roster_id = guard.record.roster_id
         self._apply_roster(roster_of(self.files, ExpectedGuard(roster_id, NO_ROSTER.hash, guard.members), ()))
         # It may be armed above a new state file that the others do not have. They need to know.
@@ -344,7 +343,7 @@ class ReplicaChain(ChainState):
         try:
             return read_rosters(self.files)
         except OperatorError as error:
-            log, about = self._environment.log, {"chain": self.chain_id, "why": str(error)}
+            log, about = self._environment.log, {"chain": self.key_id, "why": str(error)}
             log.warning("the member lists of this home are lost", formerly="the rosters of this home are lost", **about)
             return ()
 
@@ -436,7 +435,7 @@ class ReplicaChain(ChainState):
             first_rpc=self._first_rpc + self._rosters * _RPC_RANGE,
             clock=environment.clock,
         )
-        name = chain_of(self.chain_id)
+        name = self.chain_id
         self.majority.on_granted = lambda seconds: environment.observer.quorum(name, seconds)
         self.majority.on_blocked = self.signer.prefer_conflicting
         self.signer.majority = self.majority

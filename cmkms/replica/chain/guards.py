@@ -9,7 +9,7 @@ from __future__ import annotations
 from cmkms.cluster.environment import Environment, ReplicaInfo
 from cmkms.core.guard.rpc import Accept, Answered, Peek, Peeked
 from cmkms.core.guard.service import GuardService
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import key_id_of
 from cmkms.replica.chain_state import ChainState
 from cmkms.signing.keys import SigningKey, UnsharedKey
 from cmkms.signing.raw_bytes import RawBytes
@@ -29,8 +29,8 @@ class Guards:
         self._shared = None if chain.sharing is None else self._key_in_shares(chain.sharing)
         self.key: SigningKey = self._shared or UnsharedKey(chain.key)
         """Makes the signature after a majority of the guards has accepted."""
-        name = chain_of(chain.chain_id) if chain.config.is_rotated else chain.chain_id
-        self.raw_bytes = RawBytes(name, chain.config.raw_bytes, self.key)
+        key_id = key_id_of(chain.chain_id, 1) if chain.config.is_rotated else chain.key_id
+        self.raw_bytes = RawBytes(key_id, chain.config.raw_bytes, self.key)
         self._own = own
         self._cosigning: CosigningGuard | None = None
         if chain.sharing is not None:
@@ -43,7 +43,7 @@ class Guards:
         chain, log = self._chain, self._environment.log
 
         def blame(member: str) -> None:
-            log.error("a replica gave a wrong signature share", chain=chain.chain_id, peer=member)
+            log.error("a replica gave a wrong signature share", chain=chain.key_id, peer=member)
 
         def order() -> tuple[str, ...]:
             return () if chain.majority is None else chain.majority.order

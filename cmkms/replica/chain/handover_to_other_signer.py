@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from cmkms.core.errors import DiskError
 from cmkms.core.guard.status import GuardStatus
+from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.can_sign import NodeSeen
 from cmkms.monitoring.logs import Log
 from cmkms.replica.chain_state import ChainState
@@ -19,7 +20,7 @@ from cmkms.replica.chain_state import ChainState
 class KeyHandover:
     """Whether another signer has the key of one chain. `seen` returns the state of a chain's nodes."""
 
-    def __init__(self, chain: ChainState, seen: Callable[[str], tuple[NodeSeen, ...]], log: Log) -> None:
+    def __init__(self, chain: ChainState, seen: Callable[[ChainId], tuple[NodeSeen, ...]], log: Log) -> None:
         self._chain = chain
         self._others = chain.others
         self._seen = seen
@@ -83,7 +84,7 @@ class KeyHandover:
             return str(error)
         self.has_returned = not gone
         event = "the key is back" if self.has_returned else "the key goes to another signer: nothing is signed any more"
-        self._log.warning(event, chain=self._chain.chain_id)
+        self._log.warning(event, chain=self._chain.key_id)
         return ""
 
     def follow(self) -> None:

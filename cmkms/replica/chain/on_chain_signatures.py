@@ -69,7 +69,7 @@ class OnChainSignatures:
         for vote in votes:
             self.observe(*vote)
             for other in self._others:
-                self._environment.send(other.member, ObservedPrecommit(self._chain.chain_id, *vote))
+                self._environment.send(other.member, ObservedPrecommit(self._chain.key_id, *vote))
 
     def observe(self, sign_bytes: bytes, signature: bytes) -> None:
         """Handle such a precommit, from a node or another replica."""
@@ -77,7 +77,7 @@ class OnChainSignatures:
             chain_id, hrs = place_of(sign_bytes)
         except SignBytesError:
             return
-        if not signs_for(self._chain.chain_id, chain_id) or not self._chain.verify(sign_bytes, signature):
+        if not signs_for(self._chain.key_id, chain_id) or not self._chain.verify(sign_bytes, signature):
             return
         ours = self._chain.signatures.precommits.get(hrs)
         if self._is_from_before(hrs) or self._was_reset(sign_bytes):
@@ -125,9 +125,7 @@ class OnChainSignatures:
     def _found_elsewhere(self, hrs: HRS) -> None:
         now = self._others.clock()
         if hrs.height not in self._elsewhere:
-            self._environment.log.critical(
-                "another signer uses this key", chain=self._chain.chain_id, signed_at=str(hrs)
-            )
+            self._environment.log.critical("another signer uses this key", chain=self._chain.key_id, signed_at=str(hrs))
         if not self.signed_elsewhere:
             self._confirming_until = now + CONFIRMING_SECONDS
             for seconds in range(_AGAIN_SECONDS, CONFIRMING_SECONDS, _AGAIN_SECONDS):

@@ -80,7 +80,7 @@ class Availability:
     def log_change_of(self, other: OtherReplica) -> None:
         """Log once that the guard of a connected replica does not count, because one fewer replica may fail then."""
         self._seen[other.member] = other
-        claim = other.guards.get(self._chain.chain_id)
+        claim = other.guards.get(self._chain.key_id)
         if self._chain.roster is None or claim is None:
             return  # Activations and differences of configuration are reported elsewhere.
         changes = claim.phase in {GuardPhase.BOUND, GuardPhase.ARMED} and not claim.reason
@@ -91,9 +91,9 @@ class Availability:
         if not self._flaps.setdefault(member, RepeatFilter()).should_log(why, self._others.clock()):
             return
         if why:
-            self._log.warning("a replica's guard does not count", chain=self._chain.chain_id, peer=member, why=why)
+            self._log.warning("a replica's guard does not count", chain=self._chain.key_id, peer=member, why=why)
         else:
-            self._log.info("a replica's guard counts again", chain=self._chain.chain_id, peer=member)
+            self._log.info("a replica's guard counts again", chain=self._chain.key_id, peer=member)
 
     @property
     def _unanswered(self) -> dict[str, str]:
@@ -114,22 +114,22 @@ class Availability:
             return trouble_of(self._chain.key)
         other = self._others.get(member)
         reported = () if other is None or other.node_info is None else other.node_info.silent
-        return next((refusal.why for refusal in reported if refusal.chain_id == self._chain.chain_id), "")
+        return next((refusal.why for refusal in reported if refusal.chain_id == self._chain.key_id), "")
 
     def _trouble(self, member: str) -> str:
         """Return why the guard of a replica does not count; empty if it does."""
-        others, chain_id = self._others, self._chain.chain_id
+        others, key_id = self._others, self._chain.key_id
         if member == others.me:
             claim = self._chain.claim
         elif (other := others.get(member)) is None:
             return _AWAY
-        elif (reported := other.guards.get(chain_id)) is None:
+        elif (reported := other.guards.get(key_id)) is None:
             return (
                 "it does not serve this chain: add it there (`cmkms chain add --help`), or remove it on every machine"
             )
         elif others.clock() - other.heard > others.quiet:
             return "silent"
-        elif not others.trusts(member, chain_id, reported.nonce):
+        elif not others.trusts(member, key_id, reported.nonce):
             return f"its guard went backwards{_new_guard_for(member)}"
         else:
             claim = reported
@@ -138,7 +138,7 @@ class Availability:
     def _reported(self, member: str) -> str | None:
         """Return the same for a replica that another one reports; None if none does."""
         found = self._others.reported(member)
-        claim = found[1].guards.get(self._chain.chain_id) if found else None
+        claim = found[1].guards.get(self._chain.key_id) if found else None
         return None if claim is None else self._objection(member, claim)
 
     def _objection(self, member: str, claim: GuardStatus) -> str:

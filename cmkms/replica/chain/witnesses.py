@@ -31,13 +31,13 @@ class Witnesses:
         """Sign this height, because an operator confirmed it. Returns why not."""
         if not height or height != self.last:
             return f"the guards skip {f'height {self.last}' if self.last else 'no height'}, not {height}"
-        self._report(UnsignedHeight(self._chain.chain_id, height, by_operator=True))
+        self._report(UnsignedHeight(self._chain.key_id, height, by_operator=True))
         return ""
 
     def asked_again(self, height: int) -> None:
         """A node repeats its last request, which is signed, at this height."""
         if not all(guard.claim.is_sure for guard in self._chain.all_guards.values()):
-            self._report(UnsignedHeight(self._chain.chain_id, height + 1))
+            self._report(UnsignedHeight(self._chain.key_id, height + 1))
 
     def _report(self, unsigned: UnsignedHeight) -> None:
         self._accept(unsigned)

@@ -13,11 +13,12 @@ from typing import Final
 from msgspec.structs import replace as replace_fields
 
 from cmkms.common.binary import quoted
+from cmkms.config.ids import chain_named
 from cmkms.config.load import without_faulty
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.errors import CmkmsError, CredentialError, OperatorError, RefusedError, UnavailableError
 from cmkms.core.guard.guard import Guard
-from cmkms.core.votes.names import KeyId, chain_of, keys_of, number_of
+from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, keys_of, number_of
 from cmkms.keys.consensus import AsyncKey, ConsensusKey, KeyInShares, trouble_of
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.can_sign import Code
@@ -78,20 +79,20 @@ class ServedChains:
         self._recent = recent
         self._log: Log = ChainsLog()
         self._faults = faults
-        self.served: Final[dict[str, ServedChain]] = {}
-        self.refused: Final[dict[str, ChainStatus]] = {}
+        self.served: Final[dict[KeyId, ServedChain]] = {}
+        self.refused: Final[dict[KeyId, ChainStatus]] = {}
         """As they are shown for as long as they are refused."""
-        self.unused: dict[str, str] = {}
+        self.unused: dict[KeyId, str] = {}
         """The chains that are not served as config.toml says, and why."""
-        self._errors: dict[str, CmkmsError] = {}
-        self._again: dict[str, float] = {}
+        self._errors: dict[KeyId, CmkmsError] = {}
+        self._again: dict[KeyId, float] = {}
         """When each of these is tried again, by the monotonic clock."""
-        self._tasks: dict[str, asyncio.Task[None]] = {}
-        self._addresses: dict[str, set[str]] = {}
+        self._tasks: dict[ChainId, asyncio.Task[None]] = {}
+        self._addresses: dict[ChainId, set[str]] = {}
         """The addresses of all keys that the validator has had on each chain."""
-        self.make_in_shares: Callable[[NodeConfig, str], Awaitable[None]] = _make_nothing
-        """Called with the configuration and name of a new key that the replicas make in shares."""
-        self.nodes: Final[dict[str, ChainNodes]] = {}
+        self.make_in_shares: Callable[[NodeConfig, KeyId], Awaitable[None]] = _make_nothing
+        """Called with the configuration and id of a new key that the replicas make in shares."""
+        self.nodes: Final[dict[ChainId, ChainNodes]] = {}
         """The nodes of each chain, by its id."""
 
     # ---------------------------------------------------------------------------------------------- from start to end
@@ -120,25 +121,25 @@ class ServedChains:
 
     def _take(self, chain: ReplicaChain) -> ServedChain:
         rotation = self._replica.key_rotation
-        served = self.served[chain.chain_id] = ServedChain(chain, self._journal, self._recent, rotation.retirement)
+        served = self.served[chain.key_id] = ServedChain(chain, self._journal, self._recent, rotation.retirement)
         if served.name not in self.nodes:
             self._addresses[served.name] = retired_addresses(self._config.home, served.name)
             self.nodes[served.name] = ChainNodes(
                 self._identity, self._journal, self._log, self._faults, rotation.ineligible
             )
         self._addresses[served.name].add(chain.key.address)
-        keys = {one.chain.chain_id: one for one in (*self.keys_of(served.name), served)}
-        self.nodes[served.name].use(tuple(keys[name] for name in sorted(keys, key=number_of)))
+        keys = {one.chain.key_id: one for one in (*self.keys_of(served.name), served)}
+        self.nodes[served.name].use(tuple(keys[key_id] for key_id in sorted(keys, key=number_of)))
         return served
 
-    def keys_of(self, name: str) -> tuple[ServedChain, ...]:
+    def keys_of(self, chain_id: ChainId) -> tuple[ServedChain, ...]:
         """Return all keys of one chain, the oldest first."""
-        nodes = self.nodes.get(chain_of(name))
+        nodes = self.nodes.get(chain_id)
         return () if nodes is None else nodes.served
 
-    def _serve_nodes(self, name: str) -> None:
-        if name not in self._tasks:
-            self._tasks[name] = self._faults.start(name, self.nodes[name].keep)
+    def _serve_nodes(self, chain_id: ChainId) -> None:
+        if chain_id not in self._tasks:
+            self._tasks[chain_id] = self._faults.start(chain_id, self.nodes[chain_id].keep)
 
     async def disconnect(self) -> None:
         """Serve no node any more."""
@@ -156,11 +157,10 @@ class ServedChains:
 
     def _watch_guard(self, guard: Guard, chain: ReplicaChain) -> None:
         loop = asyncio.get_running_loop()
-
-        name = chain_of(chain.chain_id)
+        chain_id = chain.chain_id
 
         def tell(seconds: float) -> None:
-            self._metrics.guard_fsync(name, seconds)
+            self._metrics.guard_fsync(chain_id, seconds)
             self._recent.synced(seconds)
 
         def synced(seconds: float) -> None:
@@ -174,7 +174,7 @@ class ServedChains:
         log_disabled_guard(chain.guard, chain.files, reason, self._log)
         for other in self.served.values() if disk_failed else ():
             if other.chain is not chain:
-                other.chain.guard.disable(f"the guard of {chain.chain_id}, on the same disk, failed: {reason}")
+                other.chain.guard.disable(f"the guard of {chain.key_id}, on the same disk, failed: {reason}")
         self._replica.guard_disabled()
 
     async def keep_released(self) -> None:
@@ -191,40 +191,41 @@ class ServedChains:
     def statuses(self) -> tuple[ChainStatus, ...]:
         """Return every configured chain's status, in the order of the configuration; those with a mistake come last."""
         shown: dict[str, ChainStatus] = {served.name: self._status_or_error(served) for served in self.in_use}
-        shown |= {name: one for name, one in self.refused.items() if chain_of(name) not in shown}
-        order = dict.fromkeys([*(chain_of(chain.id) for chain in self._config.chains), *shown])
-        return tuple(shown[chain_id] for chain_id in order if chain_id in shown)
+        shown |= {key_id: one for key_id, one in self.refused.items() if chain_of(key_id) not in shown}
+        order = dict.fromkeys([*(chain.chain_id for chain in self._config.chains), *shown])
+        return tuple(shown[name] for name in order if name in shown)
 
     @property
     def in_use(self) -> tuple[ServedChain, ...]:
         """Return one key of each chain: the one that signed last."""
         chains = dict.fromkeys(served.name for served in self.served.values())
-        return tuple(self.served[self._validator_keys(chain).in_use.chain_id] for chain in chains)
+        return tuple(self.served[self._validator_keys(chain).in_use.key_id] for chain in chains)
 
-    def _validator_keys(self, chain: str) -> ValidatorKeys:
+    def _validator_keys(self, chain: ChainId) -> ValidatorKeys:
         return ValidatorKeys([served.chain for served in self.keys_of(chain)], self._key_home.stored)
 
-    def load_error(self, chain: str) -> str:
+    def load_error(self, chain: ChainId) -> str:
         """Return why a key of a served chain cannot be loaded, or an empty string."""
         errors = (self._errors[key_id] for key_id in keys_of(chain, self.refused))
         return next((str(error) for error in errors if not isinstance(error, KeyToComeError)), "")
 
-    def key_name(self, chain_id: object) -> object:
+    def key_name(self, named: object) -> object:
         """Return the id of the key in use on the chain that a command names; None names the only chain."""
-        names: dict[str, str] = {served.name: served.chain.chain_id for served in self.in_use}
-        if chain_id is None and len(names) == 1:
-            (chain_id,) = names
-        return names.get(chain_of(chain_id), chain_id) if isinstance(chain_id, str) else chain_id
+        in_use = {served.name: served.chain.key_id for served in self.in_use}
+        if named is None and len(in_use) == 1:
+            (named,) = in_use
+        return in_use.get(chain_named(named), named) if isinstance(named, str) else named
 
     def _status_or_error(self, served: ServedChain) -> ChainStatus:
         try:
             return self._status(served)
         except Exception as error:  # noqa: BLE001 - the other chains are still shown
-            return self._error_status(served.name, self._faults.report(served.name, error))
+            return self._error_status(key_id_of(served.name, 1), self._faults.report(served.name, error))
 
-    def _error_status(self, chain_id: str, why: str) -> ChainStatus:
-        guard = OwnGuardStatus("refused", str(self._config.home.guard_file(chain_id)))
-        return ChainStatus(chain_id, "", PubKey("", ""), guard, waiting_for=why)
+    def _error_status(self, key_id: KeyId, why: str) -> ChainStatus:
+        guard = OwnGuardStatus("refused", str(self._config.home.guard_file(key_id)))
+        # A refused key is listed under its own id, which is how config.toml names it.
+        return ChainStatus(ChainId(key_id), "", PubKey("", ""), guard, waiting_for=why)
 
     def _status(self, served: ServedChain) -> ChainStatus:
         """Return a chain's status. Other keys of it are no trouble, and show what their rotation waits for."""
@@ -237,7 +238,7 @@ class ServedChains:
         )
         if any(report.state is KeyState.SIGNING for report in rotation.exchange.missing(keys)):
             reason = missing_key_note(rotation, keys)
-        elif keys.states[KeyId(served.chain.chain_id)] is not KeyState.SIGNING:
+        elif keys.states[served.chain.key_id] is not KeyState.SIGNING:
             reason = self.load_error(served.name)
         else:
             return status
@@ -248,12 +249,12 @@ class ServedChains:
 
         The name of a chain that is not configured here is a text of that replica.
         """
-        names = {served.chain.chain_id: served.name for served in self.in_use}
-        known = {name: name for name in self.refused} | names
+        names = {served.chain.key_id: served.name for served in self.in_use}
+        known = {key_id: status.chain_id for key_id, status in self.refused.items()} | names
         guards = (
-            replace_fields(guard, chain_id=known.get(guard.chain_id) or quoted(guard.chain_id))
+            replace_fields(guard, chain_id=known.get(key_id) or quoted(key_id))
             for guard in peer.guards
-            if guard.chain_id in names or chain_of(guard.chain_id) not in names.values()
+            if (key_id := KeyId(guard.chain_id)) in names or chain_of(key_id) not in names.values()
         )
         return replace_fields(peer, guards=tuple(guards))
 
@@ -267,7 +268,8 @@ class ServedChains:
     @property
     def troubles(self) -> dict[str, str]:
         """What of config.toml is not in force, and why, by chain."""
-        return {one: why for one, nodes in self.nodes.items() if (why := nodes.why_former)} | self.unused
+        former = ((chain_id, nodes.why_former) for chain_id, nodes in self.nodes.items() if nodes.why_former)
+        return dict([*former, *self.unused.items()])
 
     @property
     def is_due(self) -> bool:
@@ -281,47 +283,47 @@ class ServedChains:
         `removed` it. `is_new`: also those are tried again that were refused a moment ago.
         Returns whether all has to be opened again, as after a change of a key in shares.
         """
-        before, former = self._config, {chain_id: served.chain.config for chain_id, served in self.served.items()}
+        before, former = self._config, {key_id: served.chain.config for key_id, served in self.served.items()}
         faulty, listed = dict(config.faulty), {chain.id for chain in config.chains}
         ended = {key_id for key_id, entry in self._key_home.stored.items() if entry.has_ended}
-        removed = {one for one in former if one not in listed and (one in ended or {one, chain_of(one)} & removed)}
-        lost = {chain_id: chain for chain_id, chain in former.items() if chain_id not in {*listed, *removed}}
+        dropped = {
+            one for one in former if one not in listed and (one in ended or {one, former[one].chain_id} & removed)
+        }
+        lost = {key_id: chain for key_id, chain in former.items() if key_id not in {*listed, *dropped}}
         wanted = without_faulty(replace(config, chains=(*lost.values(), *config.chains)), faulty).chains
-        self.unused = {chain_id: _LOST.format(chain_id) for chain_id in lost}
+        self.unused = {key_id: _LOST.format(key_id) for key_id in lost}
         changed = {chain.id: chain for chain in wanted if self._differs(chain, config)}
         errors = ChainErrors({one: OperatorError(why) for one, why in faulty.items()})
         loaded: list[LoadedChain] = []
-        for chain_id, chain in changed.items():
-            if not is_new and self._again.get(chain_id, 0.0) > time.monotonic():
-                errors[chain_id] = self._errors[chain_id]
+        for key_id, chain in changed.items():
+            if not is_new and self._again.get(key_id, 0.0) > time.monotonic():
+                errors[key_id] = self._errors[key_id]
                 continue
-            with errors.catching(chain_id):
+            with errors.catching(key_id):
                 loaded.append(await asyncio.to_thread(self._load, config, chain))
         ready = {one.config.id: one.config for one in loaded}
         in_force = {chain.id: ready.get(chain.id) or former.get(chain.id, chain) for chain in wanted}
-        in_force |= {
-            chain_id: former[chain_id] for chain_id in faulty if chain_id in former and chain_id not in removed
-        }
-        order = [chain_id for chain_id in dict.fromkeys([*former, *in_force]) if chain_id in in_force]
-        self._config = replace(config, chains=tuple(in_force[chain_id] for chain_id in order), faulty=faulty)
+        in_force |= {key_id: former[key_id] for key_id in faulty if key_id in former and key_id not in dropped}
+        order = [key_id for key_id in dict.fromkeys([*former, *in_force]) if key_id in in_force]
+        self._config = replace(config, chains=tuple(in_force[key_id] for key_id in order), faulty=faulty)
         differing = {*self._config.chains} ^ {*before.chains}
         to_come = [one for one in changed if isinstance(errors.get(one), KeyToComeError)]
         to_come = [one for one in to_come if one not in self._replica.sharings]
-        if 1 in map(number_of, to_come) or self._is_shared({one for one in differing if one.id not in removed}, loaded):
+        if 1 in map(number_of, to_come) or self._is_shared({one for one in differing if one.id not in dropped}, loaded):
             return True
-        for chain_id in to_come:
-            pending = errors.pop(chain_id)
-            with errors.catching(chain_id):
-                await self.make_in_shares(config, chain_id)
-            errors.setdefault(chain_id, pending)
-        for chain_id in removed & {*self.served}:
-            await self._end(self.served[chain_id].opened)
-            self._replica.sharings.pop(chain_id, None)
+        for key_id in to_come:
+            pending = errors.pop(key_id)
+            with errors.catching(key_id):
+                await self.make_in_shares(config, key_id)
+            errors.setdefault(key_id, pending)
+        for key_id in dropped & {*self.served}:
+            await self._end(self.served[key_id].opened)
+            self._replica.sharings.pop(key_id, None)
         for one in loaded:
             await asyncio.sleep(0)  # Votes of the other chains go first.
             await self._replace(one, errors)
-        in_force |= {chain_id: served.chain.config for chain_id, served in self.served.items()}
-        self._config = replace(self._config, chains=tuple(in_force[chain_id] for chain_id in order))
+        in_force |= {key_id: served.chain.config for key_id, served in self.served.items()}
+        self._config = replace(self._config, chains=tuple(in_force[key_id] for key_id in order))
         self._show(errors)
         # A guard is not closed again and again to see whether it opens with other settings.
         self._again |= {
@@ -354,58 +356,55 @@ class ServedChains:
 
     async def _replace(self, loaded: LoadedChain, errors: ChainErrors) -> None:
         """Serve a loaded chain in place of its current version. On failure, record why and restore that one."""
-        chain_id = loaded.config.id
-        served = self.served.get(chain_id)
+        key_id = loaded.config.id
+        served = self.served.get(key_id)
         if served is not None:
             await self._end(served.opened, loaded.key)
         else:
-            self._metrics.begin_at_zero(chain_of(chain_id))
-            self._recent.begin_chain(chain_of(chain_id))
+            self._metrics.begin_at_zero(loaded.config.chain_id)
+            self._recent.begin_chain(loaded.config.chain_id)
         never_signed = served is not None and served.opened.never_signed and not served.chain.is_active
         for one in (loaded, *([served.opened] if served is not None else [])):
-            with errors.catching(chain_id):
+            with errors.catching(key_id):
                 # Not in a thread: if the replica restarted meanwhile, the guard would stay open and locked.
                 await self._serve(open_chain(one, self._log, never_signed=never_signed))
                 break
-        if others := self.keys_of(chain_id):
+        if others := self.keys_of(loaded.config.chain_id):
             self._serve_nodes(others[0].name)
             if loaded.config.is_rotated:
                 self._replica.key_rotation.synchronise(others[0].name)
 
-    def _show(self, errors: Mapping[str, CmkmsError]) -> None:
+    def _show(self, errors: Mapping[KeyId, CmkmsError]) -> None:
         """Keep why chains are not served, or not with their new settings, and when each is tried again."""
-        now, before = time.monotonic(), {chain_id: str(error) for chain_id, error in self._errors.items()}
+        now, before = time.monotonic(), {key_id: str(error) for key_id, error in self._errors.items()}
         self._errors = dict(errors)
         self._again = {
-            chain_id: self._again[chain_id] if self._again.get(chain_id, 0.0) > now else now + _pause_after(error)
-            for chain_id, error in errors.items()
+            key_id: self._again[key_id] if self._again.get(key_id, 0.0) > now else now + _pause_after(error)
+            for key_id, error in errors.items()
         }
         self.refused.clear()
-        for chain_id, error in errors.items():
+        for key_id, error in errors.items():
             why = str(error)
-            if chain_id in self.served:
-                self.unused[chain_id] = _FORMER_WHY.format(why)
+            if key_id in self.served:
+                self.unused[key_id] = _FORMER_WHY.format(why)
             else:
-                self.refused[chain_id] = self._error_status(chain_id, why)
-            if before.get(chain_id) != why:
+                self.refused[key_id] = self._error_status(key_id, why)
+            if before.get(key_id) != why:
                 tell = self._log.info if isinstance(error, KeyToComeError) else self._log.error
                 cause = error.__cause__ if isinstance(error, InternalError) else None
-                tell(
-                    _FORMER_USED if chain_id in self.served else NOT_SERVED, chain=chain_id, reason=why, exc_info=cause
-                )
+                tell(_FORMER_USED if key_id in self.served else NOT_SERVED, chain=key_id, reason=why, exc_info=cause)
 
     async def _end(self, opened: OpenedChain, next_key: ConsensusKey | None = None) -> None:
         """Stop serving a key and close its guard, however far `_serve` got. `next_key` is about to replace it."""
-        chain_id = opened.config.id
-        name = chain_of(chain_id)
-        keys = tuple(one for one in self.keys_of(chain_id) if one.chain.chain_id != chain_id)
-        if (next_key is not None or not keys) and name in self._tasks:  # Else its nodes go on with the other keys.
-            await end_jobs([self._tasks.pop(name)])
-        served = self.served.pop(chain_id, None)
-        if name in self.nodes:
-            self.nodes[name].use(keys)
-        if chain_id in self._replica.chains:
-            self._replica.remove_chain(chain_id)
+        key_id, chain_id = opened.config.id, opened.config.chain_id
+        keys = tuple(one for one in self.keys_of(chain_id) if one.chain.key_id != key_id)
+        if (next_key is not None or not keys) and chain_id in self._tasks:  # Else its nodes use the other keys.
+            await end_jobs([self._tasks.pop(chain_id)])
+        served = self.served.pop(key_id, None)
+        if chain_id in self.nodes:
+            self.nodes[chain_id].use(keys)
+        if key_id in self._replica.chains:
+            self._replica.remove_chain(key_id)
         if served is not None:
             served.close(self._log)
         else:
@@ -414,7 +413,7 @@ class ServedChains:
             opened.key.end()
 
 
-async def _make_nothing(_config: NodeConfig, _name: str) -> None:
+async def _make_nothing(_config: NodeConfig, _key_id: KeyId) -> None:
     """Do nothing."""
 
 

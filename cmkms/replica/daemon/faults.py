@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from cmkms.core.errors import BrokenInvariantError, CmkmsError, UnavailableError
+from cmkms.core.votes.names import KeyId
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.unhandled import raised_in_guard
@@ -36,18 +37,18 @@ def _presentable(error: BaseException) -> CmkmsError:
     return error if isinstance(error, CmkmsError) else InternalError(error)
 
 
-class ChainErrors(dict[str, CmkmsError]):
+class ChainErrors(dict[KeyId, CmkmsError]):
     """The errors that keep chains from being loaded, by chain."""
 
     @contextmanager
-    def catching(self, chain_id: str) -> Iterator[None]:
+    def catching(self, key_id: KeyId) -> Iterator[None]:
         """Record a chain's first error instead of raising it. The block must release what it has opened."""
         try:
             yield
         except BrokenInvariantError:
             raise
         except Exception as error:  # noqa: BLE001 - see the module's docstring
-            self.setdefault(chain_id, _presentable(error))
+            self.setdefault(key_id, _presentable(error))
 
 
 class Faults:

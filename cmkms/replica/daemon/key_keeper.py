@@ -55,14 +55,14 @@ class KeyKeeper:
         self._log = log
         self._history = history
         self._faults = faults
-        self._stored: Mapping[str, RotatedKey] = {}
+        self._stored: Mapping[KeyId, RotatedKey] = {}
         self._file_state: tuple[int, ...] = ()
         self._writes: dict[KeyId, asyncio.Task[None]] = {}
         self._added: dict[KeyId, float] = {}
         self._failures: dict[KeyId, _Failure] = {}
 
     @property
-    def stored(self) -> Mapping[str, RotatedKey]:
+    def stored(self) -> Mapping[KeyId, RotatedKey]:
         home = self._loader.config.home
         if (state := file_state(home.rotated_keys_file)) != self._file_state:
             with suppress(ConfigError):  # Reloading the configuration reports it.
@@ -84,7 +84,7 @@ class KeyKeeper:
 
     def retire(self, key: ReplicaChain, last_height: int, successor: KeyId) -> None:
         write = partial(store_retirement, key.files.home, key.config, key.key.pub_key, last_height, successor)
-        self._write(KeyId(key.chain_id), f"this key is retired: it signed last at height {last_height}", write)
+        self._write(key.key_id, f"this key is retired: it signed last at height {last_height}", write)
 
     def rename(self, key: ReplicaChain, key_id: KeyId) -> None:
         write = partial(store_renamed_key, key.files.home, key.config, key_id)

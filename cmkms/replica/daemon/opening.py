@@ -15,6 +15,7 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import GuardRefusedError, readable_expected_guard
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.status import GuardPhase
+from cmkms.core.votes.names import KeyId
 from cmkms.keys.guard_files import GuardFiles, load_released
 from cmkms.monitoring.logs import Log
 from cmkms.replica.chain_loading import (
@@ -41,12 +42,15 @@ class OpenedChains(NamedTuple):
     """The result of opening all chains. A chain may have shares without being open, as before its key is generated."""
 
     chains: list[OpenedChain]
-    shares: dict[str, ShareStore]
+    shares: dict[KeyId, ShareStore]
     errors: ChainErrors
 
 
 def open_chains(
-    config: NodeConfig, never_signed: frozenset[str], log: Log, former: Mapping[str, LoadedChain] = MappingProxyType({})
+    config: NodeConfig,
+    never_signed: frozenset[str],
+    log: Log,
+    former: Mapping[KeyId, LoadedChain] = MappingProxyType({}),
 ) -> OpenedChains:
     """Open every chain that can be opened. If none can, there is nothing to run, and this raises their errors.
 
@@ -68,25 +72,25 @@ def open_chains(
     return OpenedChains(chains, shares, errors)
 
 
-def _open_all_shares(config: NodeConfig, log: Log) -> tuple[dict[str, ShareStore], ChainErrors]:
+def _open_all_shares(config: NodeConfig, log: Log) -> tuple[dict[KeyId, ShareStore], ChainErrors]:
     """Open the key shares of all chains.
 
     Waits if every chain depends on a passphrase whose store is offline, because a supervisor would restart the process
     ever more rarely.
     """
     while True:
-        shares, errors = dict[str, ShareStore](), ChainErrors()
+        shares, errors = dict[KeyId, ShareStore](), ChainErrors()
         for chain in config.chains:
             with errors.catching(chain.id):
                 if (store := open_shares(config, chain.id)) is not None:
                     shares[chain.id] = store
             if chain.id in shares or chain.id in errors:
                 notify(_MORE_TIME)
-        offline = [chain_id for chain_id, error in errors.items() if type(error) is UnavailableError]
+        offline = [key_id for key_id, error in errors.items() if type(error) is UnavailableError]
         if not offline or len(errors) < len(config.chains):
             return shares, errors
-        for chain_id in offline:
-            log.warning("the consensus key cannot be read yet", chain=chain_id, reason=str(errors[chain_id]))
+        for key_id in offline:
+            log.warning("the consensus key cannot be read yet", chain=key_id, reason=str(errors[key_id]))
         time.sleep(_SHARES_RETRY_SECONDS)
 
 
@@ -102,7 +106,7 @@ def _combined(errors: list[CmkmsError]) -> BaseException:
 
 def open_chain(loaded: LoadedChain, log: Log, *, never_signed: bool) -> OpenedChain:
     """Open the guard of a chain. If this raises, the guard is closed, so a later attempt can lock it."""
-    chain_id, files, disk = loaded.config.id, loaded.files, Disk()
+    key_id, files, disk = loaded.config.id, loaded.files, Disk()
     # Raises what the operator has to know before a node is connected.
     noise_identity(loaded.config, files.home, loaded.key)
     opened = partial(OpenedChain, loaded.config, loaded.key, files, loaded.notice, loaded.former_nodes, disk=disk)
@@ -110,14 +114,14 @@ def open_chain(loaded: LoadedChain, log: Log, *, never_signed: bool) -> OpenedCh
     if loaded.config.is_rotated:
         set_unused_guards_aside(files, disk)
     try:
-        guard = open_guard(files, disk, tell=lambda note: log.warning(note, chain=chain_id))
+        guard = open_guard(files, disk, tell=lambda note: log.warning(note, chain=key_id))
     except GuardRefusedError as error:
         marker = readable_expected_guard(files.marker_file)
         if files.alone or marker is None or not marker.is_of(files):
             raise
         # The other replicas may sign without this guard; requests that arrive here are forwarded to them.
         log.critical(
-            "this replica's guard cannot be used: the other replicas sign without it", chain=chain_id, why=str(error)
+            "this replica's guard cannot be used: the other replicas sign without it", chain=key_id, why=str(error)
         )
         return opened(guard=refused_guard(files, disk, str(error)), released=released, marker=marker)
     try:
@@ -128,7 +132,7 @@ def open_chain(loaded: LoadedChain, log: Log, *, never_signed: bool) -> OpenedCh
             log.warning(
                 "--never-signed has no effect, because this guard is activated. Remove it from the start command: in "
                 "an empty home it would let the key sign old heights again",
-                chain=chain_id,
+                chain=key_id,
             )
         _log_guard(guard, files, log)
         _log_members(guard, files, log)
@@ -144,7 +148,7 @@ def open_chain(loaded: LoadedChain, log: Log, *, never_signed: bool) -> OpenedCh
 
 def log_disabled_guard(guard: Guard, files: GuardFiles, reason: str, log: Log) -> None:
     at, hint = _position(guard), recovery_hint(files)
-    fields = {"chain": files.chain_id, "reason": reason, "last_readable": at, "what_to_do": hint}
+    fields = {"chain": files.key_id, "reason": reason, "last_readable": at, "what_to_do": hint}
     if files.alone:
         log.critical(
             "GUARD DISABLED: this replica signs nothing, and it is the only one",
@@ -170,7 +174,7 @@ def _log_guard(guard: Guard, files: GuardFiles, log: Log) -> None:
         log_disabled_guard(guard, files, status.fuse.reason, log)
         return
     log.info(
-        "the guard is ready", chain=files.chain_id, watermark=at, generation=status.generation, nonce=status.nonce[:8]
+        "the guard is ready", chain=files.key_id, watermark=at, generation=status.generation, nonce=status.nonce[:8]
     )
 
 
@@ -183,7 +187,7 @@ def _log_members(guard: Guard, files: GuardFiles, log: Log) -> None:
     if members and {*files.members} - {*members}:
         log.warning(
             "the peer list is not who signs",
-            chain=files.chain_id,
+            chain=files.key_id,
             signing=", ".join(members),
             peer_list=", ".join(files.members),
         )

@@ -28,6 +28,7 @@ from cmkms.common.systemd import notify
 from cmkms.common.tcp import listen, why_only_here
 from cmkms.config.files import file_state
 from cmkms.config.home import HomeLock
+from cmkms.config.ids import chain_named, key_named
 from cmkms.config.load import save_peer_list
 from cmkms.config.model import HostPort, NodeConfig
 from cmkms.core.errors import CmkmsError, OperatorError, RefusedError
@@ -35,7 +36,7 @@ from cmkms.core.files import make_private_dir
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.roster import Roster
 from cmkms.core.limits import explain_limit
-from cmkms.core.votes.names import ChainId, chain_of
+from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.identity import load_identity
 from cmkms.monitoring.can_sign import NodeSeen
 from cmkms.monitoring.history import MAINTENANCE_SECONDS, History
@@ -106,7 +107,7 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
         log.warning(warning)
     make_private_dir(config.home.data_dir)
     lock = HomeLock(config.home, f"cmkms start --id {config.id}")
-    former: dict[str, LoadedChain] = {}
+    former: dict[KeyId, LoadedChain] = {}
     handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)}
     try:
         while True:
@@ -121,8 +122,8 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
             never_signed |= replica.made_keys
             config, former = replica.config, replica.opened
             for chain in replica.opened.values():
-                if chain.files.chain_id in replica.lost_guards:
-                    _give_up_guard(chain, replica.lost_guards[chain.files.chain_id], log)
+                if chain.files.key_id in replica.lost_guards:
+                    _give_up_guard(chain, replica.lost_guards[chain.files.key_id], log)
     except RefusedError:
         time.sleep(REFUSED_SECONDS)
         raise
@@ -136,7 +137,7 @@ def _give_up_guard(chain: LoadedChain, roster: Roster | None, log: Log) -> None:
         what = f"set aside as {', '.join(map(str, set_guard_aside(chain.files, Disk(), roster)))}"
     except CmkmsError as error:
         what = f"it cannot be given up: {error}"
-    log.warning("the lost guard is replaced, as an operator asked", chain=chain.files.chain_id, what=what)
+    log.warning("the lost guard is replaced, as an operator asked", chain=chain.files.key_id, what=what)
 
 
 def _with_chains(config: NodeConfig, other: NodeConfig) -> NodeConfig:
@@ -176,11 +177,11 @@ class _Replica:
         """0 after a signal, 1 after a bug."""
         self.is_restarting = False
         """Whether everything has to be opened again, because there is a new key or another peer list."""
-        self.lost_guards: dict[str, Roster | None] = {}
+        self.lost_guards: dict[KeyId, Roster | None] = {}
         """The keys for which an operator has asked for a new guard, each with the roster that it is to join."""
-        self.made_keys: frozenset[str] = frozenset()
+        self.made_keys: frozenset[KeyId] = frozenset()
         """The chains whose key the replicas have made since the start. It has signed nothing."""
-        chains = [*dict.fromkeys(chain_of(chain.id) for chain in config.chains)]
+        chains = config.chain_ids
         self._metrics = Metrics(chains)
         self._journal = Journal(Log(), self._metrics)
         self._recent = RecentRequests(config.id, chains)
@@ -326,8 +327,8 @@ class _Replica:
                 return {"ok": True, "settings": self._config.given}
             case {"do": "machines"}:
                 return self._runner.machines()
-            case {"do": "renew guard", "chain": str(chain_id), "member": self._config.id}:
-                return {"ok": True, "asked": self._runner.replica.give_up_guard(chain_id)}
+            case {"do": "renew guard", "chain": str(named), "member": self._config.id}:
+                return {"ok": True, "asked": self._runner.replica.give_up_guard(key_named(named))}
             case {"do": "reopen"}:
                 asyncio.get_running_loop().call_soon(self._restart)
                 return {"ok": True}
@@ -337,7 +338,7 @@ class _Replica:
                 return self._announce_maintenance(seconds)
             case _:
                 answer = operate(self._runner.replica, request)
-                name = chain_of(str(answer.get("chain")))
+                name = chain_named(str(answer.get("chain")))
                 if request.get("do") == "known" and name in self._chains.nodes:
                     answer["node_troubles"] = self._chains.nodes[name].troubles
                 return answer
@@ -350,7 +351,7 @@ class _Replica:
 
     def _command_failed(self, request: dict[str, Any], error: Exception) -> str:
         """Report an error as a problem of the chain that the command named, if any. Returns its description."""
-        chain = chain_of(str(request.get("chain")))
+        chain = chain_named(str(request.get("chain")))
         return self._faults.report(chain if chain in self._chains.nodes else _COMMANDS, error)
 
     def _list_replicas(self, lines: list[str]) -> dict[str, Any]:
@@ -393,9 +394,9 @@ class _Replica:
         return sock
 
     @property
-    def opened(self) -> dict[str, LoadedChain]:
+    def opened(self) -> dict[KeyId, LoadedChain]:
         """The chains as they are served now, for the next start within this process."""
-        return {chain_id: served.opened for chain_id, served in self._chains.served.items()}
+        return {key_id: served.opened for key_id, served in self._chains.served.items()}
 
     def node_info(self) -> NodeInfo:
         """Return what the other replicas cannot see by themselves."""
@@ -405,8 +406,8 @@ class _Replica:
     def count_nodes(self) -> int:
         return sum(link.is_served for chain in self._chains.nodes.values() for link in chain.links)
 
-    def seen(self, chain_id: str) -> tuple[NodeSeen, ...]:
-        nodes = self._chains.nodes.get(chain_of(chain_id))
+    def seen(self, chain_id: ChainId) -> tuple[NodeSeen, ...]:
+        nodes = self._chains.nodes.get(chain_id)
         return () if nodes is None else tuple(link.seen for link in nodes.links)
 
     @cached_property
@@ -469,16 +470,16 @@ class _Replica:
         sharing.keep_list = self._keep_list
         sharing.on_dealt = partial(self._history.note, "note")
 
-    async def _make_in_shares(self, config: NodeConfig, name: str) -> None:
+    async def _make_in_shares(self, config: NodeConfig, key_id: KeyId) -> None:
         """Generate a chain's next key together with the other replicas, while the current key signs."""
-        if (store := await asyncio.to_thread(open_shares, config, name)) is not None:
-            self._watch_sharing(sharing := self._runner.share(name, store, self.config.peers))
+        if (store := await asyncio.to_thread(open_shares, config, key_id)) is not None:
+            self._watch_sharing(sharing := self._runner.share(key_id, store, self.config.peers))
             sharing.on_key = self.reload
 
     def _open_key(self, sharing: Sharing) -> None:
         """Open the chain of a new key, as at a start."""
         if sharing.is_new:
-            self.made_keys |= {sharing.chain_id}
+            self.made_keys |= {sharing.key_id}
         self._restart()
 
     def reload(self) -> None:
@@ -489,8 +490,8 @@ class _Replica:
         """See `ChainLoader.load_error`."""
         return self._chains.load_error(chain)
 
-    def _give_up_guard(self, chain_id: str) -> None:
-        self.lost_guards[chain_id] = self._runner.replica.chains[chain_id].roster
+    def _give_up_guard(self, key_id: KeyId) -> None:
+        self.lost_guards[key_id] = self._runner.replica.chains[key_id].roster
         self._restart()
 
     def _restart(self) -> None:

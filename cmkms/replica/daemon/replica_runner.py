@@ -24,6 +24,7 @@ from cmkms.cluster.terms import FileTermStore
 from cmkms.cluster.timing import Timing
 from cmkms.config.model import NodeConfig, Peer
 from cmkms.core.membership.signed_statements import signs
+from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.derived_identities import authority_of
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.can_sign import NodeSeen
@@ -68,7 +69,7 @@ class ProcessView(Protocol):
     def count_nodes(self) -> int:
         """Return the number of connections to nodes that are in use."""
 
-    def seen(self, chain_id: str) -> tuple[NodeSeen, ...]:
+    def seen(self, chain_id: ChainId) -> tuple[NodeSeen, ...]:
         """Return the state of the nodes of a chain, as seen from here."""
 
 
@@ -100,7 +101,7 @@ class ReplicaRunner:
             config.default_ttl_seconds,
             boot,
             __version__,
-            frozenset(chain.id for chain in config.chains) - {chain.files.chain_id for chain in opened.chains},
+            frozenset(chain.id for chain in config.chains) - {chain.files.key_id for chain in opened.chains},
         )
         ports = Environment(
             send=self._send,
@@ -122,9 +123,9 @@ class ReplicaRunner:
             signing=lambda identities: self._loop.call_soon(lambda: self.network.set_signers(identities)),
         )
         sharings: list[Sharing] = []
-        for chain_id, store in opened.shares.items():
-            with opened.errors.catching(chain_id):
-                sharings.append(self._sharing(chain_id, store, config.peers, log))
+        for key_id, store in opened.shares.items():
+            with opened.errors.catching(key_id):
+                sharings.append(self._sharing(key_id, store, config.peers, log))
         chains = tuple(chain for chain in opened.chains if chain.config.id not in opened.errors)
         self.replica: Final = Replica(
             info, ports, signs(identity.seed), process.key_home, chains, tuple(sharings), opened.errors.catching
@@ -197,13 +198,13 @@ class ReplicaRunner:
     def machines(self) -> dict[str, Any]:
         """Return the members of each chain with their identities, and the line of each replica, as values for JSON."""
         signing = {
-            chain_id: {member.id: member.identity.hex() for member in chain.roster.members}
-            for chain_id, chain in self.replica.chains.items()
+            key_id: {member.id: member.identity.hex() for member in chain.roster.members}
+            for key_id, chain in self.replica.chains.items()
             if chain.roster is not None
         }
         troubles = {
-            chain_id: {part.replica: part.guard for part in chain.availability.parts if part.guard}
-            for chain_id, chain in self.replica.chains.items()
+            key_id: {part.replica: part.guard for part in chain.availability.parts if part.guard}
+            for key_id, chain in self.replica.chains.items()
         }
         return {
             "ok": True,
@@ -219,23 +220,23 @@ class ReplicaRunner:
 
     # -------------------------------------------------------------------------------------------------------- inside
 
-    def share(self, chain_id: str, store: ShareStore, peers: tuple[Peer, ...]) -> Sharing:
+    def share(self, key_id: KeyId, store: ShareStore, peers: tuple[Peer, ...]) -> Sharing:
         """Generate one more key in shares. `peers` is the approved list, which may have changed since the start."""
-        sharing = self.replica.sharings[chain_id] = self._sharing(chain_id, store, peers, ChainsLog())
+        sharing = self.replica.sharings[key_id] = self._sharing(key_id, store, peers, ChainsLog())
         for other in self.replica.others:
             sharing.peer_up(other.member, other.identity)
         return sharing
 
-    def _sharing(self, chain_id: str, store: ShareStore, peers: tuple[Peer, ...], log: Log) -> Sharing:
+    def _sharing(self, key_id: KeyId, store: ShareStore, peers: tuple[Peer, ...], log: Log) -> Sharing:
         ports = SharingPorts(
-            send=lambda member, data: self._send(member, Shares(chain_id, data)),
+            send=lambda member, data: self._send(member, Shares(key_id, data)),
             clock=boottime,
             wall=time.time,
             random=os.urandom,
             log=log,
         )
         listed = SavedPeers(self._config.id, {peer.id: peer.identity for peer in peers}, store)
-        sharing = Sharing(chain_id, listed, store, ports, self._config.renew_seconds)
+        sharing = Sharing(key_id, listed, store, ports, self._config.renew_seconds)
         sharing.recovery_key = self._config.recovery_key
         return sharing
 

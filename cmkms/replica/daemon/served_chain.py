@@ -19,7 +19,6 @@ from cmkms.core.errors import (
 )
 from cmkms.core.guard.doubt_rules import ChainObservation
 from cmkms.core.guard.status import GuardPhase
-from cmkms.core.votes.names import chain_of
 from cmkms.keys.guard_files import store_released
 from cmkms.monitoring.can_sign import Refused, Verdict, judge
 from cmkms.monitoring.events import SignEvent
@@ -46,7 +45,7 @@ class ServedChain:
         self, chain: ReplicaChain, journal: RequestObserver, recent: RecentRequests, retirement: Retirement
     ) -> None:
         self.chain: Final = chain
-        self.name: Final = chain_of(chain.chain_id)
+        self.name: Final = chain.chain_id
         """The chain's id, which people see whichever key signs."""
         self.opened = chain.opened
         self.signing: Final = SigningContext(
@@ -196,7 +195,7 @@ class PolledNode:
         self._node = NodeRpc(rpc)
         self.name: Final = f"rpc {number} ({self._node.name})"
         self._chain = chain
-        self._witness = Witness(self._node, chain.chain_id, chain.key.address, addresses)
+        self._witness = Witness(self._node, chain.key_id, chain.key.address, addresses)
         self._loop = asyncio.get_running_loop()
         self._height = 0
         self._is_over = False
@@ -225,7 +224,7 @@ class PolledNode:
             while not self._is_over:
                 if self._height:
                     self._show(self._height)  # A vote waits for it.
-                reported = self._node.chain_status(self._chain.chain_id, self._chain.key.address)
+                reported = self._node.chain_status(self._chain.key_id, self._chain.key.address)
                 self._deliver(self._chain.on_chain.observe_node, self._node.name, reported, self._node.votes)
                 if not self._witness.backends.has_sentry or not is_surveyed:
                     is_surveyed = self._survey()

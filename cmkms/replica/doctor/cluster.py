@@ -8,7 +8,7 @@ from typing import Final
 
 from cmkms.core.errors import UnavailableError
 from cmkms.core.votes.hrs import MAX_HEIGHT
-from cmkms.core.votes.names import chain_of, signs_for
+from cmkms.core.votes.names import signs_for
 from cmkms.monitoring.can_sign import NO_VALIDATOR
 from cmkms.monitoring.headline import headline, table
 from cmkms.monitoring.status import NodeStatus, PeerStatus
@@ -45,7 +45,7 @@ def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
 
 def diagnose_guard(loaded: LoadedChain) -> Finding:
     report = inspect_guard(loaded.files)
-    chain = chain_of(report.chain_id)
+    chain = report.chain_id
     if not report.problems:
         return Finding("good", chain, "its guard is ready")
     why = "; ".join(report.problems)
@@ -71,7 +71,7 @@ def diagnose_validators(rpc: str, chains: list[LoadedChain]) -> Iterator[Finding
         network = str(status["node_info"]["network"])
         keys = [chain for chain in chains if signs_for(chain.config.id, network)]
         if not keys:
-            ours = ", ".join(dict.fromkeys(chain_of(key.config.id) for key in chains))
+            ours = ", ".join(dict.fromkeys(key.config.chain_id for key in chains))
             ours = ours or "no chain, because no key is ready"
             yield Finding("bad", "validator", f"{node.name} is a node of {network}; this replica signs for {ours}")
             return
@@ -85,7 +85,7 @@ def diagnose_validators(rpc: str, chains: list[LoadedChain]) -> Iterator[Finding
 
 def diagnose_witnesses(chain: LoadedChain) -> Iterator[Finding]:
     """Query each address in `rpc` as a guard will when it verifies its watermark, and warn about load balancers."""
-    sentries, problems, name = [], [], chain_of(chain.config.id)
+    sentries, problems, name = [], [], chain.config.chain_id
     addresses = {chain.key.address, *retired_addresses(chain.files.home, name)}
     for node in map(NodeRpc, chain.config.rpc):
         witness = Witness(node, chain.config.id, chain.key.address, addresses)
@@ -130,7 +130,7 @@ def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedChain]) -> Finding:
     powers = node.powers()
     chain = next((chain for chain in keys if chain.key.address.upper() in powers), keys[0])
     address, power = chain.key.address, powers.get(chain.key.address.upper())
-    name = chain_of(chain.config.id)
+    name = chain.config.chain_id
     if power is None:
         return Finding("bad", "validator", f"{name}: {NO_VALIDATOR}")
     return Finding("good", "validator", f"{address} is in the set of {name}, with voting power {power} at {node.name}")

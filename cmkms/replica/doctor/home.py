@@ -14,7 +14,6 @@ from cmkms.config.load import foreign_pin
 from cmkms.config.model import NodeConfig
 from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
 from cmkms.core.guard.expected_guard import readable_expected_guard
-from cmkms.core.votes.names import chain_of
 from cmkms.keys.guard_files import GuardFiles, missing_state
 from cmkms.keys.identity import load_identity
 from cmkms.replica.chain_loading import KeyToComeError, LoadedChain, load_chain
@@ -60,7 +59,7 @@ def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
                 f"{path} is the whole key, though the cluster uses key shares. Keep one copy offline, then run "
                 f"`shred -u {path}`"
             )
-            yield Finding("doubt", chain_of(chain.id), text)
+            yield Finding("doubt", chain.chain_id, text)
     if not faults:
         yield Finding("good", "home", f"{home.path} is private")
         yield from _file_systems(config)
@@ -80,13 +79,13 @@ def diagnose_chains(config: NodeConfig, loaded: list[LoadedChain]) -> Iterator[F
             loaded.append(opened := load_chain(config, chain))
             missing = "" if may_have_answered(opened.files) else missing_state(opened.files)
         except KeyToComeError as error:
-            yield Finding("doubt", chain_of(chain.id), str(error))
+            yield Finding("doubt", chain.chain_id, str(error))
         except (OperatorError, UnavailableError) as error:
-            yield Finding("bad", chain_of(chain.id), str(error))
+            yield Finding("bad", chain.chain_id, str(error))
         else:
-            yield Finding("good", chain_of(chain.id), f"the key of validator {opened.key.address} is there")
+            yield Finding("good", chain.chain_id, f"the key of validator {opened.key.address} is there")
             if missing:
-                yield Finding("bad", chain_of(chain.id), missing)
+                yield Finding("bad", chain.chain_id, missing)
 
 
 def why_not_started(files: GuardFiles) -> str:

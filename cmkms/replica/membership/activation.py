@@ -14,7 +14,7 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, joined
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase
-from cmkms.core.votes.names import chain_of, keys_of
+from cmkms.core.votes.names import KeyId, chain_of, keys_of
 from cmkms.keys.guard_files import last_known_signature, missing_state
 from cmkms.monitoring.logs import Log
 from cmkms.replica.chain_state import ChainState
@@ -24,13 +24,14 @@ _MAX_STEPS: Final = 8
 """An activation takes three steps at one replica. More at once would be an endless loop."""
 
 
-def absent(others: OtherReplicas, chain_id: str) -> dict[str, str]:
+def absent(others: OtherReplicas, key_id: KeyId) -> dict[str, str]:
     """Return for each missing member why its guard is not known."""
     reasons = others.absent()
     for other in others:
-        if chain_id not in other.guards:
+        if key_id not in other.guards:
+            chain_id = chain_of(key_id)
             which = " with this key" if keys_of(chain_id, other.guards) else ""
-            reasons[other.member] = f"connected, but does not serve chain {chain_of(chain_id)}{which}"
+            reasons[other.member] = f"connected, but does not serve chain {chain_id}{which}"
     return reasons
 
 
@@ -133,7 +134,7 @@ class Activation:
             self._chain.signer.pause(why)
             # The key in use signs meanwhile, and `cmkms key rotate` shows what its successor waits for.
             log = self._log.debug if progress or self._chain.config.is_rotated else self._log.warning
-            log("nothing is signed yet", chain=self._chain.chain_id, waiting_for=why)
+            log("nothing is signed yet", chain=self._chain.key_id, waiting_for=why)
 
     def read_home(self, guard: Guard) -> bool:
         """Read the files of this home again. Returns whether the own status changed.
@@ -152,18 +153,18 @@ class Activation:
         if self.refused:
             self._wait(self.refused, b"", progress=False)
         if self.beyond != before[0]:
-            self._log.info("found in this home", chain=self._chain.chain_id, signed_at=str(self.beyond.hrs))
+            self._log.info("found in this home", chain=self._chain.key_id, signed_at=str(self.beyond.hrs))
         return (self.beyond, self.refused) != before
 
     def _next_step(self, guard: Guard) -> NextStep:
-        chain_id = self._chain.chain_id
-        others, missing = self._chain.peer_guards, absent(self._others, chain_id)
+        key_id = self._chain.key_id
+        others, missing = self._chain.peer_guards, absent(self._others, key_id)
         if self._predecessor is not None and not guard.members:
             founders = self._predecessor.founders
             others = {member: other for member, other in others.items() if (member, other.identity) in founders}
         if guard.members:
             self.members = tuple(member.id for member in guard.members)
-        return next_step(chain_id, self.members, self._chain.own_guard, others, known=guard.members, absent=missing)
+        return next_step(key_id, self.members, self._chain.own_guard, others, known=guard.members, absent=missing)
 
     def _execute(self, guard: Guard, step: NextStep) -> bool:
         """Take one step. Returns whether the own status changed, so that another step may follow."""
@@ -185,7 +186,7 @@ class Activation:
                     # A guard that is armed later may not receive it from the replica that found it.
                     self.beyond = joined((self.beyond, above))
                     hrs, replicas = self._chain.own_guard.claim.hrs, ", ".join(self.members)
-                    self._log.info("this key begins", chain=self._chain.chain_id, after=hrs.words, replicas=replicas)
+                    self._log.info("this key begins", chain=self._chain.key_id, after=hrs.words, replicas=replicas)
                     self._chain.activated()
                     return True
                 case Activated():

@@ -26,6 +26,7 @@ from msgspec import Struct
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind, joined, unusable
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, Member, RosterId, activation_digest, first_roster
 from cmkms.core.guard.status import NO_NONCE, GuardPhase, GuardStatus, ObservedGuard
+from cmkms.core.votes.names import KeyId
 
 
 class Wait(Struct, frozen=True):
@@ -72,7 +73,7 @@ NextStep = Wait | Announce | Bind | Arm | Activated | Blocked
 
 
 def next_step(
-    chain_id: str,
+    key_id: KeyId,
     members: tuple[str, ...],
     mine: ObservedGuard,
     others: Mapping[str, ObservedGuard],
@@ -85,7 +86,7 @@ def next_step(
     `others`: the connected replicas. `known`: the members to which the own guard is bound, if they are known
     (`Guard.members`). `absent`: why other members are not connected, for people.
     """
-    claim, claims = mine.claim, _Claims(chain_id, members, mine, others, absent or {})
+    claim, claims = mine.claim, _Claims(key_id, members, mine, others, absent or {})
     match claim.phase:
         case GuardPhase.ARMED:
             return Activated()
@@ -106,14 +107,14 @@ class _Claims:
 
     def __init__(
         self,
-        chain_id: str,
+        key_id: KeyId,
         members: tuple[str, ...],
         mine: ObservedGuard,
         others: Mapping[str, ObservedGuard],
         absent: Mapping[str, str],
     ) -> None:
         all_guards = {**others, mine.member_id: mine}
-        self._chain_id = chain_id
+        self._key_id = key_id
         self._mine = mine
         self._others = others
         self._present = {member: all_guards[member] for member in members if member in all_guards}
@@ -161,7 +162,7 @@ class _Claims:
         for members in (known, self._members):
             if self._roster_of(members) == roster_id:
                 reported = (guard.claim.beyond for guard in self._present.values())
-                above = joined(watermark for watermark in reported if not unusable(watermark, self._chain_id))
+                above = joined(watermark for watermark in reported if not unusable(watermark, self._key_id))
                 return Arm(roster_id, members, above)
         forgotten = f"member list {roster_id} is activated, but this replica lost it in a restart"
         if self._missing:
@@ -176,7 +177,7 @@ class _Claims:
         for member, guard in self._present.items():
             if guard.claim.key_hash != mine.claim.key_hash and guard.claim.phase is not GuardPhase.REFUSED:
                 return (
-                    f"{member} has another consensus key for chain {self._chain_id} than {mine.member_id}, but every "
+                    f"{member} has another consensus key for chain {self._key_id} than {mine.member_id}, but every "
                     f"replica needs the same one. Copy the right key there, and restart that replica"
                 )
         for (first, one), (second, other) in combinations(self._present.items(), 2):
@@ -214,8 +215,8 @@ class _Claims:
         """A state that no guard can have, or the claim that a key never signed although there is a signature."""
         claims = {member: guard.claim for member, guard in self._present.items()}
         for member, claim in claims.items():
-            if why := unusable(claim.initial, self._chain_id):
-                return f"the state that {member} gives for chain {self._chain_id} cannot be used: {why}"
+            if why := unusable(claim.initial, self._key_id):
+                return f"the state that {member} gives for chain {self._key_id} cannot be used: {why}"
         never = [member for member, claim in claims.items() if claim.initial.kind is WatermarkKind.NEVER_SIGNED]
         # A later signature raises the guard when it is armed.
         watermarks = {member: claim.beyond for member, claim in claims.items() if claim.phase is GuardPhase.UNBOUND}
@@ -233,7 +234,7 @@ class _Claims:
     def _unfinishable(self, because: str) -> str:
         return (
             f"the activation failed and cannot continue, because {because}. Nothing was signed. Stop "
-            f"{_and(self.at(GuardPhase.BOUND))}, run there: cmkms cluster birth --restart --home HOME {self._chain_id}"
+            f"{_and(self.at(GuardPhase.BOUND))}, run there: cmkms cluster birth --restart --home HOME {self._key_id}"
             f", and start again"
         )
 
@@ -244,7 +245,7 @@ class _Claims:
         joins = "" if _phase_reached(claim) is GuardPhase.FUSED else f". {_JOINS}"
         return (
             f"{claim.reason}. Repair its disk, stop the replica, run there: cmkms guard replace --home HOME "
-            f"{self._chain_id}, and start it again{joins}"
+            f"{self._key_id}, and start it again{joins}"
         )
 
     # ----------------------------------------------------------------------------------------------------- availability
@@ -264,13 +265,13 @@ class _Claims:
         return "; ".join(parts)
 
     def _ask_for_operator(self) -> str:
-        return f"this cluster is not activated yet: run `cmkms cluster begin {self._chain_id}` on one replica"
+        return f"this cluster is not activated yet: run `cmkms cluster begin {self._key_id}` on one replica"
 
     def _absent(self) -> str:
         return _and([f"{member} ({why})" for member, why in self._missing.items()])
 
     def _roster_of(self, members: tuple[Member, ...]) -> RosterId:
-        return first_roster(self._chain_id, self._mine.claim.key_hash, *members)
+        return first_roster(self._key_id, self._mine.claim.key_hash, *members)
 
 
 _JOINS = (

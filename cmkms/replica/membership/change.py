@@ -172,7 +172,7 @@ class RosterChange:
         if member == self._info.me:
             self._environment.call_soon(lambda: self._handle_message(member, message))
         else:
-            self._environment.send(member, RosterMessage(self._chain.chain_id, msgspec.msgpack.encode(message)))
+            self._environment.send(member, RosterMessage(self._chain.key_id, msgspec.msgpack.encode(message)))
 
     def _send_news(self) -> None:
         news = self.approvals.news
@@ -317,7 +317,7 @@ class RosterChange:
             own = self._chain.own_guard.member
             matters = any(it.roster.has(own) if known is None else it.roster.number > known.number for it in rosters)
             if matters and self._rejected_rosters.should_log(str(error), self._environment.clock()):
-                about = {"chain": self._chain.chain_id, "why": str(error)}
+                about = {"chain": self._chain.key_id, "why": str(error)}
                 self._log.warning("a member list is not taken", formerly="a roster is not taken", **about)
             return
         guard = self._chain.guard
@@ -329,12 +329,12 @@ class RosterChange:
             else:
                 keep_rosters(self._chain.files, self._chain.disk, self.proofs)
         except (DiskError, RosterError) as error:
-            about = {"chain": self._chain.chain_id, "why": str(error)}
+            about = {"chain": self._chain.key_id, "why": str(error)}
             self._log.error("a member list could not be written", formerly="a roster could not be written", **about)
         self.approvals.clear()
         self._state = ""
         members = ", ".join(member.id for member in newest.members)
-        self._log.warning("who signs has changed", chain=self._chain.chain_id, roster=newest.number, members=members)
+        self._log.warning("who signs has changed", chain=self._chain.key_id, roster=newest.number, members=members)
         self._chain.follow(newest)
         for member in self._chain.others.names:
             self._send(member, Install(proofs))

@@ -23,7 +23,7 @@ from cmkms.config.rotation import RotatedKey
 from cmkms.core.errors import CmkmsError
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.key import Unsignable
-from cmkms.core.votes.names import KeyId, chain_of, number_of
+from cmkms.core.votes.names import ChainId, KeyId, number_of
 from cmkms.keys.consensus import KeyInShares, signs_of
 from cmkms.keys.file import encode_key, parse_key
 from cmkms.keys.types import WholeKey, signed_by
@@ -45,7 +45,7 @@ class KeyExchange:
         self,
         home: KeyHome,
         retirement: Retirement,
-        sharings: Mapping[str, Sharing],
+        sharings: Mapping[KeyId, Sharing],
         others: OtherReplicas,
         environment: Environment,
     ) -> None:
@@ -54,7 +54,7 @@ class KeyExchange:
         self._sharings = sharings
         self._others = others
         self._send = environment.send
-        self._tables: dict[str, KeyTable] = {}
+        self._tables: dict[ChainId, KeyTable] = {}
         """The table that the others last received for each chain."""
 
     # ------------------------------------------------------------------------------------------ what the members report
@@ -69,7 +69,7 @@ class KeyExchange:
         """Yield each member with each key that it reports for this chain."""
         for other in self.members(keys):
             reported = other.key_tables.get(keys.chain, KeyTable()).keys
-            for report in {one.key_id: one for one in reported if chain_of(one.key_id) == keys.chain}.values():
+            for report in {one.key_id: one for one in reported if one.chain_id == keys.chain}.values():
                 yield other.member, report
 
     def newest_number(self, keys: ValidatorKeys) -> int:
@@ -122,7 +122,7 @@ class KeyExchange:
             self._push(keys, keys.pending)
         self._publish(self._table(keys))
 
-    def withdraw(self, chain: str) -> None:
+    def withdraw(self, chain: ChainId) -> None:
         """Tell the others that a chain is no longer served here."""
         if chain in self._tables:
             self._publish(KeyTable(chain))
@@ -135,8 +135,8 @@ class KeyExchange:
         for other in self._others:
             for report in other.key_tables.get(keys.chain, KeyTable()).keys:
                 is_own = report.is_active and report.pub_key == own.key.pub_key
-                if is_own and report.key_id not in keys.states and chain_of(report.key_id) == keys.chain:
-                    self._home.rename(own, KeyId(report.key_id))
+                if is_own and report.key_id not in keys.states and report.chain_id == keys.chain:
+                    self._home.rename(own, report.key_id)
                     return
 
     def _why_discarded(self, keys: ValidatorKeys, key_id: KeyId) -> str:
@@ -166,7 +166,7 @@ class KeyExchange:
                     self._send(other.member, NewKey(key_id, key=encode_key(key.key)))
 
     def _fetch(self, keys: ValidatorKeys, report: KeyReport) -> None:
-        key_id, own = KeyId(report.key_id), keys.in_use
+        key_id, own = report.key_id, keys.in_use
         if report.in_shares:
             self._home.add(key_id, KeyInShares(report.pub_key), _entry_for(keys, report))
             return
@@ -224,7 +224,7 @@ class KeyExchange:
 
     def receive_key(self, keys: ValidatorKeys, other: OtherReplica, message: NewKey) -> None:
         """Store a key that this replica has asked for, or a member's new key."""
-        key_id = KeyId(message.chain_id)
+        key_id = message.chain_id
         if other not in self.members(keys) or key_id in keys.served or not keys.has_room:
             return
         try:
@@ -241,7 +241,7 @@ class KeyExchange:
             self._home.add(key_id, key, keys.new_entry())
 
     def answer_request(self, keys: ValidatorKeys, other: OtherReplica, request: KeyRequest) -> None:
-        key = keys.served.get(KeyId(request.chain_id))
+        key = keys.served.get(request.chain_id)
         if key is None or not isinstance(key.key, WholeKey) or other not in self.members(keys):
             return
         # Where the key in use is in shares, no replica can give a proof, and a whole key has never signed.
@@ -251,7 +251,7 @@ class KeyExchange:
 
 
 def _is_missing(keys: ValidatorKeys, report: KeyReport) -> bool:
-    if (key := keys.served.get(KeyId(report.key_id))) is not None:
+    if (key := keys.served.get(report.key_id)) is not None:
         return not key.is_active
     entry = keys.entry(report.key_id)
     # A discarded key may have been deleted here before its transaction reached the chain.
@@ -264,7 +264,7 @@ def _entry_for(keys: ValidatorKeys, report: KeyReport) -> RotatedKey:
     return RotatedKey(is_discarded=report.state is KeyState.DISCARDED)
 
 
-def _request_text(identity: bytes, key_id: str) -> bytes:
+def _request_text(identity: bytes, key_id: KeyId) -> bytes:
     return _REQUEST + identity + key_id.encode()
 
 

@@ -16,7 +16,7 @@ from cmkms.core.files import make_private_dir
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_file import readable_record
 from cmkms.core.guard.roster_id import NO_ROSTER
-from cmkms.core.votes.names import ChainId, KeyId, keys_of
+from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
 from cmkms.keys.consensus import KeyInShares
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.loading import KeyStores, Owner
@@ -34,7 +34,7 @@ _SUFFIX: Final = re.compile(rf"(_[0-9A-F]{{{_SUFFIX_LENGTH}}})+$")
 
 def store_key(config: NodeConfig, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
     """Store a key in the same way as the chain's key in use, and list it. Raises CmkmsError."""
-    home, in_use = config.home, stored_key_in_use(config, key_id)
+    home, in_use = config.home, stored_key_in_use(config, chain_of(key_id))
     if isinstance(key, WholeKey):
         listed = (one.key for one in config.chains if one.id == key_id)
         place = next(listed, None) or place_beside(in_use.key, home, key.address)
@@ -91,7 +91,7 @@ def set_unused_guards_aside(files: GuardFiles, disk: Disk) -> None:
     for key_id in keys_of(files.chain_id, entries):
         record = readable_record(files.home.guard_file(key_id)) if entries[key_id].is_deleted else None
         if record is not None and record.key_hash == files.key_hash and record.roster_id == NO_ROSTER:
-            set_guard_aside(replace(files, chain_id=key_id), disk)
+            set_guard_aside(replace(files, key_id=key_id), disk)
 
 
 def retired_addresses(home: Home, chain: ChainId) -> set[str]:

@@ -8,7 +8,7 @@ from typing import Final, Protocol
 
 from cmkms.config.rotation import IN_SHARES, RotatedKey
 from cmkms.core.guard.roster import Roster
-from cmkms.core.votes.names import ChainId, KeyId, chain_of
+from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.consensus import KeyInShares
 from cmkms.keys.types import WholeKey
 from cmkms.monitoring.status import KeyState
@@ -26,7 +26,7 @@ class KeyHome(Protocol):
     """Stores keys and their states. A change takes effect later, and may be requested again until it has."""
 
     @property
-    def stored(self) -> Mapping[str, RotatedKey]:
+    def stored(self) -> Mapping[KeyId, RotatedKey]:
         """The content of `keys.json`."""
 
     def add(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
@@ -56,17 +56,17 @@ class ValidatorKeys:
         stale: The pending keys that are discarded because the members have changed, until that is stored.
     """
 
-    def __init__(self, served: Sequence[ReplicaChain], stored: Mapping[str, RotatedKey]) -> None:
+    def __init__(self, served: Sequence[ReplicaChain], stored: Mapping[KeyId, RotatedKey]) -> None:
         self._stored = stored
-        self.chain: Final = chain_of(served[0].chain_id)
-        self.served: Final = {KeyId(key.chain_id): key for key in served}
+        self.chain: Final = served[0].chain_id
+        self.served: Final = {key.key_id: key for key in served}
         self.heights: Final = {key_id: key.voted_height for key_id, key in self.served.items()}
         self.states: Final = key_states(self.chain, self.heights, stored)
         self.in_use: Final = self.served[key_in_use(self.heights, self.states)]
         self.stale: Final = [key_id for key_id in self.having(KeyState.PENDING) if self._has_other_members(key_id)]
         self.states.update(dict.fromkeys(self.stale, KeyState.DISCARDED))
 
-    def entry(self, key_id: str) -> RotatedKey:
+    def entry(self, key_id: KeyId) -> RotatedKey:
         return self._stored.get(key_id, RotatedKey())
 
     def having(self, *states: KeyState) -> list[KeyId]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from cmkms.config.rotation import RotatedKey
-from cmkms.core.votes.names import KeyId, chain_of
+from cmkms.core.votes.names import KeyId
 from cmkms.keys.types import address_of
 from cmkms.monitoring.status import KeyState, KeyStatus, rfc3339
 from cmkms.replica.chain.chain import ReplicaChain
@@ -40,7 +40,7 @@ def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[ReplicaC
         else:
             remedy = "" if obstacle.needs_operator else ". `cmkms key rotate` finishes the rotation"
             yield f"the pending key is not ready, so do not send its transaction: {obstacle.text}{remedy}"
-    if replaced := [key_id for key_id in keys.having(KeyState.SIGNING) if key_id != keys.in_use.chain_id]:
+    if replaced := [key_id for key_id in keys.having(KeyState.SIGNING) if key_id != keys.in_use.key_id]:
         since = max(keys.heights.get(key_id, 0) for key_id in replaced) + 1
         yield f"a new key signs since height {since}. The old one is retired once it has left the validator set"
     elif retired := [key_id for key_id in keys.having(KeyState.RETIRED) if not keys.entry(key_id).is_discarded]:
@@ -51,7 +51,7 @@ def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[ReplicaC
 
 def _retired_note(key: RotatedKey, served: Iterable[ReplicaChain]) -> str:
     since, address = f"a new key signs since height {key.last_height + 1}", address_of(bytes.fromhex(key.pub_key))
-    if users := sorted({chain_of(one.chain_id) for one in served if one.key.address == address}):
+    if users := sorted({one.chain_id for one in served if one.key.address == address}):
         return (
             f"{since}. Keep the retired key {address}: it still signs for {', '.join(users)}, so `cmkms key "
             f"delete-retired` will not delete it"

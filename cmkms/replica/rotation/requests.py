@@ -6,8 +6,8 @@ from typing import Final
 
 from msgspec import to_builtins
 
+from cmkms.config.ids import chain_named, key_named
 from cmkms.core.errors import OperatorError
-from cmkms.core.votes.names import KeyId
 from cmkms.replica.control import Fields
 from cmkms.replica.rotation.keys import ValidatorKeys
 from cmkms.replica.rotation.rotation import KeyRotation
@@ -18,7 +18,7 @@ ROTATION_REQUESTS: Final = frozenset({"plan rotation", "rotate key", "abort rota
 def answer_rotation_request(rotation: KeyRotation, chains: str, request: Fields) -> Fields:
     """Carry out one of `ROTATION_REQUESTS`. `chains` lists the chains of this replica, for an error message."""
     chain = request.get("chain")
-    keys = rotation.keys(chain) if isinstance(chain, str) else None
+    keys = rotation.keys(chain_named(chain)) if isinstance(chain, str) else None
     if keys is None:
         return {"ok": False, "why": f"which chain? This replica serves {chains}"}
     try:
@@ -31,7 +31,7 @@ def _answer(rotation: KeyRotation, keys: ValidatorKeys, request: Fields) -> Fiel
     # A command names the key that it began with, so that repeating a request never acts on a later key.
     named, shares = request.get("key"), request.get("shares") is True
     if request["do"] == "abort rotation":
-        if not (key_id := KeyId(str(named)) if named else keys.pending):
+        if not (key_id := key_named(str(named)) if named else keys.pending):
             raise OperatorError(
                 f"no key of {keys.chain} is pending, so there is nothing to abort. See `cmkms key show`"
             )
@@ -39,7 +39,7 @@ def _answer(rotation: KeyRotation, keys: ValidatorKeys, request: Fields) -> Fiel
     plan = rotation.plan(keys, shares=shares)
     if request["do"] == "plan rotation":
         return {"plan": to_builtins(plan)}
-    key_id = KeyId(str(named or plan.key_id))
+    key_id = key_named(str(named or plan.key_id))
     obstacle, new = rotation.advance(keys, key_id, shares=shares), keys.served.get(key_id)
     return {
         "chain": key_id,

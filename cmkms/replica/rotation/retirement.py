@@ -31,19 +31,19 @@ class Retirement:
         self._me = me
         self._replaced: set[KeyId] = set()
 
-    def is_replaced(self, key_id: str) -> bool:
+    def is_replaced(self, key_id: KeyId) -> bool:
         """Return whether a key's successor is in a block."""
         return key_id in self._replaced
 
     def standing(self, key: ReplicaChain) -> KeyStanding:
-        entry = self._home.stored.get(key.chain_id)
+        entry = self._home.stored.get(key.key_id)
         is_foreign = entry is not None and entry.is_foreign
         height = 0 if is_foreign else key.voted_height
-        return KeyStanding(key.key.address, height, self.is_replaced(key.chain_id), is_foreign)
+        return KeyStanding(key.key.address, height, self.is_replaced(key.key_id), is_foreign)
 
     def step(self, keys: ValidatorKeys) -> None:
         self._find_foreign(keys)
-        successor = KeyId(keys.in_use.chain_id)
+        successor = keys.in_use.key_id
         for key_id in keys.having(KeyState.SIGNING):
             old = keys.served.get(key_id)
             if old is None or keys.heights[key_id] >= keys.heights[successor]:

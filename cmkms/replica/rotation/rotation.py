@@ -62,8 +62,8 @@ class KeyRotation:
 
     def __init__(
         self,
-        chains: Mapping[str, ReplicaChain],
-        sharings: Mapping[str, Sharing],
+        chains: Mapping[KeyId, ReplicaChain],
+        sharings: Mapping[KeyId, Sharing],
         home: KeyHome,
         others: OtherReplicas,
         environment: Environment,
@@ -71,7 +71,7 @@ class KeyRotation:
     ) -> None:
         """`on_eligibility` is called when `ineligible` changes."""
         self._on_eligibility = on_eligibility
-        self.ineligible: Final = set[str]()
+        self.ineligible: Final = set[ChainId]()
         """The chains whose nodes this replica must not serve, because it lacks a key or is no member for it."""
         self._chains = chains
         self._sharings = sharings
@@ -82,7 +82,7 @@ class KeyRotation:
         self._unstored: dict[KeyId, WholeKey] = {}
         """A new key stays the same until it is stored, so that a failing store is not filled with keys."""
 
-    def keys(self, chain: str) -> ValidatorKeys | None:
+    def keys(self, chain: ChainId) -> ValidatorKeys | None:
         """Return the keys of a chain, or None if none is served."""
         served = [self._chains[key_id] for key_id in keys_of(chain, self._chains)]
         return ValidatorKeys(served, self.home.stored) if served else None
@@ -92,13 +92,13 @@ class KeyRotation:
         rotated: set[ChainId] = {
             chain_of(key_id) for key_id in (*self._chains, *self.home.stored) if number_of(key_id) > 1
         }
-        rotated |= {ChainId(chain) for other in self._others for chain in other.key_tables if chain}
+        rotated |= {chain for other in self._others for chain in other.key_tables if chain}
         for chain in sorted(rotated):
             if (keys := self.keys(chain)) is not None:
                 self.retirement.step(keys)
             self.synchronise(chain)
 
-    def synchronise(self, chain: str) -> None:
+    def synchronise(self, chain: ChainId) -> None:
         """Compare the keys of a chain with those of the other members, and act on the differences."""
         if (keys := self.keys(chain)) is None:
             self.exchange.withdraw(chain)
@@ -115,7 +115,7 @@ class KeyRotation:
         return None if keys is None or keys.in_use is key else keys.in_use.guard
 
     def received(self, other: OtherReplica, message: NewKey | KeyTable | KeyRequest) -> None:
-        keys = self.keys(message.chain_id)
+        keys = self.keys(message.chain_id if isinstance(message, KeyTable) else chain_of(message.chain_id))
         if isinstance(message, KeyTable):
             self.exchange.store_table(other, message)
             self.synchronise(message.chain_id)
@@ -143,7 +143,7 @@ class KeyRotation:
                     f"{keys.chain} has too many keys. Run `cmkms key delete-retired --discarded` on every replica"
                 )
             key_id = key_id_of(keys.chain, self.exchange.newest_number(keys) + 1)
-        signing_id = KeyId(signing.chain_id)
+        signing_id = signing.key_id
         return RotationPlan(
             key_id, shares, signing_id, signing.key.address, keys.heights[signing_id], signing.config.rpc, keys.states
         )
@@ -247,11 +247,11 @@ def _why_degraded(key: ReplicaChain) -> Obstacle | None:
 
 
 def _check_signing_key(signing: ReplicaChain) -> None:
-    chain, record = chain_of(signing.chain_id), signing.guard.record
+    chain, record = signing.chain_id, signing.guard.record
     signed = signing.released or (record.sign_bytes if record else None)
     if signed and place_of(signed)[0] != chain:
         raise OperatorError(
-            f"cannot rotate the key of {signing.chain_id}: its chain id ends in the suffix that numbers rotated keys"
+            f"cannot rotate the key of {signing.key_id}: its chain id ends in the suffix that numbers rotated keys"
         )
     if not signing.config.rpc:
         raise OperatorError(
@@ -261,7 +261,7 @@ def _check_signing_key(signing: ReplicaChain) -> None:
 
 
 def _check_new_key(signing: ReplicaChain, *, shares: bool) -> None:
-    chain = chain_of(signing.chain_id)
+    chain = signing.chain_id
     if shares and (reason := KEY_TYPES[signing.key.type_name].why_not_in_shares):
         raise OperatorError(reason)
     if shares and signing.config.raw_bytes:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from cmkms.core.votes.names import KeyId
 from cmkms.secrets.answers import needed_answers
 from cmkms.secrets.config import Operator
 from cmkms.secrets.curve import G2, key_part
@@ -22,7 +23,7 @@ from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.sharing import Sharing
 from cmkms.signing.shares.store import ShareStore
 
-KEY_NAME: Final = "kms"
+KEY_NAME: Final = KeyId("kms")
 """The name of its shares, where a signer has the chain id."""
 
 

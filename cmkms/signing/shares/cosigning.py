@@ -17,6 +17,7 @@ from cmkms.core.guard.decide import Accepted
 from cmkms.core.guard.rpc import Accept, Answered, Peek, Peeked
 from cmkms.core.guard.service import GuardService
 from cmkms.core.share import Electorate, GuardedShare
+from cmkms.core.votes.names import KeyId
 from cmkms.core.votes.signbytes import extension_sign_bytes, parse_sign_bytes
 from cmkms.core.votes.values import SignedMsgType
 from cmkms.privval.messages import SignRawBytesRequest, raw_sign_bytes
@@ -31,7 +32,7 @@ _DRAW_AFTER_SECONDS: Final = 0.002
 class SignedPrecommit(Struct, frozen=True):
     """A precommit for a block, with its signature. Its extension is signed without the guard."""
 
-    chain_id: str
+    chain_id: KeyId
     sign_bytes: bytes
     signature: bytes
 
@@ -58,7 +59,7 @@ class Cosigned(Struct, frozen=True):
     """The answer to a `Cosign`: a share for each message, or none, with new commitments and the guard's answer."""
 
     attempt: int
-    chain_id: str
+    chain_id: KeyId
     shares: tuple[bytes, ...]
     commitments: tuple[Commitment, ...]
     answer: Answered | Peeked | None
@@ -68,7 +69,7 @@ class Epochs(Protocol):
     """The key shares of this replica."""
 
     @property
-    def chain_id(self) -> str:
+    def key_id(self) -> KeyId:
         """The name of the key (`core/votes/names.py`)."""
 
     @property
@@ -142,9 +143,11 @@ class CosigningGuard:
 
     def _cosign(self, leader: str, question: Cosign) -> Cosigned:
         answer, messages = self._decide(question)
-        epoch, chain_id = self._epochs.get(question.epoch), question.about.chain_id
+        epoch = self._epochs.get(question.epoch)
+        # A request for raw bytes has the node's chain id, which is the id of the chain's first key.
+        key_id: KeyId = question.about.chain_id  # type: ignore[assignment]
         if epoch is None:
-            return Cosigned(question.attempt, chain_id, (), (), answer)
+            return Cosigned(question.attempt, key_id, (), (), answer)
         shares: tuple[bytes, ...] = ()
         if not question.signatories:
             self._cosigner.forget(leader)
@@ -154,7 +157,7 @@ class CosigningGuard:
         if new and not self._draws:
             self._draws = True
             self._timer(_DRAW_AFTER_SECONDS, self._draw_ahead)
-        return Cosigned(question.attempt, chain_id, shares, new, answer)
+        return Cosigned(question.attempt, key_id, shares, new, answer)
 
     def _decide(self, question: Cosign) -> tuple[Answered | Peeked | None, tuple[bytes, ...]]:
         """Return the guard's answer, if it was asked, and the messages to sign."""

@@ -23,7 +23,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.core.errors import DiskError
-from cmkms.core.votes.names import chain_of
+from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.monitoring.logs import Log
 from cmkms.signing.shares.dealing_session import DealingPlan, plan_first, plan_next
 from cmkms.signing.shares.epoch import Epoch
@@ -54,8 +54,9 @@ class SharingPorts(Struct, frozen=True):
 class Dealing:
     """The rule for one chain's key. `Sharing` applies it."""
 
-    def __init__(self, chain_id: str, listed: SavedPeers, store: ShareStore, ports: SharingPorts) -> None:
-        self.chain_id: Final = chain_id
+    def __init__(self, key_id: KeyId, listed: SavedPeers, store: ShareStore, ports: SharingPorts) -> None:
+        self.key_id: Final = key_id
+        self.chain_id: Final = chain_of(key_id)
         self.listed: Final = listed
         """The own peer list."""
         self._me, self._ports, self._log = listed.me, ports, ports.log
@@ -74,7 +75,7 @@ class Dealing:
     @property
     def joining(self) -> str:
         """The command that a new holder needs."""
-        return f"type it on {self._me}: cmkms init --shares --chain-id {chain_of(self.chain_id)} --public-key KEY"
+        return f"type it on {self._me}: cmkms init --shares --chain-id {self.chain_id} --public-key KEY"
 
     @property
     def key(self) -> bytes:
@@ -226,6 +227,6 @@ class Dealing:
         try:
             work()
         except DiskError as error:
-            self._log.error("shares of a key could not be written", chain=self.chain_id, reason=str(error))
+            self._log.error("shares of a key could not be written", chain=self.key_id, reason=str(error))
             return str(error)
         return ""

@@ -19,6 +19,7 @@ from nacl.public import PublicKey, SealedBox
 from cmkms.common.binary import quoted
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
+from cmkms.core.votes.names import KeyId
 from cmkms.monitoring.rate_limit import REPEAT_SECONDS, RepeatFilter
 from cmkms.signing.shares.dealing_session import DealingPlan, DealingSession, Failed, Made
 from cmkms.signing.shares.epoch import Epoch, encode_epoch
@@ -65,15 +66,15 @@ class Sharing(Dealing):
     """Timeout of a session, which needs three round trips."""
 
     def __init__(
-        self, chain_id: str, listed: SavedPeers, store: ShareStore, ports: SharingPorts, renew_seconds: float
+        self, key_id: KeyId, listed: SavedPeers, store: ShareStore, ports: SharingPorts, renew_seconds: float
     ) -> None:
         """`renew_seconds`: 0 for never."""
         for epoch in store.epochs:
             if epoch.number and not epoch.is_of(self.group, listed.me):
                 store.disown(epoch)
         for damage in store.damage:
-            ports.log.error("a share is lost, the next renewal brings a new one", chain=chain_id, reason=damage)
-        super().__init__(chain_id, listed, store, ports)
+            ports.log.error("a share is lost, the next renewal brings a new one", chain=key_id, reason=damage)
+        super().__init__(key_id, listed, store, ports)
         self.renew_seconds = renew_seconds
         self.recovery_key = b""
         """Each share is encrypted for it, and stored by the others; empty: not at all."""
@@ -165,7 +166,7 @@ class Sharing(Dealing):
         since = 0 if current is None else current.since
         overdue = self._due_since(since) if holders and not self.is_whole else 0
         return {
-            "chain": self.chain_id,
+            "chain": self.key_id,
             "key": self.key.hex() if current is None else current.group_key.hex(),
             "whole": self.is_whole,
             "epoch": 0 if current is None else current.number,
@@ -272,7 +273,7 @@ class Sharing(Dealing):
             self._next_try = now + LOOK_SECONDS
             self.why = plan
             if plan and plan != self._warned:
-                self._log.warning("the shares of this key wait", chain=self.chain_id, reason=plan)
+                self._log.warning("the shares of this key wait", chain=self.key_id, reason=plan)
                 self._warned = plan
 
     # ------------------------------------------------------------------------------------------------- by the operator
@@ -476,10 +477,8 @@ class Sharing(Dealing):
         # A replica that repeats its request must not fill the disk.
         if self._dealings.should_log((who, holders, plan.threshold), now):
             needed = f"{plan.threshold} of {len(plan.members)}"
-            self._log.info("shares are renewed", chain=self.chain_id, holders=holders, needed=needed, asked=asked)
-            self.on_dealt(
-                f"{holders} get new shares of the key of {self.chain_id}, {needed} sign: asked for by {asked}"
-            )
+            self._log.info("shares are renewed", chain=self.key_id, holders=holders, needed=needed, asked=asked)
+            self.on_dealt(f"{holders} get new shares of the key of {self.key_id}, {needed} sign: asked for by {asked}")
 
     def _finish(self, outcome: Made | Failed) -> None:
         if isinstance(outcome, Failed):
@@ -514,7 +513,7 @@ class Sharing(Dealing):
         self._session, self.why = None, why
         self._next_try = self._ports.clock() + self._backoff
         self._backoff = min(2 * self._backoff, LONGEST_SECONDS)
-        self._log.warning("no new shares", chain=self.chain_id, reason=why)
+        self._log.warning("no new shares", chain=self.key_id, reason=why)
 
     # ------------------------------------------------------------------------------------------------------ the epochs
 
@@ -529,7 +528,7 @@ class Sharing(Dealing):
             return
         self._log.info(
             "the key is in new shares",
-            chain=self.chain_id,
+            chain=self.key_id,
             epoch=epoch.number,
             needed=f"{epoch.threshold} of {len(epoch.holders)}",
             holders=", ".join(epoch.holders),
@@ -564,7 +563,7 @@ class Sharing(Dealing):
             for epoch in outdated:
                 self._write(partial(self._store.wipe, epoch.id))
             if not self._store.epochs:
-                self._log.info("the key is in other hands: the share of it that was here is wiped", chain=self.chain_id)
+                self._log.info("the key is in other hands: the share of it that was here is wiped", chain=self.key_id)
             self._write(lambda: self._store.drop_sealed(outdated[-1].number + 1))
             self.current = self._held.current
             self._announce()
@@ -582,7 +581,7 @@ class Sharing(Dealing):
         self._ports.send(member, MESSAGES.write(message))
 
 
-def whole_key_status(key_id: str, pub_key: bytes, members: Sequence[str]) -> dict[str, Any]:
+def whole_key_status(key_id: KeyId, pub_key: bytes, members: Sequence[str]) -> dict[str, Any]:
     """Return the fields of `Sharing.status` for a whole key that has no `Sharing` yet."""
     return {
         "chain": key_id,

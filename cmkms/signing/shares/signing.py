@@ -119,7 +119,7 @@ class SharedKey(SigningKey):
         session = self._sessions.get(message)
         if session is None:
             _, hrs = place_of(granted)
-            precommit = SignedPrecommit(self._epochs.chain_id, granted, signature)
+            precommit = SignedPrecommit(self._epochs.key_id, granted, signature)
             session = self._begin(_SigningSession(hrs, precommit, extension, (message,)))
         session.takes.append(take)
         self._request_shares(session)

@@ -21,6 +21,7 @@ from cmkms.config.home import Home, read_secret
 from cmkms.core.errors import DiskError, OperatorError, SecretFileError
 from cmkms.core.files import make_private_dir, read_bounded, remove_durably, rename_durably, write_durably
 from cmkms.core.json_text import read_json
+from cmkms.core.votes.names import KeyId
 from cmkms.signing.shares.epoch import Epoch, decode_epoch, encode_epoch, share_of_another
 from cmkms.signing.shares.group import Group
 
@@ -51,9 +52,9 @@ class KeyMarker(Struct, frozen=True):
     why: str = ""
 
 
-def read_key_marker(home: Home, chain_id: str) -> KeyMarker | None:
+def read_key_marker(home: Home, key_id: KeyId) -> KeyMarker | None:
     """Return the marker; None if the key has no shares. Raises OperatorError if it is damaged."""
-    path = home.shares_marker(chain_id)
+    path = home.shares_marker(key_id)
     try:
         document = read_json(read_bounded(path, _MAX_FILE_BYTES))
         return KeyMarker(bytes.fromhex(document["key"]), int(document["threshold"]), str(document["why"]))
@@ -65,9 +66,9 @@ def read_key_marker(home: Home, chain_id: str) -> KeyMarker | None:
         ) from None
 
 
-def write_key_marker(home: Home, chain_id: str, marker: KeyMarker) -> None:
+def write_key_marker(home: Home, key_id: KeyId, marker: KeyMarker) -> None:
     """Write the marker durably. Raises DiskError."""
-    path = home.shares_marker(chain_id)
+    path = home.shares_marker(key_id)
     make_private_dir(path.parent)
     document = {"key": marker.key.hex(), "threshold": marker.threshold, "why": marker.why}
     write_durably(path, json.dumps(document).encode() + b"\n")
@@ -79,7 +80,7 @@ class ShareStore:
     def __init__(
         self,
         home: Home,
-        chain_id: str,
+        key_id: KeyId,
         marker: KeyMarker,
         whole: Epoch | None = None,
         sealer: _Sealer | None = None,
@@ -89,8 +90,8 @@ class ShareStore:
         `whole`: the key as epoch 0, if it has no shares yet. `sealer` encrypts the epochs. Raises OperatorError or
         UnavailableError if an encrypted one does not open.
         """
-        self._home, self._chain_id = home, chain_id
-        self._folder = home.chain_dir(chain_id)
+        self._home, self._key_id = home, key_id
+        self._folder = home.chain_dir(key_id)
         self.marker = marker
         self._sealer = sealer
         self.epochs: tuple[Epoch, ...] = () if whole is None else (whole,)
@@ -184,7 +185,7 @@ class ShareStore:
             remove_durably(path)
         for epoch in other.epochs:
             other.wipe(epoch.id)
-        remove_durably(self._home.shares_marker(other._chain_id))
+        remove_durably(self._home.shares_marker(other._key_id))
 
     def keep_sealed(self, member: str, number: int, sealed: bytes) -> None:
         """Store another replica's share, which is encrypted for the recovery key."""
@@ -202,13 +203,13 @@ class ShareStore:
 
     def look_for_key(self) -> bool:
         """Read the public key that an operator may have typed since the start. Raises OperatorError."""
-        marker = read_key_marker(self._home, self._chain_id)
+        marker = read_key_marker(self._home, self._key_id)
         if marker is not None and marker.key:
             self.marker = marker
         return bool(self.marker.key)
 
     def mark(self, marker: KeyMarker) -> None:
-        write_key_marker(self._home, self._chain_id, marker)
+        write_key_marker(self._home, self._key_id, marker)
         self.marker = marker
 
     def _add(self, epoch: Epoch, path: Path, *, staged: bool) -> None:
@@ -230,9 +231,9 @@ def open_kept(store: ShareStore, group: Group, key_file: Path) -> list[Epoch]:
     return [share for share in found if share is not None]
 
 
-def share_files(home: Home, chain_id: str) -> list[Path]:
+def share_files(home: Home, key_id: KeyId) -> list[Path]:
     """Return every file with a share of this chain's key, including those kept for the recovery key."""
-    folder = home.chain_dir(chain_id)
+    folder = home.chain_dir(key_id)
     return sorted(path for pattern in ("share-*", ".share-*", f"{_SEALED}*") for path in folder.glob(pattern))
 
 

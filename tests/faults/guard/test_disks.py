@@ -90,7 +90,7 @@ class TestTwoProcesses:
             assert holder.stdout.readline() == b"held\n"
             with pytest.raises(GuardBusyError, match=f"in use by process {holder.pid}:.*Stop it first"):
                 open_guard(files, DISK, clocks=CLOCKS)
-            assert not files.home.fuse_file(files.chain_id).exists()
+            assert not files.home.fuse_file(files.key_id).exists()
         finally:
             holder.communicate(b"")
         assert accept(files, OTHER) == [Conflict(STORED)]

@@ -40,10 +40,10 @@ def inject(trigger, target, condition, error):
 """A `sitecustomize` that makes functions fail for as long as their trigger files exist."""
 
 LOADING = {
-    "shares": ("cmkms.replica.chain_loading:read_key_marker", f"chain_id == {OTHER!r}"),
-    "key": ("cmkms.keys.loading:KeyStores.load", f"owner.chain == {OTHER!r}"),
+    "shares": ("cmkms.replica.chain_loading:read_key_marker", f"key_id == {OTHER!r}"),
+    "key": ("cmkms.keys.loading:KeyStores.load", f"owner.key_id == {OTHER!r}"),
     "guard": ("cmkms.core.guard.guard:Guard.load_liveness", f"{OTHER!r} in str(self.path)"),
-    "signer": ("cmkms.signing.signer:Signer.__init__", f"chain_id == {OTHER!r}"),
+    "signer": ("cmkms.signing.signer:Signer.__init__", f"key_id == {OTHER!r}"),
     "nodes": ("cmkms.replica.daemon.chain_nodes:ChainNodes.use", f"served and served[0].name == {OTHER!r}"),
 }
 """The stages of loading a chain, in order."""

@@ -172,7 +172,7 @@ class Watched:
     def _state(self):
         found = []
         for chain in self._process.replica.chains.values():
-            shares, guard = self._process.replica.sharings.get(chain.chain_id), chain.guard
+            shares, guard = self._process.replica.sharings.get(chain.key_id), chain.guard
             typed = None if shares is None else (dict(shares.listed.typed), shares.listed.needed)
             found.append((typed, guard.record, guard.disabled))
         return found

@@ -76,7 +76,7 @@ class SimulatedKeyHome:
         self.stored[key_id] = replace(self.stored[key_id], is_discarded=True, is_foreign=is_foreign)
 
     def retire(self, key, last_height, successor):
-        self.stored[key.chain_id] = RotatedKey(pub_key=key.key.pub_key.hex(), last_height=last_height)
+        self.stored[key.key_id] = RotatedKey(pub_key=key.key.pub_key.hex(), last_height=last_height)
         self.stored[successor] = replace(self.stored[successor], made_for="", is_discarded=False)
 
     def problem(self, _chain):
@@ -96,7 +96,7 @@ class SimulatedKeyHome:
 
     def _open(self, key_id):
         host, key = self._process.host, LedgerKey(self._keyring.secrets[key_id], self._keyring.ledger)
-        files = replace(host.files, chain_id=key_id, pub_key=key.pub_key, state_file=host.home.priv_dir / "next.json")
+        files = replace(host.files, key_id=key_id, pub_key=key.pub_key, state_file=host.home.priv_dir / "next.json")
         guard = open_guard(files, host.disk, clocks=GuardClocks(wall=host.wall, monotonic=host.clock))
         guard.load_liveness(self._note)
         config = replace(self._process.replica.chains[CHAIN].config, id=key_id, is_rotated=True)

@@ -172,7 +172,7 @@ def begin_once_more_in_a_home_that_has_signed(product):
     def anywhere(one, members, initial):
         files = one._files
         one._files = SimpleNamespace(
-            marker_file=_NOWHERE, joins_file=_NOWHERE, founders_file=files.founders_file, chain_id=files.chain_id,
+            marker_file=_NOWHERE, joins_file=_NOWHERE, founders_file=files.founders_file, key_id=files.key_id,
             members=[member.id for member in members], member_id=files.member_id, identity=files.identity,
         )  # fmt: skip
         try:

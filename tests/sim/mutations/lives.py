@@ -62,7 +62,7 @@ def _use_a_key_under_two_names(_random, folder):
     files, signed = make_guard_files(folder), []
     for name, vote in ((CHAIN, prevote(10, 0, 1)), (f"{CHAIN}#2", prevote(10, 0, 2))):
         try:
-            guard = open_alone(replace(files, chain_id=name), Disk(), never_signed=True)
+            guard = open_alone(replace(files, key_id=name), Disk(), never_signed=True)
         except GuardRefusedError:
             continue
         accepted = guard.accept(AcceptRequest(files.key_hash, guard.record.roster_id, vote))

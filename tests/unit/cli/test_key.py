@@ -161,6 +161,6 @@ def test_all_replicas_have_one_id_for_noise(ready):
 
     derived, files = noise_id(), ready.loaded().files
     assert parse_peer_id(derived) == derived != peer_id(files.pub_key)
-    file = files.home.noise_key_file(files.chain_id)
+    file = files.home.noise_key_file(files.key_id)
     file.parent.mkdir()
     assert peer_id(create_identity(file).public_key) == noise_id() != derived

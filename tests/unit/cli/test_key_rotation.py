@@ -29,7 +29,7 @@ def test_a_key_has_one_guard_also_under_another_name(ready):
     files = ready.loaded().files
     open_guard(files, Disk()).close()
     with pytest.raises(GuardRefusedError, match=f"{NEXT} has the key of {CHAIN}"):
-        open_guard(replace(files, chain_id=NEXT), Disk())
+        open_guard(replace(files, key_id=NEXT), Disk())
 
 
 def test_the_next_key_moves_to_another_place_as_the_first_one_does(ready):

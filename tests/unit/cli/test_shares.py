@@ -92,7 +92,7 @@ class ServedShares(Served):
 
     def _answer(self, request):
         assert request["do"] in {"shares", "keys", "check approvals", "progress"}
-        key = {"id": self._replica.chain_id, "in_shares": not self._replica.is_whole}
+        key = {"id": self._replica.key_id, "in_shares": not self._replica.is_whole}
         return {"ok": True, "keys": [key], "together": 2, **self._replica.status()}
 
 

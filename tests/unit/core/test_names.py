@@ -2,6 +2,7 @@
 
 import pytest
 
+from cmkms.config.ids import chain_named
 from cmkms.core.votes.names import chain_of, key_id_of, keys_of, number_of
 
 
@@ -22,4 +23,4 @@ def test_a_name_contains_the_chain_and_the_number_of_the_key(name, chain, number
 
 @pytest.mark.parametrize("named", ["a", "a#2"])
 def test_keys_of_a_chain_are_ordered_by_number(named):
-    assert keys_of(named, ["a#10", "ab", "a#9", "b#2", "a"]) == ["a", "a#9", "a#10"]
+    assert keys_of(chain_named(named), ["a#10", "ab", "a#9", "b#2", "a"]) == ["a", "a#9", "a#10"]

@@ -99,7 +99,7 @@ def node(**how):
 
 
 def doctor(url, home):
-    config, key = SimpleNamespace(id="c-1", rpc=(url,)), SimpleNamespace(address=OURS)
+    config, key = SimpleNamespace(id="c-1", chain_id="c-1", rpc=(url,)), SimpleNamespace(address=OURS)
     return [*diagnose_witnesses(SimpleNamespace(config=config, key=key, files=SimpleNamespace(home=Home(home))))]
 
 

@@ -19,7 +19,7 @@ def fitter(own, *others, healthy=True, unserved=()):
         quiet = 1.0
         leadership = SimpleNamespace(members=frozenset({"node-0", "node-1", "node-2"}))
 
-    chains = {one: SimpleNamespace(chain_id=one, was_able=True, healthy=healthy) for one in own}
+    chains = {one: SimpleNamespace(key_id=one, was_able=True, healthy=healthy) for one in own}
     return LeaderPlacement(chains, Known(others), lambda: 0.0, lambda: 0, frozenset(unserved)).better_leader()
 
 

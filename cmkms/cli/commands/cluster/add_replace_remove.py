@@ -187,7 +187,7 @@ def _find_members(
         )
     chains = [ReplicaClient(home, chain) for chain in dict.fromkeys(map(chain_of, cluster["signing"]))]
     keys = _current_keys(chains)
-    if exported := next((chain_of(key.id) for key in keys if key.is_exported), None):
+    if exported := next((key.chain_id for key in keys if key.is_exported), None):
         raise OperatorError(f"another signer has the key: take it back first, with `cmkms cluster begin {exported}`")
     if shared := next((key for key in keys if key.in_shares), None):
         replica.require_approved(shared, changing)

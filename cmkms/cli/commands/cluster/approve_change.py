@@ -14,8 +14,8 @@ from cmkms.cli.commands.cluster.split import split_keys
 from cmkms.cli.options import ChainAgain, HomeDir, OnlyChain, Timeout, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import confirm, confirm_by_chain_id
+from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
-from cmkms.core.votes.names import chain_of
 from cmkms.replica.control import Fields
 from cmkms.replica.served_keys import ServedKey
 
@@ -81,7 +81,7 @@ def lower(
     """
     replica = ReplicaClient(home, chain)
     plan = replica.ask("plan", lower_to=height)
-    replica.chain = name = chain_of(plan["chain"])
+    replica.chain = name = chain_named(plan["chain"])
     typer.echo(
         f"chain        {name}, signed up to {plan['at']}\n"
         f"becomes      signed up to {plan['lowers_to']}: the guards forget everything above it\n"
@@ -98,7 +98,7 @@ def lower(
 
 
 def show_plan(plan: Fields) -> None:
-    typer.echo(f"chain        {chain_of(plan['chain'])}, signed up to {plan['at']}")
+    typer.echo(f"chain        {chain_named(plan['chain'])}, signed up to {plan['at']}")
     typer.echo(f"members      {', '.join(plan['before'])} (member list {plan['from']})")
     typer.echo(f"becomes      {', '.join(plan['members'])}; {plan['together']} sign together")
     for what, text in (

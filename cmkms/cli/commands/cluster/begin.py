@@ -36,6 +36,7 @@ from cmkms.cli.replica_client import ReplicaClient, open_skipped, wait_for
 from cmkms.cli.tables import aligned, most_common, short_address
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, printable
 from cmkms.cli.terminal import confirm as ask_operator
+from cmkms.config.ids import key_named
 from cmkms.config.load import load_running_config
 from cmkms.config.model import ChainConfig
 from cmkms.config.value_sources import Flags
@@ -44,7 +45,7 @@ from cmkms.core.files import write_durably
 from cmkms.core.guard.initial_watermark import InitialWatermark
 from cmkms.core.json_text import read_json_as
 from cmkms.core.votes.hrs import MAX_ROUND, Step
-from cmkms.core.votes.names import chain_of, signs_for
+from cmkms.core.votes.names import KeyId, chain_of, signs_for
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.keys.types import address_of
 from cmkms.monitoring.status import group_by_text, name_some, summarise_troubles
@@ -167,7 +168,7 @@ def _check(given: _Options) -> None:
         )
 
 
-def _check_for_many(given: _Options, names: list[str]) -> None:
+def _check_for_many(given: _Options, names: list[KeyId]) -> None:
     """Refuse options that fit one chain only. Raises OperatorError."""
     loose = given.source and any(chain.id is None for chain in find_chains(map(Path, given.source)))
     options = {
@@ -205,7 +206,7 @@ def _why_no_request_yet(given: _Options, deadline: float, history: KeyHistory) -
         return (
             f"the node has waited for over {UNATTENDED_SECONDS:.0f} s, and another signer may have signed more. "
             f"Restart the node now, and this command continues. If every other signer was stopped before, add "
-            f"--confirm {chain_of(history.chain)}"
+            f"--confirm {history.chain_id}"
         )
     is_late, is_there = time.monotonic() >= deadline, history.nodes or history.elsewhere
     # Replicas report once a second which nodes they serve, so `elsewhere` may be older than the request.
@@ -255,11 +256,11 @@ def _starting_point(given: _Options, history: KeyHistory) -> StartingPoint:
     )
 
 
-def _chain_config(home: str | None, chain_id: str) -> ChainConfig | None:
+def _chain_config(home: str | None, key_id: KeyId) -> ChainConfig | None:
     """Return the settings of a chain; None if they came from flags of `cmkms start`."""
     with suppress(ConfigError):
         chains = load_running_config(Flags(home=home), os.environ).chains
-        return next((chain for chain in chains if chain.id == chain_id), None)
+        return next((chain for chain in chains if chain.id == key_id), None)
     return None
 
 
@@ -298,7 +299,7 @@ def _show(history: KeyHistory, point: StartingPoint, without: list[str]) -> None
     typer.echo(f"begins     {f'after {hrs.words}' if hrs.height else 'as a key that has never signed'}")
 
 
-def _show_all(chains: PendingChains, points: Mapping[str, StartingPoint]) -> None:
+def _show_all(chains: PendingChains, points: Mapping[KeyId, StartingPoint]) -> None:
     """Print a row for each chain, those that are left out first, and below them why."""
     rows = [
         (
@@ -329,20 +330,20 @@ def _first_height(point: StartingPoint) -> str:
     return str(max(1, hrs.height + (hrs.step is Step.PRECOMMIT)))
 
 
-def _confirm_doubts(chain: str, point: StartingPoint, given: _Options) -> None:
+def _confirm_doubts(key_id: KeyId, point: StartingPoint, given: _Options) -> None:
     if not (doubts := _open_doubts(point, given)):
         return
     why = ". ".join(point.doubts[doubt] for doubt in doubts)
     if given.is_unattended:
-        raise OperatorError(f"{why}. To begin all the same, give --confirm {chain_of(chain)}, too")
+        raise OperatorError(f"{why}. To begin all the same, give --confirm {chain_of(key_id)}, too")
     typer.echo(printable(why), err=True)
-    confirm_by_chain_id(chain, given.confirm, "begin all the same")
+    confirm_by_chain_id(key_id, given.confirm, "begin all the same")
 
 
-def _leave_out_doubtful(chains: PendingChains, points: Mapping[str, StartingPoint], given: _Options) -> None:
-    for chain, point in points.items():
+def _leave_out_doubtful(chains: PendingChains, points: Mapping[KeyId, StartingPoint], given: _Options) -> None:
+    for key_id, point in points.items():
         if doubts := ", ".join(doubt.value for doubt in _open_doubts(point, given)):
-            chains.troubles[chain] = f"{doubts}. `cmkms cluster begin {chain_of(chain)}` shows more, and begins it"
+            chains.troubles[key_id] = f"{doubts}. `cmkms cluster begin {chain_of(key_id)}` shows more, and begins it"
 
 
 def _open_doubts(point: StartingPoint, given: _Options) -> list[Doubt]:
@@ -350,7 +351,7 @@ def _open_doubts(point: StartingPoint, given: _Options) -> list[Doubt]:
     return [doubt for doubt in point.doubts if given.yes or doubt is not Doubt.OLD]
 
 
-def _confirm_stopped(chains: PendingChains, points: Mapping[str, StartingPoint], given: _Options) -> None:
+def _confirm_stopped(chains: PendingChains, points: Mapping[KeyId, StartingPoint], given: _Options) -> None:
     """Return only if the operator confirms that no other signer uses any of the keys."""
     old, when = [chain for chain in chains.ready if Doubt.OLD in points[chain].doubts], ""
     if old and not given.yes:
@@ -365,7 +366,7 @@ def _confirm_stopped(chains: PendingChains, points: Mapping[str, StartingPoint],
 def _activate(
     replica: ReplicaClient,
     chains: PendingChains,
-    shown: Mapping[str, StartingPoint],
+    shown: Mapping[KeyId, StartingPoint],
     given: _Options,
     pending: Callable[[KeyHistory], str],
 ) -> None:
@@ -416,7 +417,7 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
     state = None
     if given.source:
         history, state = _read_state(replica, history, given.source)
-    chain, last, above = chain_of(history.chain), history.stands, given.above
+    chain, last, above = history.chain_id, history.stands, given.above
     if above is not None and above != NOW and parse_above(above, 0) > last:
         raise OperatorError(
             f"chain {chain} is active already, after {last.words}, and --above does not raise that. If another signer "
@@ -519,17 +520,18 @@ class PendingChains:
         self._replica, self._seconds, self._patience = replica, seconds, patience
         named = None if replica.chain is None else (_ChainSummary(replica.chain),)
         configured = named or read_json_as(str(replica.ask("status")["status"]), _Status).chains
-        self.addresses: Final[dict[str, str]] = {}
+        self.addresses: Final[dict[KeyId, str]] = {}
         self.is_single = len(configured) == 1
-        self.histories: dict[str, KeyHistory] = {}
-        self.troubles: Final[dict[str, str]] = {}
+        self.histories: dict[KeyId, KeyHistory] = {}
+        self.troubles: Final[dict[KeyId, str]] = {}
         for chain in configured:
             try:
                 history = _ask_history(self._replica, chain.chain_id)
             except OperatorError as error:
                 # The replica does not serve it, such as for a mistake in its settings. The status shows why.
-                self._leave_out(chain.chain_id, OperatorError(chain.waiting_for or str(error)))
-                self.addresses[chain.chain_id] = chain.address
+                key_id = key_named(chain.chain_id)
+                self._leave_out(key_id, OperatorError(chain.waiting_for or str(error)))
+                self.addresses[key_id] = chain.address
             else:
                 # The replica answers with the name of the key, which may have a suffix that the status omits.
                 self.histories[history.chain], self.addresses[history.chain] = history, chain.address
@@ -539,12 +541,12 @@ class PendingChains:
             self.is_single = len(self.histories) == 1 and not self.troubles
 
     @property
-    def ready(self) -> list[str]:
+    def ready(self) -> list[KeyId]:
         return [chain for chain in self.histories if chain not in self.troubles]
 
-    def each(self, do: Callable[[KeyHistory], _Found]) -> dict[str, _Found]:
+    def each(self, do: Callable[[KeyHistory], _Found]) -> dict[KeyId, _Found]:
         """Do this for every chain that is ready. A chain for which it is refused is left out."""
-        found: dict[str, _Found] = {}
+        found: dict[KeyId, _Found] = {}
         for chain in self.ready:
             try:
                 found[chain] = do(self.histories[chain])
@@ -576,7 +578,7 @@ class PendingChains:
                 raise
         self.troubles.update(waiting)
 
-    def _leave_out(self, chain: str, why: OperatorError) -> None:
+    def _leave_out(self, key_id: KeyId, why: OperatorError) -> None:
         if self.is_single:
             raise why
-        self.troubles[chain] = str(why)
+        self.troubles[key_id] = str(why)

@@ -36,6 +36,7 @@ from cmkms.cli.options import HomeDir, StatusAddr, Timeout, argument, flag, pars
 from cmkms.cli.replica_client import ReplicaClient, ask_status, wait_for
 from cmkms.cli.terminal import printable
 from cmkms.common.hardening import harden_process
+from cmkms.config.ids import key_named
 from cmkms.config.load import load_config
 from cmkms.config.syntax import parse_recovery_key
 from cmkms.config.value_sources import Flags
@@ -44,6 +45,7 @@ from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
 from cmkms.core.files import read_bounded
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.hrs import HRS, Step
+from cmkms.core.votes.names import key_id_of
 from cmkms.keys.file import load_key_file
 from cmkms.keys.guard_files import state_at
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, parse_state
@@ -164,7 +166,7 @@ def _read_state(path: Path, chain_id: str | None, key: WholeKey | None) -> tuple
         content = read_bounded(path, MAX_STATE_FILE_BYTES)
     except FileNotFoundError:
         raise OperatorError(f"{path}: no such file") from None
-    return content, str(parse_state(content, str(path), chain_id, partial(signed_by, key.pub_key)).hrs)
+    return content, str(parse_state(content, str(path), key_named(chain_id), partial(signed_by, key.pub_key)).hrs)
 
 
 def _print_next_steps(homes: HomeSet, *, new_key: bool) -> None:
@@ -252,7 +254,7 @@ def _newer_states(home: str | None, status: NodeStatus) -> list[str]:
             continue
         guard, path = chain.guard, stored_key_in_use(config, chain.chain_id).state_file
         try:
-            state = state_at(path, chain.chain_id, partial(signed_by, b64decode(chain.pub_key.value)))
+            state = state_at(path, key_id_of(chain.chain_id, 1), partial(signed_by, b64decode(chain.pub_key.value)))
         except OperatorError as error:
             newer.append(f"{error}. Start no node before")
             continue

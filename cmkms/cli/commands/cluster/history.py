@@ -17,7 +17,6 @@ from cmkms.core.guard.expected_guard import read_expected_guard
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.membership.files import read_rosters, roster_of
-from cmkms.core.votes.names import chain_of
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.monitoring.status import rfc3339, to_second
 from cmkms.replica.membership.history import KeptRoster, check_history, roster_history
@@ -50,14 +49,14 @@ def history(
     rosters = roster_history(read_rosters(files), _current_roster(files))
     if not rosters:
         raise OperatorError(
-            f"chain {files.chain_id} has no member list in this home. Activate it with `cmkms cluster begin`"
+            f"chain {files.key_id} has no member list in this home. Activate it with `cmkms cluster begin`"
         )
     checked = check_history(rosters, identities) if verify else ((roster, None) for roster in rosters)
     found: list[tuple[KeptRoster, str | None]] = [*checked]
     if output is OutputFormat.JSON:
         print_json([_fields(*roster) for roster in found])
     else:
-        typer.echo(f"chain {printable(chain_of(files.chain_id))}")
+        typer.echo(f"chain {printable(files.chain_id)}")
         for roster in found:
             _show(*roster)
     if any(why for _, why in found):
@@ -69,7 +68,7 @@ def _current_roster(files: GuardFiles) -> Roster | None:
     marker = read_expected_guard(files.marker_file)
     if marker is None:
         return None
-    roster, shares = roster_of(files, marker, ()), read_key_marker(files.home, files.chain_id)
+    roster, shares = roster_of(files, marker, ()), read_key_marker(files.home, files.key_id)
     count = len(roster.members)
     needed = majority(count) if shares is None else shares.threshold or usual_threshold(count)
     return replace(roster, needed=needed)

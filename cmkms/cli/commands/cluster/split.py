@@ -17,7 +17,6 @@ from cmkms.cli.terminal import confirm, printable
 from cmkms.config.load import load_running_config
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError, OperatorError
-from cmkms.core.votes.names import chain_of
 from cmkms.monitoring.status import NodeStatus
 from cmkms.replica.control import Fields
 from cmkms.replica.served_keys import ServedKey
@@ -30,7 +29,7 @@ def split_keys(home: str | None, chain: str | None, seconds: float, *, yes: bool
     """Split the key in use and every whole key that may follow it, and print what the operator has to delete."""
     replica = ReplicaClient(home, chain)
     in_use, *others = replica.served_keys()
-    chain = chain_of(in_use.id)
+    chain = in_use.chain_id
     whole = [key for key in (in_use, *(key for key in others if key.is_current)) if not key.in_shares]
     if not whole:
         if _needs_threshold(replica) and not plan_only:

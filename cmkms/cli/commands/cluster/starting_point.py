@@ -20,6 +20,7 @@ from cmkms.cli.migration.states import LastSignature, read_last_signature
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, WatermarkKind
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, Step, end_of
+from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.keys.state_file import initial_watermark
 
 NOW: Final = "now"
@@ -38,7 +39,7 @@ _MANY_HEIGHTS: Final = 1000
 class KeyHistory(Struct, kw_only=True):
     """What a running replica knows of a key (`replica/operator_commands.py`). Older releases omit some fields."""
 
-    chain: str
+    chain: KeyId
     begun: bool
     signing: tuple[str, ...]
     why: str
@@ -76,6 +77,10 @@ class KeyHistory(Struct, kw_only=True):
     """Why the peer lists cannot activate a further chain, with the remedy."""
     node_troubles: tuple[str, ...] = ()
     """Why this replica is not connected to the nodes of this chain, one text for each address."""
+
+    @property
+    def chain_id(self) -> ChainId:
+        return chain_of(self.chain)
 
     @property
     def states(self) -> dict[str, InitialWatermark]:

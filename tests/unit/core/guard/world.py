@@ -93,7 +93,7 @@ def guard_files_at(path, *, member="node-0", identity=IDENTITY, key=KEY, members
     home = Home(path)
     return GuardFiles(
         home=home,
-        chain_id=CHAIN,
+        key_id=CHAIN,
         member_id=member,
         identity=identity,
         key_type=key.type_name,
