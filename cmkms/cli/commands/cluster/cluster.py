@@ -45,7 +45,6 @@ from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
 from cmkms.core.files import read_bounded
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.hrs import HRS, Step
-from cmkms.core.votes.names import key_id_of
 from cmkms.keys.file import load_key_file
 from cmkms.keys.guard_files import state_at
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, parse_state
@@ -252,9 +251,10 @@ def _newer_states(home: str | None, status: NodeStatus) -> list[str]:
     for chain in status.chains:
         if chain.chain_id not in config.chain_ids:
             continue
-        guard, path = chain.guard, stored_key_in_use(config, chain.chain_id).state_file
+        key = stored_key_in_use(config, chain.chain_id)
+        guard, path = chain.guard, key.state_file
         try:
-            state = state_at(path, key_id_of(chain.chain_id, 1), partial(signed_by, b64decode(chain.pub_key.value)))
+            state = state_at(path, key.id, partial(signed_by, b64decode(chain.pub_key.value)))
         except OperatorError as error:
             newer.append(f"{error}. Start no node before")
             continue
