@@ -62,7 +62,7 @@ async def upgrade_build(site):
 
 async def _point_at(site, machines, old, new):
     async def edit(machine):
-        machine.edit_config(re.escape(old), new)
+        machine.edit_config(rf"^(validator_addr = .*){re.escape(old)}", rf"\g<1>{new}")
 
     if machines:
         await restart_in_turn(site, edit, machines)
