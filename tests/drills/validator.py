@@ -35,6 +35,7 @@ class Validator:
         self._task = None
         self._challenge_due = False
         self._connection = 0
+        self._raw_requests = []
 
     async def start(self):
         self._node = SimulatedNode(self.address, self.chain.id, name=self.chain.id, witness=self._observe)
@@ -67,6 +68,11 @@ class Validator:
         """Request a conflicting vote before the next regular one."""
         self._challenge_due = True
 
+    async def send_raw(self, message):
+        """Send a message after the next precommit, and return the reply, or None if there is none."""
+        self._raw_requests.append((message, reply := asyncio.get_running_loop().create_future()))
+        return await reply
+
     def forget_history(self):
         """After a testnet reset, the same heights are signed again on purpose."""
         self.oracle, self.last_vote = Oracle(None, extensions=False), None
@@ -82,6 +88,9 @@ class Validator:
             if height == self.chain.height:
                 await self._take_part(height, address_of(key))
                 self.chain.node_finished(height)
+            while self._raw_requests:
+                message, reply = self._raw_requests.pop()
+                reply.set_result(await self._request(self._node.raw(message)))
             await self.chain.reach(height + 1)
             # The node asks for the key after every block, also while it catches up. After a jump it syncs blocks.
             height = height + 1 if self.chain.height - height < 100 else self.chain.height

@@ -102,7 +102,7 @@ class Rotating(Validators):
     def make_key(self, member="node-0", *options):
         """Run the command that the manual names, on one replica."""
         home = str(self.cluster.homes[member])
-        made = json.loads(run_cmkms("key", "rotate", "--home", home, "--output", "json", *options))
+        made = json.loads(run_cmkms("key", "rotate", "--home", home, "--output", "json", "--yes", *options))
         self.keys.append(base64.b64decode(made["pub_key"]["key"]))
         self.addresses.append(made["address"])
 
@@ -252,13 +252,14 @@ def test_a_validator_leaves_another_signer_by_a_new_key(make_node, ended, figure
     assert missed == [], cluster.logs()
 
 
-def test_a_new_machine_joins_by_the_name_of_the_new_key(make_node, ended, tmp_path):
+@pytest.mark.parametrize("name", [_CHAIN, f"{_CHAIN}#2"], ids=["chain-id", "key-id"])
+def test_a_new_machine_joins_with_the_new_key(make_node, ended, tmp_path, name):
     chain = Rotating(make_node, ended)
     chain.start()
     chain.make_key()
     chain.other.wait_for_height(chain.register() + _RETIRED_AFTER, _BLOCKS_SECONDS)
 
-    first, name = chain.cluster.replica("node-0"), f"{_CHAIN}#2"
+    first = chain.cluster.replica("node-0")
     added = CmkmsProcess(tmp_path / "added", name, [chain.own.laddr], replica_id="node-3")
     added.peers = (f"node-3={added.raft_addr}", next(line for line in first.peers if line.startswith("node-0")))
     added.make_home()

@@ -276,7 +276,10 @@ class PeerNetwork:
             self._refresh_peers()
 
     def keep_alive(self, session: Session) -> None:
-        self.send(session.member, WatermarkUpdate() if session.accepts_updates else self._handlers.status())
+        # A session that is being established has not replaced the link's session yet. On that one, the last status
+        # could be older than an answer sent since, and would look like a rollback.
+        if (link := self._links.get(session.member)) is not None and link.session is session:
+            self.send(session.member, WatermarkUpdate() if session.accepts_updates else self._handlers.status())
 
     def ended(self, session: Session) -> None:
         link = self._links.get(session.member or session.called)

@@ -191,7 +191,7 @@ class ServedChains:
     def statuses(self) -> tuple[ChainStatus, ...]:
         """Return every configured chain's status, in the order of the configuration; those with a mistake come last."""
         shown: dict[str, ChainStatus] = {served.name: self._status_or_error(served) for served in self.in_use}
-        shown |= {key_id: one for key_id, one in self.refused.items() if chain_of(key_id) not in shown}
+        shown |= {one.chain_id: one for key_id, one in self.refused.items() if chain_of(key_id) not in shown}
         order = dict.fromkeys([*(chain.chain_id for chain in self._config.chains), *shown])
         return tuple(shown[name] for name in order if name in shown)
 
@@ -224,8 +224,11 @@ class ServedChains:
 
     def _error_status(self, key_id: KeyId, why: str) -> ChainStatus:
         guard = OwnGuardStatus("refused", str(self._config.home.guard_file(key_id)))
-        # A refused key is listed under its own id, which is how config.toml names it.
-        return ChainStatus(ChainId(key_id), "", PubKey("", ""), guard, waiting_for=why)
+        # A key that config.toml names is listed under that name, which may have a suffix.
+        is_rotated = any(key.id == key_id and key.is_rotated for key in self._config.chains)
+        return ChainStatus(
+            chain_of(key_id) if is_rotated else ChainId(key_id), "", PubKey("", ""), guard, waiting_for=why
+        )
 
     def _status(self, served: ServedChain) -> ChainStatus:
         """Return a chain's status. Other keys of it are no trouble, and show what their rotation waits for."""

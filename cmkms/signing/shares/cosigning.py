@@ -144,8 +144,7 @@ class CosigningGuard:
     def _cosign(self, leader: str, question: Cosign) -> Cosigned:
         answer, messages = self._decide(question)
         epoch = self._epochs.get(question.epoch)
-        # A request for raw bytes has the node's chain id, which is the id of the chain's first key.
-        key_id: KeyId = question.about.chain_id  # type: ignore[assignment]
+        key_id = self._epochs.key_id
         if epoch is None:
             return Cosigned(question.attempt, key_id, (), (), answer)
         shares: tuple[bytes, ...] = ()

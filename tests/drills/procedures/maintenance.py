@@ -3,6 +3,10 @@
 import json
 import re
 
+from nacl.exceptions import BadSignatureError
+from nacl.signing import VerifyKey
+
+from judge.protobuf import delimited
 from tests.drills.checks import serving_machine
 from tests.drills.homes import restart_in_turn
 from tests.drills.layout import Custody
@@ -93,3 +97,28 @@ async def leave_relay(site):
     await _point_at(site, others, site.signer_address, site.main.node.address)
     await site.relay.stop()
     await _point_at(site, [last], site.signer_address, site.main.node.address)
+
+
+@step(is_rare=True)
+async def raw_bytes(site):
+    """Enable Celestia's raw bytes, have the key in use sign some, and disable them again."""
+    fields = ((0x0A, site.main.id.encode()), (0x12, b"a compact block"), (0x1A, b"compactBlock"))
+    request = delimited(b"".join(bytes([tag]) + delimited(value) for tag, value in fields))
+
+    async def enable(machine):
+        machine.edit_config("^rpc = ", 'raw_bytes = "celestia"\nrpc = ')
+
+    async def disable(machine):
+        machine.edit_config("^raw_bytes = .*\n", "")
+
+    async def unsigned():
+        reply = await site.main.node.send_raw(b"\x4a" + request) or b""
+        try:
+            VerifyKey(site.main.key.public).verify(b"COMET::RAW_BYTES::SIGN" + request, reply[-64:])
+        except (BadSignatureError, ValueError):
+            return f"raw bytes are not signed by the key in use: {reply!r}"
+        return ""
+
+    await restart_in_turn(site, enable)
+    await until(unsigned)
+    await restart_in_turn(site, disable)
