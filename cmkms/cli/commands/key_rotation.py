@@ -62,7 +62,7 @@ def rotate(
     if plan.in_shares and plan.key_id not in plan.states:
         replica.ask("check approvals")
     _check_chain(plan)
-    _confirm_further_key(plan, yes=yes)
+    confirm_further_key(plan, yes=yes)
     pub_key = _wait_until_ready(replica, plan, timeout, shares=shares)
     address, registered = address_of(pub_key), sdk_pub_key(pub_key)
     if output is OutputFormat.JSON:
@@ -107,7 +107,7 @@ def _ask_node(plan: RotationPlan, rpc: str) -> OnChain:
         return OnChain(trouble=f"{node.name} does not answer /validators")
 
 
-def _confirm_further_key(plan: RotationPlan, *, yes: bool) -> None:
+def confirm_further_key(plan: RotationPlan, *, yes: bool) -> None:
     """Ask before a second rotation, because the operator may only want to see the first one's transaction again."""
     if plan.key_id in plan.states or len(plan.states) == 1:
         return

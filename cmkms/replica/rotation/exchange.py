@@ -26,7 +26,7 @@ from cmkms.core.key import Unsignable
 from cmkms.core.votes.names import ChainId, KeyId, number_of
 from cmkms.keys.consensus import KeyInShares, signs_of
 from cmkms.keys.file import encode_key, parse_key
-from cmkms.keys.types import WholeKey, signed_by
+from cmkms.keys.types import ED25519, WholeKey, signed_by
 from cmkms.monitoring.status import KeyState
 from cmkms.replica.rotation.keys import KeyHome, ValidatorKeys
 from cmkms.replica.rotation.retirement import Retirement
@@ -69,7 +69,7 @@ class KeyExchange:
         """Yield each member with each key that it reports for this chain."""
         for other in self.members(keys):
             reported = other.key_tables.get(keys.chain, KeyTable()).keys
-            for report in {one.key_id: one for one in reported if one.chain_id == keys.chain}.values():
+            for report in {one.key_id: one for one in reported if _is_valid(one, keys.chain)}.values():
                 yield other.member, report
 
     def newest_number(self, keys: ValidatorKeys) -> int:
@@ -248,6 +248,12 @@ class KeyExchange:
         is_unused = keys.in_use.sharing is not None and not key.voted_height
         if is_unused or _is_proven(keys, _request_text(other.identity, request.chain_id), request.proof):
             self._send(other.member, NewKey(request.chain_id, key=encode_key(key.key)))
+
+
+def _is_valid(report: KeyReport, chain: ChainId) -> bool:
+    """Return whether an honest replica could have sent this report."""
+    has_key = len(report.pub_key) == ED25519.pub_key_bytes if report.in_shares else bool(report.pub_key)
+    return report.chain_id == chain and (has_key or not report.is_active)
 
 
 def _is_missing(keys: ValidatorKeys, report: KeyReport) -> bool:

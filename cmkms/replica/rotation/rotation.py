@@ -18,6 +18,7 @@ from cmkms.cluster.peers.messages import MAX_GUARDS, KeyRequest, KeyTable, NewKe
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
+from cmkms.core.guard.record_format import MAX_CHAIN_ID_BYTES
 from cmkms.core.votes.hrs import place_of
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, keys_of, number_of
 from cmkms.keys.file import generate_key
@@ -143,9 +144,14 @@ class KeyRotation:
                     f"{keys.chain} has too many keys. Run `cmkms key delete-retired --discarded` on every replica"
                 )
             key_id = key_id_of(keys.chain, self.exchange.newest_number(keys) + 1)
-        signing_id = signing.key_id
+            if len(key_id.encode()) > MAX_CHAIN_ID_BYTES:
+                raise OperatorError(
+                    f"cannot rotate the key of {keys.chain}: the chain id and the key's number must fit into "
+                    f"{MAX_CHAIN_ID_BYTES} bytes. Use new homes with `cmkms cluster init --generate-key` instead"
+                )
+        height = keys.heights[signing.key_id]
         return RotationPlan(
-            key_id, shares, signing_id, signing.key.address, keys.heights[signing_id], signing.config.rpc, keys.states
+            key_id, shares, signing.key_id, signing.key.address, height, signing.config.rpc, keys.states
         )
 
     def advance(self, keys: ValidatorKeys, key_id: KeyId, *, shares: bool) -> Obstacle | None:
@@ -222,10 +228,8 @@ class KeyRotation:
         return None
 
     def _absent(self, keys: ValidatorKeys) -> Obstacle | None:
-        roster, present = (
-            keys.in_use.roster,
-            {self._others.me, *(other.member for other in self.exchange.members(keys))},
-        )
+        roster = keys.in_use.roster
+        present = {self._others.me, *(other.member for other in self.exchange.members(keys))}
         if roster is None or keys.in_use.is_left_out:
             return Obstacle("this replica is not a member. Run the command on one that is")
         absent = ", ".join(member.id for member in roster.members if member.id not in present)

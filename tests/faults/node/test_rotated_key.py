@@ -1,12 +1,18 @@
 """Rotated keys: what their first vote is checked against, and which chain their `#2` names sign for."""
 
+import io
 import json
+from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
+import typer
 
+from cmkms.cli.commands.key_rotation import confirm_further_key
 from cmkms.config.home import Home
 from cmkms.config.rotation import RotatedKey, write_rotated_key
+from cmkms.monitoring.status import KeyState
+from cmkms.replica.rotation.rotation import RotationPlan
 from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode
 from tests.faults.node.process import CHAIN, KEY, signs, vote
@@ -85,3 +91,37 @@ async def test_rotated_key_signs_raw_bytes_only_for_its_chain(replica, node):
         # `raw` adds the length prefix itself.
         replies = [await node.raw(message(chain)[1:]) for chain in (CHAIN, f"{CHAIN}#2")]
     assert [b"another chain" in reply for reply in replies] == [False, True]
+
+
+async def test_aborted_key_is_kept_until_it_is_deleted_and_never_offered_again(replica):
+    async def rotate(*options):
+        return json.loads(await replica.cmkms("key", "rotate", "--output", "json", *options))["address"]
+
+    async def states():
+        return {
+            key["address"]: key["state"] for key in json.loads(await replica.cmkms("key", "show", "--output", "json"))
+        }
+
+    with sentry([]) as url:
+        config = replica.home / "config.toml"
+        config.write_text(f'{config.read_text()}rpc = "{url}"\n')
+        await replica.start(never_signed=True)
+        aborted = await rotate()
+        assert await rotate() == aborted
+        await replica.cmkms("key", "rotate", "--abort", "--yes")
+        pending = await rotate()
+        assert await states() == {KEY.address: "signing", aborted: "discarded", pending: "pending"}
+        await replica.cmkms("key", "delete-retired", "--discarded", "--yes")
+        assert [path.stem for path in (replica.home / "priv/keys").iterdir()] == [pending]
+        assert await states() == {KEY.address: "signing", pending: "pending"}
+
+
+@pytest.mark.parametrize(
+    ("old", "is_asked"), [(KeyState.RETIRED, True), (KeyState.SIGNING, True), (KeyState.DELETED, False)]
+)
+def test_script_needs_yes_for_a_further_key_until_the_last_rotation_is_finished(monkeypatch, old, is_asked):
+    monkeypatch.setattr("sys.stdin", io.StringIO())
+    plan = RotationPlan("a#3", False, "a#2", KEY.address, 9, (), {"a": old, "a#2": KeyState.SIGNING})  # noqa: FBT003
+    confirm_further_key(plan, yes=True)
+    with pytest.raises(typer.Exit) if is_asked else nullcontext():
+        confirm_further_key(plan, yes=False)

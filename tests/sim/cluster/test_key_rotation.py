@@ -217,6 +217,15 @@ def test_one_member_cannot_drive_another_from_its_node_by_inventing_a_key(site):
     assert not any(process.replica.key_rotation.ineligible for process in site.cluster.running)
 
 
+@pytest.mark.parametrize("pub_key", [b"", bytes(33)])
+def test_report_of_an_impossible_key_is_ignored(site, pub_key):
+    site.send(
+        site.names[2], KeyTable(CHAIN, (KeyReport(NEXT, KeyState.DISCARDED, pub_key, in_shares=True, is_active=True),))
+    )
+    site.cluster.run(2)
+    assert site.states(NEXT) == {None}
+
+
 @pytest.mark.parametrize("proof", [b"", PLANTED.sign(b"anything")], ids=["none", "by another key"])
 def test_identity_alone_does_not_obtain_a_key(prepared, proof):
     """A stolen disk has the identity, but not the passphrase or credential for the old key."""
