@@ -215,11 +215,11 @@ class KeyRotation:
         return self._problems(keys) or Obstacle("the new key is being stored", needs_operator=False)
 
     def _why_not_create(self, keys: ValidatorKeys) -> Obstacle | None:
-        if obstacle := self._absent(keys) or _why_degraded(keys.in_use):
-            return obstacle
         # A replica announces its table a moment after it has connected.
         if older := [other.member for other in self.exchange.members(keys) if not other.key_tables]:
             return Obstacle(f"{', '.join(older)}: an earlier release of cmkms. Upgrade it first")
+        if obstacle := self._absent(keys) or _why_degraded(keys.in_use):
+            return obstacle
         for member, report in self.exchange.reports(keys):
             if report.state is KeyState.PENDING and number_of(report.key_id) > number_of(keys.newest):
                 return self._problems(keys) or Obstacle(
