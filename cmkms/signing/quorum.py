@@ -277,6 +277,13 @@ class MajorityQuorum:
     def _handle_answer(self, member: str, answer: Answered) -> None:
         vote = self._by_rpc.get(answer.rpc)
         if vote is None or not self._matches_request(vote, answer):
+            # The slowest guard answers after the vote is granted. That still shows that it has stopped refusing.
+            if (
+                member in self._refusals
+                and isinstance(answer.verdict, Accepted)
+                and answer.roster_id == self._roster_id
+            ):
+                del self._refusals[member]
             return
         match answer.verdict:
             case Accepted():

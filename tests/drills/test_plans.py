@@ -1,7 +1,5 @@
 """Choosing and shrinking sequences, without starting a process."""
 
-from itertools import takewhile
-
 import pytest
 
 from tests.drills.layout import STARTS
@@ -44,12 +42,14 @@ def test_sequence_that_the_manual_rules_out_has_a_reason():
 
 def test_random_sequences_are_repeatable_allowed_and_reach_every_step():
     unreached = set(STEPS)
-    for seed in takewhile(lambda _: unreached, range(10_000)):
+    for seed in range(10_000):
+        if not unreached:
+            break
         plan = random_plan(seed, list(STARTS), list(STEPS), 6)
         assert not plan.obstacle()
         unreached -= {parse_step(text)[0].name for text in plan.steps}
     assert not unreached
-    assert plan == random_plan(seed, list(STARTS), list(STEPS), 6)
+    assert random_plan(5, list(STARTS), list(STEPS), 6) == random_plan(5, list(STARTS), list(STEPS), 6)
 
 
 def test_consecutive_slices_cover_all_pairs():

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.core.guard.decide import Accepted
+from cmkms.core.guard.decide import Accepted, Refused, RefusedBecause
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.guard.rpc import digest_of
 from tests.unit.core.guard.world import hrs, precommit
@@ -140,3 +140,14 @@ def test_a_member_is_asked_again_after_a_wrong_answer(board):
     board.clock.advance(1)
     board.say("node-2", ACCEPTED)
     assert granted(outcomes) == [ASKED]
+
+
+def test_guard_that_accepts_after_the_vote_was_granted_is_no_longer_reported_as_refusing(board):
+    board.propose(ASKED)
+    board.say("node-2", Refused(RefusedBecause.NOT_READY, "verifying"))
+    board.run()
+    assert "node-2" in board.quorum.troubles
+    board.propose(precommit(6))
+    board.run(ME, "node-1")
+    board.run()
+    assert board.quorum.troubles == {}
