@@ -55,6 +55,10 @@ class OtherReplica(Struct):
     key_tables: dict[ChainId, KeyTable] = field(default_factory=dict)
     """By chain. Empty if its release sends none."""
 
+    def key_table(self, chain_id: ChainId) -> KeyTable:
+        """Return what it reports about the keys of a chain, or an empty table."""
+        return self.key_tables.get(chain_id, KeyTable())
+
     def update_node_info(self, node_info: NodeInfo) -> frozenset[ChainId]:
         """Store what it reports about its keys and nodes. Returns the chains that it began or ceased to serve."""
         self.node_info, nodes = node_info, defaultdict[ChainId, list[NodeSeen]](list)

@@ -14,8 +14,9 @@ Pending, signing and discarded keys are *live*: the replica serves them, and `No
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
+from cmkms.config.home import Home
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.config.rotation import RotatedKey, read_rotated_keys
 from cmkms.core.guard.record_file import readable_record
@@ -53,14 +54,14 @@ def key_in_use(heights: Mapping[KeyId, int], states: Mapping[KeyId, KeyState]) -
     return max(heights, key=lambda key_id: (states[key_id] is KeyState.SIGNING, heights[key_id]))
 
 
-def stored_heights(config: NodeConfig, chain: ChainId) -> dict[KeyId, int]:
-    """Return the height in the local guard of each live key of a chain. This works beside a running replica."""
-    records = {key.id: readable_record(config.home.guard_file(key.id)) for key in config.keys_of(chain)}
+def stored_heights(home: Home, key_ids: Iterable[KeyId]) -> dict[KeyId, int]:
+    """Return the height in the local guard of each key. This works beside a running replica."""
+    records = {key_id: readable_record(home.guard_file(key_id)) for key_id in key_ids}
     return {key_id: 0 if record is None else record.hrs.height for key_id, record in records.items()}
 
 
 def stored_key_in_use(config: NodeConfig, chain: ChainId) -> ChainConfig:
     """Return the key of a configured chain that voted last, by the files of this home. Raises ConfigError."""
-    heights = stored_heights(config, chain)
+    heights = stored_heights(config.home, (key.id for key in config.keys_of(chain)))
     key_id = key_in_use(heights, key_states(chain, heights, read_rotated_keys(config.home)))
     return next(key for key in config.chains if key.id == key_id)

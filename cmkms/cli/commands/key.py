@@ -124,11 +124,11 @@ def show(
 
 
 def _states(config: NodeConfig, keys: Sequence[ChainConfig]) -> dict[KeyId, KeyState]:
-    stored = read_rotated_keys(config.home)
+    stored, heights = read_rotated_keys(config.home), stored_heights(config.home, (key.id for key in config.chains))
     return {
         key_id: state
         for chain in {key.chain_id for key in keys}
-        for key_id, state in key_states(chain, stored_heights(config, chain), stored).items()
+        for key_id, state in key_states(chain, heights, stored).items()
     }
 
 

@@ -31,7 +31,6 @@ from cmkms.config.value_sources import Flags, read_config_text
 from cmkms.config.writing import with_table_value, write_setting
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.files import create_durably
-from cmkms.core.guard.record_file import readable_record
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, keys_of, number_of
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.file import write_key_file
@@ -224,8 +223,7 @@ def _renamed_keys(home: Home, old: str, new: str) -> list[tuple[KeyId, KeyId]]:
     stored = read_rotated_keys(home)
     chain, named = chain_named(old), key_named(old)
     ids = keys_of(chain, {named, *stored}) if old == chain else [named]
-    records = {key: readable_record(home.guard_file(key)) for key in ids if not stored.get(key, RotatedKey()).has_ended}
-    heights = {key: 0 if record is None else record.hrs.height for key, record in records.items()}
+    heights = stored_heights(home, (key for key in ids if not stored.get(key, RotatedKey()).has_ended))
     if not heights:
         return []
     in_use = key_in_use(heights, key_states(chain, heights, stored))
@@ -361,7 +359,7 @@ def _keys_to_combine(configs: Sequence[NodeConfig], chain: str | None) -> list[K
             raise OperatorError(f"{config.home.path}: which chain? Add --chain-id with one of {names}")
         first, *others = select_keys(config, chain)
         shared = [key.id for key in others if read_key_marker(config.home, key.id) is not None]
-        candidates.append((stored_heights(config, first.chain_id)[first.id], [first.id, *shared]))
+        candidates.append((stored_heights(config.home, [first.id])[first.id], [first.id, *shared]))
     return max(candidates, key=lambda candidate: candidate[0])[1]
 
 

@@ -199,7 +199,12 @@ class ServedChains:
     def in_use(self) -> tuple[ServedChain, ...]:
         """Return one key of each chain: the one that signed last."""
         chains = dict.fromkeys(served.name for served in self.served.values())
-        return tuple(self.served[self._validator_keys(chain).in_use.key_id] for chain in chains)
+        return tuple(map(self._key_in_use, chains))
+
+    def _key_in_use(self, chain: ChainId) -> ServedChain:
+        keys = self.keys_of(chain)
+        # Every status and command asks this for every chain, and most chains have one key.
+        return keys[0] if len(keys) == 1 else self.served[self._validator_keys(chain).in_use.key_id]
 
     def _validator_keys(self, chain: ChainId) -> ValidatorKeys:
         return ValidatorKeys([served.chain for served in self.keys_of(chain)], self._key_home.stored)

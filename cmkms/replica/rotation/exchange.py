@@ -68,7 +68,7 @@ class KeyExchange:
     def reports(self, keys: ValidatorKeys) -> Iterator[tuple[str, KeyReport]]:
         """Yield each member with each key that it reports for this chain."""
         for other in self.members(keys):
-            reported = other.key_tables.get(keys.chain, KeyTable()).keys
+            reported = other.key_table(keys.chain).keys
             for report in {one.key_id: one for one in reported if _is_valid(one, keys.chain)}.values():
                 yield other.member, report
 
@@ -133,7 +133,7 @@ class KeyExchange:
         if len(keys.served) > 1 or own.phase is not GuardPhase.UNBOUND or own.guard.joins:
             return
         for other in self._others:
-            for report in other.key_tables.get(keys.chain, KeyTable()).keys:
+            for report in other.key_table(keys.chain).keys:
                 is_own = report.is_active and report.pub_key == own.key.pub_key
                 if is_own and report.key_id not in keys.states and report.chain_id == keys.chain:
                     self._home.rename(own, report.key_id)

@@ -75,7 +75,7 @@ def _last_height(keys: ValidatorKeys, key_id: KeyId) -> int:
     own, others = keys.heights[key_id], keys.served[key_id].others
     if any(key_id in other.guards for other in others):
         return own
-    reported = (other.key_tables[keys.chain].retired_at for other in others if keys.chain in other.key_tables)
+    reported = (other.key_table(keys.chain).retired_at for other in others)
     return max([own, *(height for height in reported if height < keys.in_use.voted_height)])
 
 

@@ -237,7 +237,7 @@ class KeyRotation:
 
     def _problems(self, keys: ValidatorKeys) -> Obstacle | None:
         problems = {self._others.me: self.exchange.local_problem(keys)} | {
-            other.member: other.key_tables.get(keys.chain, KeyTable()).problem for other in self.exchange.members(keys)
+            other.member: other.key_table(keys.chain).problem for other in self.exchange.members(keys)
         }
         text = "; ".join(f"{member}: {problem}" for member, problem in problems.items() if problem)
         return Obstacle(text) if text else None
