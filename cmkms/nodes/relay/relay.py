@@ -127,7 +127,8 @@ class Relay:
             if observed := await asyncio.to_thread(self._witness.show_own_node, self._height):
                 self._dispatcher.announce(pack(observed))
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._chain_state_wanted.wait(), OBSERVE_SECONDS)
+                async with asyncio.timeout(OBSERVE_SECONDS):
+                    await self._chain_state_wanted.wait()
             self._chain_state_wanted.clear()
 
     async def _keep_pinging(self) -> None:

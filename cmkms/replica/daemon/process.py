@@ -278,7 +278,8 @@ class _Replica:
         seen: tuple[int, ...] | None = None
         while self._load is not None:
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._config_wanted.wait(), CONFIG_SECONDS)
+                async with asyncio.timeout(CONFIG_SECONDS):
+                    await self._config_wanted.wait()
             is_asked = self._config_wanted.is_set()
             self._config_wanted.clear()
             now = await asyncio.to_thread(file_state, file)

@@ -2,14 +2,13 @@
 
 import asyncio
 import base64
-from contextlib import suppress
 
 from cmkms.config.value_sources import RelayFlags
 from cmkms.keys.identity import Identity
 from cmkms.nodes.relay.config import load_relay_config
 from cmkms.nodes.relay.relay import Relay
 from cmkms.nodes.witness import unpack
-from tests.patience import eventually
+from tests.patience import eventually, within
 from tests.sim.cluster.hosts import key_of
 from tests.unit.nodes.test_witness import node
 from tests.unit.signing.messages import KEY, prevote
@@ -33,6 +32,10 @@ async def test_a_relay_asks_its_node_about_the_height_of_a_slow_vote(tmp_path):
         assert (reported[0].chain_id, reported[0].newest) == ("c-1", 9)
         relay._dispatcher.on_slow(prevote(10))
         await eventually(lambda: reported[-1].height == 10 and reported[-1].made)
+
+        # SIGTERM may cancel the task in the same iteration of the event loop in which a slow vote wakes it.
+        await asyncio.sleep(0)
+        relay._dispatcher.on_slow(prevote(11))
+        await asyncio.sleep(0)
         looking.cancel()
-        with suppress(asyncio.CancelledError):
-            await looking
+        await eventually(looking.cancelled, within(1))
