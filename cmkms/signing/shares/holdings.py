@@ -147,10 +147,18 @@ class Holdings:
     @property
     def current(self) -> Epoch | None:
         """The epoch to sign with."""
+        return self._best(avoiding=self._doubted)
+
+    @property
+    def preferred(self) -> Epoch | None:
+        """The epoch to report. Unlike `current`, it does not fall back to an older one after a slow response."""
+        return self._best(avoiding=frozenset())
+
+    def _best(self, avoiding: frozenset[int]) -> Epoch | None:
         guards = {*self.guards}
 
         def rank(epoch: Epoch) -> tuple[bool, bool, bool, bool, bool, int]:
-            enough = self._is_enough(epoch) and epoch.number not in self._doubted
+            enough = self._is_enough(epoch) and epoch.number not in avoiding
             can = len(guards & {*epoch.holders}) >= epoch.threshold
             # In order of importance: another roster's shares must not sign. Too few shares sign nothing now. An epoch
             # that was never complete may be deleted elsewhere. One that does not fit is for a planned change. If no

@@ -161,7 +161,7 @@ class Sharing(Dealing):
 
     def status(self) -> dict[str, Any]:
         """Return the state as plain values for JSON, without secrets."""
-        current, marker, guards = self.current, self._store.marker, self._held.guards
+        current, marker, guards = self._held.preferred, self._store.marker, self._held.guards
         holders = {} if current is None else current.holders
         since = 0 if current is None else current.since
         overdue = self._due_since(since) if holders and not self.is_whole else 0
