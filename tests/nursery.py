@@ -27,7 +27,13 @@ from judge.signer_cluster import CmkmsCluster
 from judge.signer_process import CMKMS, CmkmsProcess, environment
 from judge.signer_process import launch as _launch_anew
 
-_LATE = ("cmkms.replica.control.client", "cryptography.hazmat.backends.openssl.backend", "encodings.idna", "rich.table")
+_LATE = (
+    "anyio._backends._asyncio",
+    "cmkms.replica.control.client",
+    "cryptography.hazmat.backends.openssl.backend",
+    "encodings.idna",
+    "rich.table",
+)
 """Modules that a replica or a command loads later."""
 _REQUEST_BYTES = 1 << 17
 _status = []
@@ -233,5 +239,8 @@ if __name__ == "__main__":
     ):
         with suppress(ModuleNotFoundError):  # Another version may lay its modules out differently.
             import_module(name)
+    with suppress(ImportError, AttributeError):
+        page = import_module("cmkms.monitoring.http.page")
+        page.load_template(Path(page.__file__).with_name("page.html"))  # Saves each replica from compiling it.
     gc.freeze()
     _serve(socket.socket(fileno=int(sys.argv[1])))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64encode
+from functools import cache
 from hashlib import sha256
 from math import log10
 from pathlib import Path
@@ -131,6 +132,7 @@ def _plot(requests: tuple[Request, ...]) -> dict[str, Any]:
     return {"width": _BAR_WIDTH * _BARS, "path": path, "odd": odd}
 
 
+@cache
 def load_template(path: Path) -> tuple[Template, dict[str, str]]:
     """Return the template of a page, and the headers with which it can only load and run its own content."""
     source = path.read_text(encoding="utf-8")
