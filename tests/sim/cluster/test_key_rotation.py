@@ -5,10 +5,11 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from cmkms.cluster.peers.messages import KeyReport, KeyRequest, KeyTable, NewKey
+from cmkms.cluster.peers.messages import KeyReport, KeyRequest, KeyTable, NewKey, NodeInfo
 from cmkms.core.errors import OperatorError
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import encode_key
+from cmkms.monitoring.can_sign import NodeSeen
 from cmkms.monitoring.status import KeyState
 from cmkms.replica.rotation.keys import MAX_LIVE_KEYS
 from cmkms.signing.answers import Signed
@@ -243,3 +244,13 @@ def test_hostile_member_cannot_add_keys_without_end(site):
     site.on(site.names[0], lambda rotation, keys: rotation.abort(keys, keys.pending))
     with pytest.raises(OperatorError, match="delete-retired --discarded"):
         site.rotate(site.names[0])
+
+
+def test_all_keys_of_a_chain_are_checked_again_when_a_peer_starts_serving_its_node(prepared):
+    replica = prepared.cluster.process(prepared.names[0]).replica
+    for key in replica.chains.values():
+        key.check()
+
+    replica.received(prepared.names[1], NodeInfo(nodes=(NodeSeen(CHAIN, "tcp://node:26659", "served", 0),)))
+
+    assert {key_id for key_id, key in replica.chains.items() if key.has_changed} == {CHAIN, NEXT}

@@ -2,12 +2,17 @@
 
 import threading
 import time
+from base64 import b64encode
 
 import pytest
 from msgspec.structs import replace
 
+from cmkms.keys.state_file import SignState, render_state
 from cmkms.monitoring.status import PeerGuardStatus
+from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.statuses import CHAIN, STATUS, peer
+from tests.unit.cli.conftest import replace_in
+from tests.unit.signing.messages import KEY, precommit
 
 UNABLE = replace(STATUS, chains=(replace(CHAIN, can_sign=False, waiting_for="c (never seen)"),))
 
@@ -74,3 +79,15 @@ def test_it_waits_for_a_state_file_that_no_guard_has_applied(operator, served):
     assert (ran.code, f"{left}: " in ran.err, "Start no node before" in ran.err) == (1, True, True)
     left.unlink()
     assert operator.at_home("cluster", "wait", "--http-addr", str(served.address)).code == 0
+
+
+def test_it_accepts_the_state_file_of_a_chain_whose_id_ends_in_a_key_number(operator, served):
+    operator.init("--alone")
+    replace_in(operator.home / "config.toml", CHAIN.chain_id, "net#2")
+    hrs, sign_bytes = hrs_and_sign_bytes(replace(precommit(1), chain_id="net#2"))
+    (operator.home / "priv" / "priv_validator_state.json").write_bytes(
+        render_state(SignState(hrs, sign_bytes, KEY.sign(sign_bytes)))
+    )
+    pub_key = replace(CHAIN.pub_key, value=b64encode(KEY.pub_key).decode())
+    served.status = replace(STATUS, chains=(replace(CHAIN, chain_id="net", pub_key=pub_key),))
+    assert operator.at_home("cluster", "wait", "--http-addr", str(served.address), "--timeout", "1").code == 0
