@@ -115,7 +115,7 @@ async def prepare_joining(site, new, sponsor):
     for network in site.networks[1:]:
         await add_chain_to(site, new, network)
     await together(machine.start() for machine in new)
-    if layout.threshold:
+    if layout.threshold and len(site.machines) + len(new) == layout.replicas:
         await site.terminal.run_on(new, "shares", "threshold", layout.threshold, *site.chain_argument)
     if layout.relay:
         await site.restart_relay([*site.machines, *new])

@@ -90,6 +90,12 @@ def _keys_in_shares(replica: ReplicaClient) -> list[ServedKey]:
     return [key for key in replica.served_keys() if key.in_shares and not key.is_outgoing]
 
 
+def _awaits_first_share(replica: ReplicaClient) -> bool:
+    """Return whether the key does not exist yet, or this is a new machine that has not been added yet."""
+    info = replica.ask("shares")
+    return not info["key"] or not (info["shares"] or any(key.is_active for key in replica.served_keys()))
+
+
 @app.command()
 def threshold(
     number: Annotated[int, argument("N", "How many sign together; 0: two thirds (default).", min=0)],
@@ -104,8 +110,7 @@ def threshold(
     lost machines. The replicas get new shares, and signing continues.
     """
     replica = ReplicaClient(home, chain)
-    info = replica.ask("shares")
-    if not info["key"]:
+    if _awaits_first_share(replica):
         replica.ask("set threshold", threshold=number, why=why)
         typer.echo(f"{replica.ask('shares')['next_threshold']} sign together when this replica has a share")
         return
@@ -206,6 +211,8 @@ def rename(
                 write_rotated_key(config.home, move.new_id, read_rotated_keys(config.home)[move.old_id])
             move.target.take_from(move.source)
     typer.echo(f"Chain {new} uses the key of chain {old} here. Write the new id into {config.home.config_file}.")
+    if len(moves) > 1:
+        typer.echo("A rotation was under way. After `cmkms cluster begin`, run `cmkms key rotate` to resume it.")
 
 
 class _Move(NamedTuple):

@@ -12,7 +12,7 @@ _MAX_REPLICAS = 5
 
 
 def _resized(size):
-    return lambda layout: dataclasses.replace(discarding(layout), replicas=size(layout.replicas))
+    return lambda layout: dataclasses.replace(discarding(layout), replicas=size(layout.replicas), threshold=0)
 
 
 def _larger(replicas):
@@ -69,13 +69,7 @@ async def grow(site):
 
 @step(
     "cluster remove",
-    needs=(
-        CLUSTER,
-        Need(
-            lambda layout: not layout.in_shares or _smaller(layout.replicas) >= max(layout.threshold, 2),
-            "fewer replicas than the threshold would remain",
-        ),
-    ),
+    needs=(CLUSTER, Need(lambda layout: not layout.in_shares or layout.replicas > 2, "shares need two replicas")),
     then=_resized(_smaller),
 )
 async def shrink(site):

@@ -8,6 +8,7 @@ from tests.drills.homes import activate, place_of, restart_in_turn
 from tests.drills.keys import custody_of
 from tests.drills.layout import Custody
 from tests.drills.outcomes import require
+from tests.drills.procedures.rotation import prepare
 from tests.drills.steps import CLUSTER, SHARES, WHOLE_KEY, Need, sets, step
 
 
@@ -92,3 +93,5 @@ async def rename_chain(site):
     await site.start_all()
     await main.node.start()
     await activate(site, main)
+    if site.pending:
+        await prepare(site)

@@ -8,6 +8,8 @@ from judge.signer_cluster import CmkmsCluster, HomesBy
 from tests.faults.cluster.machines import Machine, Machines
 from tests.faults.cluster.operator import Operator
 from tests.faults.cluster.replicas import CHAIN, READY, eventually, signed, vote
+from tests.patience import wait_until
+from tests.unit.signing.messages import KEY
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -105,6 +107,16 @@ async def test_a_lost_machine_is_replaced_by_one_command_on_two_replicas(operato
         assert "signed for by a, b, c" in said
     machines["a"].kill()
     await operator.the_chain_goes_on()
+
+
+def test_a_new_machine_accepts_a_threshold_before_it_is_added(operator):
+    machines, names = operator.machines, ("a", "b", "new")
+    machines.make(*names)
+    machines["new"].type_key(KEY.pub_key)
+    machines.write_peer(names, on=("new",))
+    machines.start("new")
+    wait_until(lambda: "cmkms is up" in machines.logs(), logs=machines.logs)
+    assert "3 sign together when this replica has a share" in machines["new"].run("shares", "threshold", "3")
 
 
 @pytest.mark.parametrize("has_consumer", [False, True], ids=["one chain", "another chain has the same key"])

@@ -155,7 +155,8 @@ def test_combine_rebuilds_the_key_in_use_unless_a_key_id_is_given(operator, shar
 
 def test_rename_moves_the_key_in_use_and_its_successor(operator, shared):
     (home, _), public = shared
-    assert operator.run("shares", "rename", CHAIN, "testnet-2", "--home", str(home.path)).code == 0
+    renamed = operator.run("shares", "rename", CHAIN, "testnet-2", "--home", str(home.path))
+    assert (renamed.code, "cmkms key rotate" in renamed.out) == (0, True)
     replace_in(home.config_file, CHAIN, "testnet-2")
     keys = {key.id: read_key_marker(home, key.id).key for key in config_of(home.path).chains}
     assert keys == {"testnet-2": public[NEXT], "testnet-2#2": public[f"{CHAIN}#3"]}
