@@ -211,7 +211,8 @@ def rename(
                 write_rotated_key(config.home, move.new_id, read_rotated_keys(config.home)[move.old_id])
             move.target.take_from(move.source)
     typer.echo(f"Chain {new} uses the key of chain {old} here. Write the new id into {config.home.config_file}.")
-    if len(moves) > 1:
+    stored = read_rotated_keys(config.home)
+    if any(move.new_id != new and not stored[move.new_id].is_discarded for move in moves):
         typer.echo("A rotation was under way. After `cmkms cluster begin`, run `cmkms key rotate` to resume it.")
 
 

@@ -3,6 +3,7 @@
 from tests.drills.checks import check_safety
 from tests.drills.homes import activate, add_chain_to
 from tests.drills.keys import generate_key
+from tests.drills.outcomes import until
 from tests.drills.site import Network
 from tests.drills.steps import WHOLE_KEY, Need, sets, step
 
@@ -16,6 +17,13 @@ async def _add(site, chain_id, key):
     await network.serve_rpc()
     await network.launch(key)
     await add_chain_to(site, site.machines, network)
+
+    async def problem():
+        # A replica that was starting during the command finds the chain when it next reads its configuration.
+        lacking = [machine.name for machine in site.machines if not await machine.chain_status(chain_id)]
+        return f"{chain_id} is not served by {lacking}" if lacking else ""
+
+    await until(problem)
     await activate(site, network, "--never-signed")
 
 
@@ -103,7 +111,10 @@ async def lost_guard(site):
     await machine.start()
 
 
-@step("chain allow-height", is_rare=True, reconfigures=True)
+_ALLOWS_A_RANGE = Need(lambda layout: layout.has_key_states, "this release allows one height, which the chain outruns")
+
+
+@step("chain allow-height", needs=(_ALLOWS_A_RANGE,), is_rare=True, reconfigures=True)
 async def allow_height(site):
     """The chain is more than ten million blocks above the last signed height."""
     main = site.main

@@ -80,9 +80,17 @@ async def seal(site):
     await renew(site)
 
 
-@step("shares rename", "cluster begin", needs=(SHARES,), is_rare=True, reconfigures=True, may_discard=True)
+@step(
+    "shares rename",
+    "cluster begin",
+    needs=(SHARES,),
+    then=sets(discarded=None),
+    is_rare=True,
+    reconfigures=True,
+    may_discard=True,
+)
 async def rename_chain(site):
-    """Follow a chain upgrade that changes the chain id."""
+    """Follow a chain upgrade that changes the chain id, which voids any transaction on its way."""
     main, old = site.main, site.main.id
     await main.node.stop()
     await site.stop_all()
