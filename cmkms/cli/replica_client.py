@@ -44,6 +44,9 @@ def home_at(home: str | None) -> Home:
     return find_home(Flags(home=home), os.environ)[0]
 
 
+ON_A_SECOND_REPLICA: Final = "this threshold needs two confirmations: run the same command on one more replica"
+
+
 class ReplicaClient:
     """The replica that runs with a home, and one of its chains; None if it has only one.
 
@@ -90,7 +93,9 @@ def open_skipped(replica: ReplicaClient, key_id: KeyId, height: int, confirm: st
     )
     what = f"sign height {height}: this key has signed nothing there, here or elsewhere, and no other signer runs"
     confirm_by_chain_id(key_id, confirm, what, yes=yes)
-    replica.ask("open", height=height)
+    if replica.ask("open", height=height).get("needs_second_replica"):
+        typer.echo(f"height {height} is confirmed here, but {ON_A_SECOND_REPLICA}")
+        return
     typer.echo(
         f"done: {chain_of(key_id)} can sign height {height}. If its node does not ask for that again, restart the node"
     )

@@ -93,6 +93,7 @@ def _pause_or_resume(replica: Replica, chain: ReplicaChain, request: dict[str, A
     """Sign a skipped height, or stop signing because another signer takes over, or resume: with all keys of a chain."""
     height, current = request.get("height"), current_keys(replica, chain)
     keys = [key for key in replica.keys_of(chain.chain_id) if key in current or (key.is_active and key.healthy)]
+    needs_second = False
     match request.get("do"):
         case "leave":
             if served := chain.key_handover.served:
@@ -103,9 +104,11 @@ def _pause_or_resume(replica: Replica, chain: ReplicaChain, request: dict[str, A
         case "come back":
             rivals = [f"{key.rivals.why_stopped}: stop that first" for key in keys if key.rivals.why_stopped]
             refusals = rivals or [key.key_handover.take_back() for key in keys]
+            needs_second = any(key.key_handover.needs_second_return for key in current)
         case _ if isinstance(height, int):
             skipping = [key for key in keys if key.witnesses.last == height] or [chain]
             refusals = [key.witnesses.open(height) for key in skipping]
+            needs_second = any(key.witnesses.needs_second_opening(height) for key in skipping)
         case _:
             refusals = ["expected a height"]
     replica.announce()
@@ -114,6 +117,7 @@ def _pause_or_resume(replica: Replica, chain: ReplicaChain, request: dict[str, A
     return {
         "ok": True,
         "left": chain.key_handover.gone,
+        "needs_second_replica": needs_second,
         "can_sign": any(key.key_handover.may_still_sign for key in current),
         "stands": to_builtins(max(key.highest_vote for key in keys)),
     }

@@ -61,6 +61,12 @@ class KeyHandover:
         return roster is not None and len(roster.members) - self.gone >= roster.needed
 
     @property
+    def needs_second_return(self) -> bool:
+        """Whether the others will resume only after an operator has taken the key back on a second replica."""
+        roster, returns = self._chain.roster, self.has_returned + sum(claim.has_returned for claim in self._claims)
+        return roster is not None and self.gone > 0 and returns < roster.believes
+
+    @property
     def _claims(self) -> list[GuardStatus]:
         roster = self._chain.roster
         claims = [guard.claim for guard in self._chain.peer_guards.values()]

@@ -34,6 +34,11 @@ class Witnesses:
         self._report(UnsignedHeight(self._chain.key_id, height, by_operator=True))
         return ""
 
+    def needs_second_opening(self, height: int) -> bool:
+        """Return whether the others will sign this height only after an operator has opened it on a second replica."""
+        roster, opened = self._chain.roster, UnsignedHeight(self._chain.key_id, height, by_operator=True)
+        return roster is not None and 1 + list(self._reported.values()).count(opened) < roster.believes
+
     def asked_again(self, height: int) -> None:
         """A node repeats its last request, which is signed, at this height."""
         if not all(guard.claim.is_sure for guard in self._chain.all_guards.values()):

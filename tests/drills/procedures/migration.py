@@ -14,7 +14,7 @@ from tests.drills.layout import Custody
 from tests.drills.outcomes import require
 from tests.drills.procedures.shares import renew
 from tests.drills.steps import SHARES, WHOLE_KEY, Need, step
-from tests.drills.terminal import together
+from tests.drills.terminal import in_turn, together
 
 _SEEDED_KEY = Need(lambda layout: not layout.combined, "only cmkms reads a key that was rebuilt from shares")
 
@@ -36,7 +36,9 @@ async def _export(site, signer="tmkms"):
 
 
 async def _reclaim(site):
-    await site.terminal.run(site.any_machine(), "cluster", "begin", site.main.id, "--confirm", site.main.id, "--yes")
+    layout, words = site.layout, ("cluster", "begin", site.main.id, "--confirm", site.main.id, "--yes")
+    needs_two = layout.in_shares and 2 * layout.quorum > layout.replicas + 1
+    await in_turn([site.terminal.run(machine, *words) for machine in site.random.sample(site.machines, 1 + needs_two)])
 
 
 async def _move_to_new_homes(site, key, *begin_flags, by_import=False):

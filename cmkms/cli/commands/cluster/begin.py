@@ -32,7 +32,7 @@ from cmkms.cli.commands.cluster.starting_point import (
 )
 from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.options import HomeDir, Timeout, argument, flag
-from cmkms.cli.replica_client import ReplicaClient, open_skipped, wait_for
+from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient, open_skipped, wait_for
 from cmkms.cli.tables import aligned, most_common, short_address
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, printable
 from cmkms.cli.terminal import confirm as ask_operator
@@ -472,12 +472,10 @@ def _reclaim_key(replica: ReplicaClient, history: KeyHistory, seconds: float, co
     confirm_by_chain_id(
         history.chain, confirm, "sign here again: each other signer is stopped, and will never start again"
     )
-    replica.ask("come back")
-    history = wait_for(
-        seconds,
-        partial(_ask_history, replica, history.chain),
-        lambda history: "some replicas do not know it yet" if history.left else "",
-    )
+    why = "some replicas do not know it yet"
+    if replica.ask("come back").get("needs_second_replica"):
+        why = ON_A_SECOND_REPLICA
+    history = wait_for(seconds, partial(_ask_history, replica, history.chain), lambda now: why if now.left else "")
     typer.echo(f"{', '.join(history.signing)} sign again, but not the first height that the node asks for")
     return history
 
