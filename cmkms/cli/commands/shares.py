@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import time
 from collections.abc import Sequence
 from functools import partial
@@ -192,6 +193,7 @@ def rename(
     old: Annotated[str, argument("OLD", "The chain's id until now.")],
     new: Annotated[str, argument("NEW", "Its id after the upgrade.")],
     home: HomeDir = None,
+    delete_old: Annotated[bool, flag("--delete-old", "Delete the shares from before a threshold change.")] = False,
 ) -> None:
     """Keep the key shares of a chain whose id was changed by an upgrade.
 
@@ -206,7 +208,15 @@ def rename(
         moves = [_plan_move(config, stores, *ids) for ids in _renamed_keys(config.home, old, new)]
         if not moves:
             raise OperatorError(f"{config.home.path}: has no key shares of chain {old}")
+        if not delete_old and any(_with_former_threshold(move.source) for move in moves):
+            raise OperatorError(
+                f"nothing was changed: this replica has kept its share from before the last threshold change, and the "
+                f"new chain would fall back to that threshold. To delete that share, run "
+                f"`cmkms shares rename {shlex.join([old, new])} --delete-old`"
+            )
         for move in moves:
+            for epoch in _with_former_threshold(move.source):
+                move.source.wipe(epoch.id)
             if move.new_id != new:
                 write_rotated_key(config.home, move.new_id, read_rotated_keys(config.home)[move.old_id])
             move.target.take_from(move.source)
@@ -221,6 +231,16 @@ class _Move(NamedTuple):
     new_id: KeyId
     source: ShareStore
     target: ShareStore
+
+
+def _with_former_threshold(store: ShareStore) -> list[Epoch]:
+    """Return the shares that would decide a new chain's threshold instead of the latest; see `needed_at_first`."""
+    complete = [epoch for epoch in store.epochs if epoch.id not in store.staged]
+    return [
+        epoch
+        for epoch in complete
+        if epoch.holders.keys() == complete[-1].holders.keys() and epoch.threshold != complete[-1].threshold
+    ]
 
 
 def _renamed_keys(home: Home, old: str, new: str) -> list[tuple[KeyId, KeyId]]:

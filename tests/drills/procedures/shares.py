@@ -95,7 +95,7 @@ async def rename_chain(site):
     await main.node.stop()
     await site.stop_all()
     main.chain.id, main.node.last_vote = f"testnet-{int(old.rpartition('-')[2]) + 1}", None
-    await site.terminal.run_on(site.machines, "shares", "rename", old, main.id)
+    await site.terminal.run_on(site.machines, "shares", "rename", old, main.id, done="has no key shares")
     for machine in site.machines:
         machine.edit_config(rf'^(chain_id|id) = "{old}(#\d+)?"', rf'\1 = "{main.id}\2"')
     await site.start_all()

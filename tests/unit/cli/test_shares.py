@@ -16,7 +16,7 @@ from cmkms.signing.shares.epoch import encode_epoch, split_key, whole_key
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.saved_peers import SavedPeers
 from cmkms.signing.shares.sharing import Sharing, SharingPorts
-from cmkms.signing.shares.store import KeyMarker, ShareStore
+from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.sharing.cluster import SharingCluster
 from tests.unit.cli.conftest import replace_in
@@ -198,6 +198,19 @@ def test_a_damaged_share_prevents_the_rename(operator, homes):
     share.chmod(0o600)
     assert operator.run("shares", "rename", "golden-1", "golden-2", "--home", str(homes / "a")).code == 0
     assert not share.exists()
+
+
+def test_a_rename_does_not_bring_back_a_former_threshold(operator, homes):
+    home, words = Home(homes / "a"), ("shares", "rename", "golden-1", "golden-2", "--home", str(homes / "a"))
+    store = ShareStore(home, "golden-1", marker := read_key_marker(home, "golden-1"))
+    (former,) = store.epochs
+    raised = replace(split_key(ED25519, ED25519.random_scalar(), 3, "abc")["a"], number=former.number + 1)
+    store.stage(raised := replace(raised, group_key=former.group_key))
+    store.use(raised.id)
+
+    assert "--delete-old" in operator.run(*words).refused
+    assert operator.run(*words, "--delete-old").code == 0
+    assert [epoch.threshold for epoch in ShareStore(home, "golden-2", marker).epochs] == [3]
 
 
 def test_no_whole_key_is_made_beside_shares(operator, homes):
