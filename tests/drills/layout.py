@@ -33,6 +33,8 @@ class Layout:
     """The key was rebuilt from shares, so its seed is unknown."""
     faulty_sentry: bool = False
     steps_taken: int = 0
+    awaits_upgrade: bool = False
+    """The cluster runs an earlier release, which a later step replaces with the version under test."""
     has_key_states: bool = True
     """Whether the release under test reports key states and can abort a rotation."""
 

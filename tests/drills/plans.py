@@ -41,7 +41,8 @@ class Plan:
         """Return why the manual rules this sequence out; empty if it does not."""
         if sum(bool(parse_step(text)[0].upgrades_from) for text in self.steps) > 1:
             return "the cluster has been upgraded already"
-        layout = replace(STARTS[self.start], has_key_states=has_key_states and not self.first_release)
+        is_old = bool(self.first_release)
+        layout = replace(STARTS[self.start], awaits_upgrade=is_old, has_key_states=has_key_states and not is_old)
         try:
             for text in self.steps:
                 layout = layout_after(text, layout, has_key_states=has_key_states)
@@ -68,7 +69,7 @@ def layout_after(text, layout, *, has_key_states):
         after = replace(STEPS[during].layout_after(after), steps_taken=after.steps_taken)
     if during == "restore" and (step.name not in events.RESTORE_DURING or layout.replicas == 1 or layout.pending):
         raise NotApplicableError(f"{text}: the manual does not say how to continue after a restore at this point")
-    return replace(after, has_key_states=has_key_states) if step.upgrades_from else after
+    return replace(after, awaits_upgrade=False, has_key_states=has_key_states) if step.upgrades_from else after
 
 
 def pairs(starts, names):

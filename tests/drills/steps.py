@@ -17,6 +17,7 @@ CLUSTER = Need(lambda layout: layout.replicas > 1, "a standalone replica has no 
 SPARE = Need(lambda layout: layout.fault_tolerance > 0, "no replica may fail")
 SHARES = Need(lambda layout: layout.in_shares, "the key is not in shares")
 WHOLE_KEY = Need(lambda layout: not layout.in_shares, "the key is in shares")
+UPGRADED = Need(lambda layout: not layout.awaits_upgrade, "the earlier release has a known fault here")
 KEY_STATES = Need(lambda layout: layout.has_key_states, "this release cannot discard a key")
 
 

@@ -5,7 +5,7 @@ from tests.drills.homes import activate, add_chain_to
 from tests.drills.keys import generate_key
 from tests.drills.outcomes import until
 from tests.drills.site import Network
-from tests.drills.steps import WHOLE_KEY, Need, sets, step
+from tests.drills.steps import UPGRADED, WHOLE_KEY, Need, sets, step
 
 _ONE_CHAIN = Need(lambda layout: not layout.second_chain, "a second chain has been added already")
 _BEYOND_THE_LIMIT = 20_000_000
@@ -111,10 +111,7 @@ async def lost_guard(site):
     await machine.start()
 
 
-_ALLOWS_A_RANGE = Need(lambda layout: layout.has_key_states, "this release allows one height, which the chain outruns")
-
-
-@step("chain allow-height", needs=(_ALLOWS_A_RANGE,), is_rare=True, reconfigures=True)
+@step("chain allow-height", needs=(UPGRADED,), is_rare=True, reconfigures=True)
 async def allow_height(site):
     """The chain is more than ten million blocks above the last signed height."""
     main = site.main

@@ -8,7 +8,7 @@ from tests.drills.homes import place_of
 from tests.drills.keys import Key, custody_of, keep_offline, read_key
 from tests.drills.layout import Custody
 from tests.drills.outcomes import require, until
-from tests.drills.steps import CLUSTER, KEY_STATES, WHOLE_KEY, Need, discarding, sets, step
+from tests.drills.steps import CLUSTER, KEY_STATES, UPGRADED, WHOLE_KEY, Need, discarding, sets, step
 from tests.drills.terminal import together
 
 _PENDING = Need(lambda layout: layout.pending, "no key is pending")
@@ -154,7 +154,7 @@ async def delete_discarded(site):
     _require_deleted(site, site.discarded)
 
 
-@step("key rotate", needs=(_NONE_PENDING,), is_rare=True)
+@step("key rotate", needs=(_NONE_PENDING, UPGRADED), is_rare=True)
 async def refused_rotation(site):
     """Try to rotate without a working RPC node, with a read-only Vault policy, and while jailed."""
     main, machine, command = site.main, site.any_machine(), _rotate_command(site)
