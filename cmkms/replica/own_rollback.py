@@ -16,6 +16,7 @@ from cmkms.core.membership.rules import RosterError
 from cmkms.core.membership.signed_statements import GuardProgress, Sign, SignedStatement, progress_in, read
 from cmkms.core.votes.names import KeyId
 from cmkms.replica.chain_state import ChainState
+from cmkms.replica.peer_rollbacks import MOST_FILES
 
 
 class SignedSequences:
@@ -25,8 +26,8 @@ class SignedSequences:
         """`identity` is that of this replica; `boot` names its process."""
         self._chains, self._identity, self._boot, self._sign = chains, identity, boot, sign
         self._own: dict[KeyId, tuple[GuardProgress, SignedSequence]] = {}
-        self._kept: dict[tuple[str, KeyId], tuple[GuardProgress, SignedSequence]] = {}
-        """The last statements of each other replica, by replica and chain."""
+        self._kept: dict[tuple[str, KeyId], dict[bytes, tuple[GuardProgress, SignedSequence]]] = {}
+        """The last statements of the others, by replica, key and file. A restore can bring back a replaced file."""
         self._began: dict[KeyId, int] = {}
         """The sequence number of each own guard file at the start of this process."""
 
@@ -52,8 +53,9 @@ class SignedSequences:
         return [*self.sequences_of(member), *(message for _, message in self._own.values())]
 
     def sequences_of(self, member: str) -> list[SignedSequence]:
-        """Return the last statement of a replica about each of its guards."""
-        return [message for (name, _), (_, message) in self._kept.items() if name == member]
+        """Return the last statement of a replica about each of its guard files."""
+        kept = (files for (name, _), files in self._kept.items() if name == member)
+        return [message for files in kept for _, message in files.values()]
 
     def store(self, member: str, identity: bytes, message: SignedSequence) -> None:
         """Store the statement of a replica, or check one of this replica that another one returns.
@@ -67,12 +69,18 @@ class SignedSequences:
         if chain is None:
             return
         if signed.identity == identity:
-            progress, known = progress_in(signed), self._kept.get((member, message.chain_id))
-            # A replica with a rolled-back guard must get the statement from before.
-            if progress is not None and (known is None or not _is_behind(progress, known[0])):
-                self._kept[member, message.chain_id] = progress, message
+            if (progress := progress_in(signed)) is not None:
+                self._keep(member, progress, message)
         elif signed.identity == self._identity:
             self._check_own_past(message.chain_id, chain.guard, signed)
+
+    def _keep(self, member: str, progress: GuardProgress, message: SignedSequence) -> None:
+        files, nonce = self._kept.setdefault((member, message.chain_id), {}), progress.roster
+        # A replica with a rolled-back guard must get the statement from before.
+        if nonce not in files or progress.sequence >= files[nonce][0].sequence:
+            files[nonce] = progress, message
+        if len(files) > MOST_FILES:
+            del files[next(iter(files))]
 
     def _check_own_past(self, key_id: KeyId, guard: Guard, signed: SignedStatement) -> None:
         if (record := guard.record) is None:
@@ -88,7 +96,3 @@ class SignedSequences:
                 f"this guard went backwards: it was at {before.sequence}, and stands at {record.sequence}. It was "
                 f"restored, its disk loses what was flushed, or two processes use a copied home"
             )
-
-
-def _is_behind(progress: GuardProgress, before: GuardProgress) -> bool:
-    return progress.roster == before.roster and progress.sequence < before.sequence

@@ -57,3 +57,24 @@ def test_without_its_marker_a_guard_uses_its_last_member_list(tmp_path, members)
     assert marker.read_bytes() == before
     cluster.start("node-0")
     assert cluster.ask(prevote(101)).signed
+
+
+def test_a_guard_that_is_restored_after_its_replacement_disables_itself(tmp_path):
+    """Otherwise it could rejoin as a member that believes itself healthy, while the others ignore it."""
+    cluster, backup = Cluster(tmp_path).up(), tmp_path / "backup"
+    home = cluster.hosts["node-0"].home.path
+    image = cluster.image("node-0")
+    copytree(home, backup)
+    assert all(cluster.ask(prevote(height)).signed for height in range(100, 105))
+    cluster.run(2)
+    renew_guard(cluster, "node-0")
+    change(cluster, "node-1")
+
+    cluster.kill("node-0")
+    rmtree(home)
+    copytree(backup, home)
+    cluster.roll_back("node-0", image)
+    cluster.start("node-0")
+    cluster.run(2)
+
+    assert "went backwards" in cluster.process("node-0").chain.claim.reason
