@@ -35,6 +35,9 @@ class ChainLoader(Protocol):
 
     config: NodeConfig
 
+    def saved_config(self) -> NodeConfig:
+        """Read the chains and key stores from disk, where they may be newer than `config`. Raises CmkmsError."""
+
     def reload(self) -> None:
         """Load config.toml and `keys.json` again."""
 
@@ -75,7 +78,14 @@ class KeyKeeper:
         if known is None or known.has_ended or (key is not None and now > self._added.get(key_id, 0) + _LOAD_SECONDS):
             self._added[key_id] = now
             event = f"the validator has a new key: {key.address}" if key else "the replicas make a new key in shares"
-            self._write(key_id, event, partial(store_key, self._loader.config, key_id, key, entry))
+            self._write(key_id, event, partial(self._store, key_id, key, entry))
+
+    def _store(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
+        # Until `key move` has been reloaded, the running configuration would put the new key into a plain file.
+        config = self._loader.saved_config()
+        if not config.keys_of(chain_of(key_id)):
+            raise ConfigError(f"{config.home.config_file}: chain {chain_of(key_id)} is missing, or has a mistake")
+        store_key(config, key_id, key, entry)
 
     def discard(self, key_id: KeyId, reason: str, *, is_foreign: bool = False) -> None:
         changes = {"is_discarded": True} | ({"is_foreign": True} if is_foreign else {})

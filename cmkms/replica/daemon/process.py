@@ -483,6 +483,10 @@ class _Replica:
             self.made_keys |= {sharing.key_id}
         self._restart()
 
+    def saved_config(self) -> NodeConfig:
+        """See `ChainLoader.saved_config`."""
+        return self.config if self._load is None else _with_chains(self.config, self._load())
+
     def reload(self) -> None:
         """See `ChainLoader.reload`."""
         self._config_wanted.set()

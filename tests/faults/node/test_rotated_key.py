@@ -10,7 +10,7 @@ import typer
 
 from cmkms.cli.commands.key_rotation import confirm_further_key
 from cmkms.config.home import Home
-from cmkms.config.rotation import RotatedKey, write_rotated_key
+from cmkms.config.rotation import RotatedKey, read_rotated_keys, write_rotated_key
 from cmkms.monitoring.status import KeyState
 from cmkms.replica.rotation.rotation import RotationPlan
 from judge.errors import RemoteSignerError
@@ -56,6 +56,18 @@ async def test_first_vote_of_a_new_key_is_refused_if_the_sentry_shows_that_it_ha
             await node.sign_vote(replace(vote(HEIGHT), validator_address=bytes.fromhex(voters[0])))
         with pytest.raises(RemoteSignerError, match="another chain"):
             await node.sign_vote(replace(vote(1), validator_address=bytes.fromhex(voters[0])), chain_id=f"{CHAIN}#2")
+
+
+async def test_new_key_follows_a_key_that_was_moved_a_moment_ago(replica):
+    with sentry([]) as url:
+        config = replica.home / "config.toml"
+        (replica.home / "priv/passphrase").touch(0o600)
+        (replica.home / "priv/passphrase").write_text("correct horse battery staple")
+        config.write_text(f'{config.read_text()}rpc = "{url}"\n[encrypted-file]\npassphrase = "file:priv/passphrase"\n')
+        await replica.start(never_signed=True)
+        await replica.cmkms("key", "move", "--to", "encrypted-file:priv/validator.key")
+        await replica.cmkms("key", "rotate")
+    assert read_rotated_keys(Home(replica.home))[f"{CHAIN}#2"].key.startswith("encrypted-file:")
 
 
 @pytest.mark.parametrize(("chain", "other"), [("net#2", "net"), ("net", "net#2")])
