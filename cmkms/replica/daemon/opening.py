@@ -126,8 +126,10 @@ def open_chain(loaded: LoadedChain, log: Log, *, never_signed: bool) -> OpenedCh
         return opened(guard=refused_guard(files, disk, str(error)), released=released, marker=marker)
     try:
         guard.load_liveness()
+        # A guard that was stopped during a membership change needs its marker, too, to finish that change.
+        marker = readable_expected_guard(files.marker_file)
         if guard.phase not in {GuardPhase.ARMED, GuardPhase.FUSED}:
-            return opened(guard=guard, released=released, never_signed=never_signed)
+            return opened(guard=guard, released=released, marker=marker, never_signed=never_signed)
         if never_signed:
             log.warning(
                 "--never-signed has no effect, because this guard is activated. Remove it from the start command: in "
@@ -139,7 +141,6 @@ def open_chain(loaded: LoadedChain, log: Log, *, never_signed: bool) -> OpenedCh
         if released is not None and guard.record is not None and released.hrs < guard.record.hrs:
             # The process was killed before it wrote the newest one. Old requests are not answered any more.
             released = None
-        marker = readable_expected_guard(files.marker_file)
         return opened(guard=guard, released=released, marker=marker, never_signed=never_signed)
     except BaseException:
         guard.close()

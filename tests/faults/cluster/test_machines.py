@@ -5,11 +5,19 @@ By one command while all run, and by `peer`, which programs write for all before
 
 import asyncio
 import shutil
+from contextlib import closing
 
 import pytest
 
+from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.expected_guard import read_expected_guard
+from cmkms.core.membership.files import roster_of
+from cmkms.core.membership.signed_statements import PromiseRecord
+from cmkms.replica.chain_loading import load_chain
+from cmkms.replica.guard_opening import open_guard
 from judge.signer_process import SignerProcessError
 from tests.faults.cluster.replicas import CHAIN, READY, eventually, warnings
+from tests.unit.cli.conftest import config_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -40,6 +48,28 @@ async def test_two_operators_can_add_machines_at_the_same_time(operator):
     operator.machines["node-0"].kill()
     operator.machines["node-1"].kill()
     await operator.the_chain_goes_on()
+
+
+def close_guard(home):
+    """Leave a guard as it is after its first promise in a membership change."""
+    config = config_of(home)
+    files = load_chain(config, config.chains[0]).files
+    with closing(open_guard(files, Disk())) as guard:
+        roster = roster_of(files, read_expected_guard(files.marker_file), ())
+        guard._keep(PromiseRecord(roster))
+
+
+async def test_a_bare_majority_that_restarts_during_a_change_signs_again(operator):
+    machines = operator.machines
+    await operator.found("node-0", "node-1", "node-2")
+    await operator.stop()
+    await asyncio.to_thread(machines.stop, "node-0", "node-1", "node-2")
+    for name in ("node-0", "node-1"):
+        close_guard(machines[name].home)
+
+    machines.start("node-0", "node-1")
+
+    assert "can sign" in (await asyncio.to_thread(machines["node-0"].run, "cluster", "wait", "--timeout", "40")).lower()
 
 
 async def test_a_lost_guard_is_replaced_while_its_replica_runs(operator):
