@@ -23,7 +23,7 @@ CONFIGS = ROOT / "configs"
 def urls(tmp_path_factory):
     """Give operators of which the third has lost its share."""
     [*operators, third] = holders(tmp_path_factory.mktemp("operators"))
-    third.master.current = None
+    third.master._store.epochs, third.master.current = (), None
     with served([*operators, third]) as found:
         yield found
 
