@@ -40,7 +40,7 @@ signer_process.launch = nursery.launch
 
 TURNS = 10
 """After this many CI runs, every long test has run once."""
-_SPREAD_OVER_TURNS = {"test_what_a_guard_forgot.py"}
+_SPREAD_OVER_TURNS = {"test_key_rotation.py", "test_what_a_guard_forgot.py"}
 """Files that take too long for one turn, and need only the default node."""
 
 
