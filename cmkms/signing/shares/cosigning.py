@@ -73,8 +73,8 @@ class Epochs(Protocol):
         """The name of the key (`core/votes/names.py`)."""
 
     @property
-    def current(self) -> Epoch | None:
-        """The epoch that is used now."""
+    def for_signing(self) -> Epoch | None:
+        """The epoch to sign with."""
 
     @property
     def roster(self) -> bytes:
@@ -138,7 +138,7 @@ class CosigningGuard:
 
     def _draw_ahead(self) -> None:
         self._draws = False
-        if (epoch := self._epochs.current) is not None:
+        if (epoch := self._epochs.for_signing) is not None:
             self._cosigner.draw_ahead(epoch)
 
     def _cosign(self, leader: str, question: Cosign) -> Cosigned:

@@ -146,13 +146,13 @@ class Holdings:
 
     @property
     def current(self) -> Epoch | None:
-        """The epoch to sign with."""
-        return self._best(avoiding=self._doubted)
+        """The epoch in force."""
+        return self._best(avoiding=frozenset())
 
     @property
-    def preferred(self) -> Epoch | None:
-        """The epoch to report. Unlike `current`, it does not fall back to an older one after a slow response."""
-        return self._best(avoiding=frozenset())
+    def for_signing(self) -> Epoch | None:
+        """The current epoch, or a fallback after a request for its signature shares timed out."""
+        return self._best(avoiding=self._doubted)
 
     def _best(self, avoiding: frozenset[int]) -> Epoch | None:
         guards = {*self.guards}
@@ -178,12 +178,12 @@ class Holdings:
 
     @property
     def source(self) -> Epoch | None:
-        """The epoch to deal from: the current one, or the newest with enough shares."""
-        current = self.current
+        """The epoch to deal from: the one that signs, or the newest with enough shares."""
+        signing = self.for_signing
 
         def rank(epoch: Epoch) -> tuple[bool, bool, int]:
-            # Too few cannot deal. Else prefer the current one, whose holders are known to have their shares.
-            return len(self.having(epoch)) >= epoch.threshold, epoch is current, epoch.number
+            # Too few cannot deal. Else prefer the one that signs, whose holders are known to have their shares.
+            return len(self.having(epoch)) >= epoch.threshold, epoch is signing, epoch.number
 
         return max(self._store.epochs, key=rank, default=None)
 

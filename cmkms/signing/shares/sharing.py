@@ -59,7 +59,7 @@ _FINISHED: Final = "it is over"
 
 
 class Sharing(Dealing):
-    """One chain's key. A signature uses `current`, or the epoch with a given number."""
+    """One chain's key. A signature uses `for_signing`, or the epoch with a given number."""
 
     group: Group = ED25519
     session_seconds = 10.0
@@ -100,7 +100,9 @@ class Sharing(Dealing):
         self._dealings = RepeatFilter()
         self._dealt_at = 0.0
         self.current: Epoch | None = self._held.current
-        """The epoch to sign with."""
+        """The epoch in force, on which every status and decision is based."""
+        self.for_signing: Epoch | None = self.current
+        """See `Holdings.for_signing`."""
         self.roster = b""
         """See `Epochs.roster`."""
         self.why = ""
@@ -133,7 +135,7 @@ class Sharing(Dealing):
         members = tuple(sorted(member.id for member in roster.members))
         needed = roster.needed if roster.epoch else self.needed_at_first(members)
         self._held.serve(roster, members, needed)
-        self.current = self._held.current
+        self._choose_epoch()
 
     def needed_at_first(self, members: tuple[str, ...]) -> int:
         """Return the threshold for these members, for a roster without an epoch."""
@@ -142,7 +144,7 @@ class Sharing(Dealing):
 
     def doubt(self, number: int) -> None:
         self._held.doubt(number)
-        self.current = self._held.current
+        self._choose_epoch()
 
     @property
     def under_way(self) -> bool:
@@ -161,7 +163,7 @@ class Sharing(Dealing):
 
     def status(self) -> dict[str, Any]:
         """Return the state as plain values for JSON, without secrets."""
-        current, marker, guards = self._held.preferred, self._store.marker, self._held.guards
+        current, marker, guards = self.current, self._store.marker, self._held.guards
         holders = {} if current is None else current.holders
         since = 0 if current is None else current.since
         overdue = self._due_since(since) if holders and not self.is_whole else 0
@@ -214,7 +216,7 @@ class Sharing(Dealing):
         self._connected.pop(member, None)
         for reports in (self._held.reported, self._keys, self.listed.lists, self.listed.numbers):
             reports.pop(member, None)
-        self.current = self._held.current
+        self._choose_epoch()
 
     def received(self, member: str, data: bytes) -> None:
         """Handle a message. Raises PeerProtocolError for an invalid one."""
@@ -222,7 +224,7 @@ class Sharing(Dealing):
             case State(key=key, held=held):
                 self._keys[member], self._held.reported[member] = key, held
                 self._use_complete()
-                self.current = self._held.current
+                self._choose_epoch()
             case Listed(members=lines):
                 self.listed.lists[member] = {line.id: line.identity for line in lines}
             case Together(number=threshold):
@@ -258,7 +260,7 @@ class Sharing(Dealing):
         guards = tuple(sorted(guards)) or self.listed.members
         if guards != self._held.guards:
             self._held.guards = guards
-            self.current = self._held.current
+            self._choose_epoch()
         now = self._ports.clock()
         if self.under_way and now > self._times_out_at:
             self._time_out()
@@ -319,7 +321,7 @@ class Sharing(Dealing):
         if kept is None:
             return "no old shares are kept here"
         refused = self._write(lambda: self._store.wipe(kept.id))
-        self.current = self._held.current
+        self._choose_epoch()
         self._announce()
         return refused
 
@@ -517,6 +519,9 @@ class Sharing(Dealing):
 
     # ------------------------------------------------------------------------------------------------------ the epochs
 
+    def _choose_epoch(self) -> None:
+        self.current, self.for_signing = self._held.current, self._held.for_signing
+
     def _use_complete(self) -> None:
         for epoch in self._store.epochs:
             if not self._held.is_used(epoch) and self._held.is_complete(epoch):
@@ -535,7 +540,7 @@ class Sharing(Dealing):
         )
         if not self.under_way:
             self._session = None
-        self.current = self._held.current
+        self._choose_epoch()
         self._announce()
         self._send_sealed(self._connected)
         if is_new:
@@ -565,13 +570,13 @@ class Sharing(Dealing):
             if not self._store.epochs:
                 self._log.info("the key is in other hands: the share of it that was here is wiped", chain=self.key_id)
             self._write(lambda: self._store.drop_sealed(outdated[-1].number + 1))
-            self.current = self._held.current
+            self._choose_epoch()
             self._announce()
 
     # -------------------------------------------------------------------------------------------------------- sending
 
     def _state(self) -> State:
-        return State(self.key, self._held.to_announce(self.current))
+        return State(self.key, self._held.to_announce(self.for_signing))
 
     def _announce(self) -> None:
         for member in self._connected:

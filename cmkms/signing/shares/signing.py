@@ -142,7 +142,7 @@ class SharedKey(SigningKey):
 
     def question(self, member: str, message: Accept | Peek) -> Accept | Peek | Cosign:
         """Return the message to a guard for this question of the quorum."""
-        epoch = self._epochs.current
+        epoch = self._epochs.for_signing
         if isinstance(message, Accept):
             session = self._sessions.get(message.sign_bytes) or self._begin(self._session_for(message))
             if session.question is None:
@@ -240,7 +240,7 @@ class SharedKey(SigningKey):
 
     def _attempt(self, session: _SigningSession) -> bool:
         """Start an attempt, unless one is running and no other replica would be quicker."""
-        epoch = self._epochs.current
+        epoch = self._epochs.for_signing
         if epoch is None:
             return False
         if session.collection is None or session.collection.epoch.number != epoch.number:
@@ -271,7 +271,7 @@ class SharedKey(SigningKey):
             for member in session.members:
                 self._ask(member, session.question)
             return
-        if (epoch := self._epochs.current) is not None:
+        if (epoch := self._epochs.for_signing) is not None:
             about = session.about
             if isinstance(about, SignRawBytesRequest):
                 restock: Cosign = CosignRawBytes(0, epoch.number, (), None, replace(about, raw_bytes=b""))
@@ -300,7 +300,7 @@ class SharedKey(SigningKey):
             else:
                 self._request_shares(session)
             return
-        epoch = self._epochs.current
+        epoch = self._epochs.for_signing
         if epoch is not None and session.question is not None and session.question.epoch == epoch.number:
             self._epochs.doubt(epoch.number)
         self._request_shares(session)

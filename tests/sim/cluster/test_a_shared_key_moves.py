@@ -109,6 +109,25 @@ def test_a_new_threshold_needs_enough_approvals(tmp_path):
     assert not cluster.run(3.0, until=lambda: sentry.answer is not None)
 
 
+def test_a_fallback_to_other_shares_does_not_change_how_many_replicas_can_fail(tmp_path):
+    """After 3 of 3 was lowered again, those shares remain until the next renewal, and can still sign."""
+    cluster = Cluster(tmp_path, threshold=2).up()
+    members = [*cluster.hosts]
+    for process in cluster.running:
+        process.chain.sharing.renew_seconds = 0
+    for roster, threshold in ((1, 3), (2, 2)):
+        for name in members:
+            assert command(cluster, name, "change", **{"from": roster}, members=members, threshold=threshold)["ok"]
+        cluster.run(10.0)
+        assert {process.chain.roster.needed for process in cluster.running} == {threshold}
+    chain = cluster.process("node-0").chain
+
+    chain.sharing.doubt(chain.sharing.current.number)
+
+    assert chain.sharing.for_signing.threshold == 3
+    assert chain.availability.needed == 2
+
+
 def test_a_restart_before_the_election_keeps_the_threshold(tmp_path):
     """The new shares exist, and all replicas die before they elect the roster that will sign with them."""
     cluster = Cluster(tmp_path, threshold=2).up()
