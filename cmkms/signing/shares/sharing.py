@@ -56,6 +56,8 @@ WIPE_SECONDS: Final = 5.0
 _BEING_MADE: Final = "new shares are being made"
 _BUSY: Final = "it is in another session"
 _FINISHED: Final = "it is over"
+_TRANSIENT_REFUSALS: Final = {quoted(_BUSY), quoted(_FINISHED)}
+"""As received: decoding a message quotes its text."""
 
 
 class Sharing(Dealing):
@@ -202,7 +204,7 @@ class Sharing(Dealing):
         """Send the state and the current session's messages to a replica with this identity (SHA-256)."""
         expected = self.listed.proven.get(member) or self.listed.typed.get(member) or identity
         if expected != identity and self.under_way and member in self._sent:
-            self._fail(f"{member} is another machine than a moment ago")
+            self._abandon(f"{member} is another machine than a moment ago")
         self.listed.proven[member] = identity
         self._connected[member] = None
         self._send(member, self._state())
@@ -245,10 +247,14 @@ class Sharing(Dealing):
                 pass  # of a newer release
 
     def _handle_refusal(self, member: str, why: str) -> None:
-        if self.under_way and member in self._sent:
-            self._fail(f"{member} takes no part: {quoted(why)}")
-            if why not in {_BUSY, _FINISHED}:
-                self._refused_at, self._refusal = self._ports.clock(), self.why
+        if not self.under_way or member not in self._sent:
+            return
+        reason = f"{member} takes no part: {quoted(why)}"
+        if why in _TRANSIENT_REFUSALS:
+            self._abandon(reason)
+        else:  # Every party gets a permanent refusal first-hand.
+            self._fail(reason)
+            self._refused_at, self._refusal = self._ports.clock(), reason
 
     # --------------------------------------------------------------------------------------------------- by the clock
 
@@ -303,7 +309,7 @@ class Sharing(Dealing):
         if (self.listed.typed, self.listed.needed) != before:
             self._send_list(self._connected)
             if self._session is not None and self.under_way and self.objection(self._session.plan):
-                self._fail("another list was typed here")  # A removed replica must not delay it.
+                self._abandon("another list was typed here")  # A removed replica must not delay it.
         return why
 
     def set_threshold(self, threshold: int, why: str) -> str:
@@ -501,12 +507,16 @@ class Sharing(Dealing):
         self._use_complete()
 
     def _time_out(self) -> None:
-        session = self._session
-        if session is not None:
-            why = f"nothing was heard in time from {', '.join(session.missing)}"
+        if self._session is not None:
+            why = f"nothing was heard in time from {', '.join(self._session.missing)}"
+            self._abandon(why, notice=why)
+
+    def _abandon(self, why: str, notice: str = _FINISHED) -> None:
+        """Leave the session and notify the other parties, which would otherwise stay busy until it times out."""
+        if self._session is not None:
             for member in self._sent:
-                self._send(member, Refused(session.id, why))
-            self._fail(why)
+                self._send(member, Refused(self._session.id, notice))
+        self._fail(why)
 
     def _fail(self, why: str) -> None:
         if self._session is not None:
