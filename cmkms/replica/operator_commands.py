@@ -98,6 +98,8 @@ def _pause_or_resume(replica: Replica, chain: ReplicaChain, request: dict[str, A
         case "leave":
             if served := chain.key_handover.served:
                 return {"ok": True, "left": chain.key_handover.gone, "served": served}
+            if any(key.key_handover.is_return_announced for key in keys):
+                return {"ok": True, "left": 0, "is_returning": True}
             if not all(key.healthy for key in current[1:]):
                 return _refused("the guard of a new key cannot be used here: run this on another replica")
             refusals = [key.key_handover.give_away() for key in keys]

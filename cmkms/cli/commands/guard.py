@@ -450,6 +450,8 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
         """Return what it waits for: no node is connected, and the remaining guards are too few to sign."""
         if served := answer.get("served"):
             return f"a node is connected to {served}, and may request more signatures. Stop the node"
+        if answer.get("is_returning"):
+            return "some replicas may not know yet that the key was reclaimed. Start them, or let the node connect once"
         progress = replica.ask("progress")
         stopped, members = answer["left"], len(progress["members"])
         if members - stopped >= progress["together"]:

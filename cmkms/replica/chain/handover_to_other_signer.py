@@ -8,6 +8,7 @@ hostile replica cannot stop a validator that signs.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from cmkms.core.errors import DiskError
 from cmkms.core.guard.status import GuardStatus
@@ -15,6 +16,9 @@ from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.can_sign import NodeSeen
 from cmkms.monitoring.logs import Log
 from cmkms.replica.chain_state import ChainState
+
+_RETURN_SECONDS: Final = 1.0
+"""How long a return is announced at least, because a member may be following the export at that very moment."""
 
 
 class KeyHandover:
@@ -27,6 +31,7 @@ class KeyHandover:
         self._log = log
         self.has_returned = False
         """Whether an operator took the key back. Other replicas may not know that yet."""
+        self._changed_at = 0.0
 
     @property
     def is_gone(self) -> bool:
@@ -67,6 +72,18 @@ class KeyHandover:
         return roster is not None and self.gone > 0 and returns < roster.believes
 
     @property
+    def is_return_announced(self) -> bool:
+        """Whether another member still announces the last return, which would undo an export from here."""
+        return not self.is_gone and any(claim.has_returned for claim in self._claims)
+
+    @property
+    def _is_return_known(self) -> bool:
+        """Whether every member is connected and has had time to learn of the return."""
+        roster = self._chain.roster
+        are_all_connected = roster is not None and len(self._claims) + 1 >= len(roster.members)
+        return are_all_connected and self._others.clock() >= self._changed_at + _RETURN_SECONDS
+
+    @property
     def _claims(self) -> list[GuardStatus]:
         roster = self._chain.roster
         claims = [guard.claim for guard in self._chain.peer_guards.values()]
@@ -77,8 +94,11 @@ class KeyHandover:
         return "" if self.is_gone else self._hand_over(gone=True)
 
     def take_back(self) -> str:
-        """Sign again. The guard is in doubt then, because the other signer may have signed more than it knows."""
-        return self._hand_over(gone=False) if self.is_gone else ""
+        """Sign again, even if only other members have stopped so far. Returns why not.
+
+        The guard is in doubt then, because the other signer may have signed more than it knows.
+        """
+        return self._hand_over(gone=False) if self.is_gone or (self._chain.is_active and self.gone) else ""
 
     def _hand_over(self, *, gone: bool) -> str:
         guard = self._chain.guard
@@ -88,7 +108,7 @@ class KeyHandover:
             guard.give_away() if gone else guard.take_back()
         except DiskError as error:
             return str(error)
-        self.has_returned = not gone
+        self.has_returned, self._changed_at = not gone, self._others.clock()
         event = "the key is back" if self.has_returned else "the key goes to another signer: nothing is signed any more"
         self._log.warning(event, chain=self._chain.key_id)
         return ""
@@ -102,5 +122,5 @@ class KeyHandover:
         elif any(claim.is_gone for claim in claims):
             if not self.has_returned and not self.served:
                 self.give_away()
-        elif self.has_returned and self.served:
+        elif self.has_returned and (self.served or self._is_return_known):
             self.has_returned = False

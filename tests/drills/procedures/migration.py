@@ -59,9 +59,10 @@ async def _move_to_new_homes(site, key, *begin_flags, by_import=False):
 
 @step("state export", "cluster begin")
 async def export(site):
-    """Export the state for another signer, and reclaim the key before that signer starts."""
-    await _export(site)
-    await _reclaim(site)
+    """Export the state for another signer, and reclaim the key before that signer starts. Twice in a row."""
+    for _ in range(2):
+        await _export(site)
+        await _reclaim(site)
     await site.main.node.start()
 
 
