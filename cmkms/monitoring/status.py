@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
+from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.can_sign import Verdict
 
@@ -160,7 +161,8 @@ class ConnectionStatus(Struct, frozen=True):
     """The connection to one node.
 
     `state` is one of: dialling, waiting (in the node's backlog), handshaking, connected, refused (it asks for another
-    chain). `relay`: the replica that the node's relay asks first; empty without a relay.
+    chain). `relay`: the replica that the node's relay asks first; empty without a relay. `relay_quorum`: how many
+    replicas that relay needs to accept a new key; 0 if unknown.
     """
 
     address: str
@@ -170,6 +172,7 @@ class ConnectionStatus(Struct, frozen=True):
     remote_id: str = ""
     requests: int = 0
     relay: str = ""
+    relay_quorum: int = 0
 
 
 class PubKey(Struct, frozen=True):
@@ -282,9 +285,20 @@ class ChainStatus(Verdict, frozen=True):
         return self.on_chain.trouble if self.on_chain else ""
 
     @property
+    def relay_notice(self) -> str:
+        """What to do about a relay that counts former members, and so needs more than a majority for a new key."""
+        link = max(self.connections, key=lambda link: link.relay_quorum, default=None)
+        if link is None or self.roster is None or link.relay_quorum <= majority(len(self.roster.members)):
+            return ""
+        return (
+            f"the relay at {link.address} needs {link.relay_quorum} replicas to accept a rotated key, because it lists "
+            f"former members. Keep only {', '.join(self.roster.members)} in its `replica` setting, and restart it"
+        )
+
+    @property
     def to_do(self) -> tuple[str, ...]:
-        """What the operator must do for the key and the guard here."""
-        return tuple(filter(None, (self.key_notice, self.guard.reason)))
+        """What the operator must do for the key, the guard and the relay."""
+        return tuple(filter(None, (self.key_notice, self.guard.reason, self.relay_notice)))
 
 
 class LeaseStatus(Struct, frozen=True):

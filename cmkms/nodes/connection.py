@@ -117,6 +117,7 @@ class NodeConnection(asyncio.Protocol):
         self._last_chain_state = b""
         self.relay = ""
         """The replica that the relay asks first; empty without a relay."""
+        self.relay_quorum = 0
         self.complaint = ""
         """Why this node cannot be served: it requests another chain. Empty if it can."""
 
@@ -217,8 +218,8 @@ class NodeConnection(asyncio.Protocol):
             self._set_state("connected")
             self._watch_silence()
         match request:
-            case PingRequest(relay=relay):
-                self.relay = relay
+            case PingRequest(relay=relay, quorum=quorum):
+                self.relay, self.relay_quorum = relay, quorum
                 self._send_message(encode_ping_response())
             case RequestUndecodable(kind=kind, reason=reason):
                 self._send_message(encode_error_response(kind, ERROR_CODE, reason))

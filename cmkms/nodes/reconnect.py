@@ -82,8 +82,9 @@ class Link:
             return ConnectionStatus(self._name, "dialling", since, detail, requests=self._requests)
         requests = self._requests + connection.requests
         since = rfc3339(connection.since)
+        relay = connection.relay, connection.relay_quorum
         return ConnectionStatus(
-            self._name, self._state, since, connection.complaint, connection.remote_id, requests, connection.relay
+            self._name, self._state, since, connection.complaint, connection.remote_id, requests, *relay
         )
 
     @property

@@ -66,6 +66,8 @@ _VALIDATOR = 1002
 """The field of a proposal for `SignProposalRequest.validator`."""
 _FROM_RELAY = 1003
 """The field of a request for the key: `height`, `unvoted` and `validator`."""
+_RELAY_QUORUM = 1004
+"""The field of a ping for `PingRequest.quorum`: two bytes, big-endian."""
 MAX_CHAIN_STATE_BYTES = 1024
 """A few numbers and a chain id."""
 _REPLICA_ID = re.compile(rb"[A-Za-z0-9._-]{1,32}")
@@ -137,6 +139,8 @@ class PingRequest(Struct, frozen=True):
     relay: str = ""
     chain_state: bytes = b""
     """The state of the chain from the relay's node, encoded by `nodes/witness.py`."""
+    quorum: int = 0
+    """How many replicas must report a new key before the relay gives it to the node."""
 
 
 Request = PubKeyRequest | SignVoteRequest | SignProposalRequest | SignRawBytesRequest | PingRequest
@@ -198,7 +202,8 @@ def _ping_request(ping: bytes) -> PingRequest:
         # Nodes ignore the content of a ping, so errors in it do not matter.
         return PingRequest()
     name, chain_state = chunks.get(_RELAY, b""), chunks.get(_CHAIN_STATE, b"")
-    return PingRequest(name.decode() if _REPLICA_ID.fullmatch(name) else "", chain_state[:MAX_CHAIN_STATE_BYTES])
+    relay = name.decode() if _REPLICA_ID.fullmatch(name) else ""
+    return PingRequest(relay, chain_state[:MAX_CHAIN_STATE_BYTES], int.from_bytes(chunks.get(_RELAY_QUORUM, b"")[:2]))
 
 
 def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
@@ -338,8 +343,9 @@ def encode_request(request: Request) -> bytes:
             return message_field(RequestKind.PUB_KEY, fields)
         case SignRawBytesRequest():
             return message_field(RequestKind.SIGN_RAW_BYTES, _wire_raw_bytes(request).SerializeToString())
-        case PingRequest(relay=relay, chain_state=chain_state):
+        case PingRequest(relay=relay, chain_state=chain_state, quorum=quorum):
             added = chunk_field(_RELAY, relay.encode()) + chunk_field(_CHAIN_STATE, chain_state)
+            added += chunk_field(_RELAY_QUORUM, quorum.to_bytes(2) if quorum else b"")
             return message_field(RequestKind.PING, added)
 
 

@@ -48,7 +48,10 @@ async def test_status_has_the_replica_and_its_chains(served):
         "address": "AB" * 20,
         "pub_key": {"type": "ed25519", "value": ""},
         "guard": guard | empty("reason"),
-        "connections": [node | empty("since", "detail", "remote_id", "relay"), chain["connections"][1]],
+        "connections": [
+            node | empty("since", "detail", "remote_id", "relay") | {"relay_quorum": 0},
+            chain["connections"][1],
+        ],
         "last_signed": body["last_sign_state"],
         "refusals": {"conflict": 2},
         "roster": roster | {"since": "2026-12-21T07:00:00.000Z"},

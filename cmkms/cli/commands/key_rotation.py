@@ -13,14 +13,14 @@ import typer
 from msgspec import convert
 
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, Yes, flag
-from cmkms.cli.replica_client import ReplicaClient, wait_for
+from cmkms.cli.replica_client import ReplicaClient, ask_status, wait_for
 from cmkms.cli.terminal import confirm, print_json, printable
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import chain_of
 from cmkms.keys.file import sdk_pub_key
 from cmkms.keys.types import address_of
-from cmkms.monitoring.status import KeyState, OnChain
+from cmkms.monitoring.status import ChainStatus, KeyState, OnChain
 from cmkms.nodes.rpc import NodeRpc
 from cmkms.replica.control import Fields
 from cmkms.replica.rotation.rotation import RotationPlan
@@ -62,6 +62,7 @@ def rotate(
     if plan.in_shares and plan.key_id not in plan.states:
         replica.ask("check approvals")
     _check_chain(plan)
+    _check_relays(next(chain for chain in ask_status(home).chains if chain.chain_id == chain_of(plan.key_id)))
     confirm_further_key(plan, yes=yes)
     pub_key = _wait_until_ready(replica, plan, timeout, shares=shares)
     address, registered = address_of(pub_key), sdk_pub_key(pub_key)
@@ -92,6 +93,15 @@ def _check_chain(plan: RotationPlan) -> None:
     if len(current) == 1:
         warning = "warning: only one node in `rpc` is current. If it fails at the change, a few blocks are missed"
         typer.echo(printable(f"{warning}. {troubles or 'Add a second one'}"), err=True)
+
+
+def _check_relays(chain: ChainStatus) -> None:
+    """Refuse if a relay would never give the new key to its node, and warn if it needs more than a majority."""
+    if not (notice := chain.relay_notice):
+        return
+    if any(link.relay_quorum > len(chain.parts) for link in chain.connections):
+        raise OperatorError(notice)
+    typer.echo(printable(f"warning: {notice}"), err=True)
 
 
 def _ask_node(plan: RotationPlan, rpc: str) -> OnChain:

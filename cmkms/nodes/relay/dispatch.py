@@ -243,8 +243,11 @@ class Dispatcher:
         call.key = key
         if key.address in self._keys and self._node_key in {b"", key.address} and not self._progress.skipped:
             return False
-        call.reporters.setdefault(key.address, set()).add(connection.name)
-        if len(call.reporters[key.address]) >= self._majority:
+        reporters = call.reporters.setdefault(key.address, set())
+        reporters.add(connection.name)
+        if key.address == self._node_key and reporters >= {*self.order}:
+            return False  # Waiting for absent replicas at every height would keep a lagging node from catching up.
+        if len(reporters) >= self._majority:
             self._keys[key.address] = key
             return False
         self._ask_all(call)
@@ -340,7 +343,7 @@ class Dispatcher:
     def _ping(self, connection: ReplicaConnection) -> None:
         if connection in self._connections:
             self._connections[connection].append(_PendingAnswer(None, self._clock()))
-            connection.send(encode_request(PingRequest(self.order[0], self._chain_state)))
+            connection.send(encode_request(PingRequest(self.order[0], self._chain_state, self._majority)))
 
     def _is_stuck(self, connection: ReplicaConnection) -> bool:
         oldest = next(iter(self._connections.get(connection, ())), None)

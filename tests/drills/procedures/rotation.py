@@ -2,6 +2,7 @@
 
 from base64 import b64decode
 from dataclasses import replace
+from types import SimpleNamespace
 
 from tests.drills.checks import check_each_replica_serves, check_signing, key_states
 from tests.drills.homes import place_of
@@ -156,7 +157,7 @@ async def delete_discarded(site):
 
 @step("key rotate", needs=(_NONE_PENDING, UPGRADED), is_rare=True)
 async def refused_rotation(site):
-    """Try to rotate without a working RPC node, with a read-only Vault policy, and while jailed."""
+    """Try to rotate without an RPC node, with a read-only Vault policy, behind an outdated relay, and while jailed."""
     main, machine, command = site.main, site.any_machine(), _rotate_command(site)
     for sentry in main.sentries:
         sentry.is_down = True
@@ -168,7 +169,23 @@ async def refused_rotation(site):
         site.vault.set_policy(allows_rotation=False)
         await site.terminal.expect_refusal(machine, *command, because="denied|policy|403")
         site.vault.set_policy(allows_rotation=True)
+    if site.layout.relay:
+        await _refuse_behind_outdated_relay(site, machine, command)
     main.chain.update_validator(None)
     await main.chain.advance(6)
     await site.terminal.expect_refusal(machine, *command, because="jailed|validator set|among the validators")
     main.chain.update_validator(main.key.address)
+
+
+async def _refuse_behind_outdated_relay(site, machine, command):
+    """The relay still lists so many former members that the current ones are no majority."""
+    former = [SimpleNamespace(name=f"former-{n}", fingerprint=f"{n:064x}") for n in range(len(site.machines))]
+    await site.restart_relay([*site.machines, *former])
+
+    async def problem():
+        printed = (await site.terminal.attempt(machine, "status")).out
+        return "" if "`replica` setting" in printed else f"the status does not report the relay's list: {printed}"
+
+    await until(problem)
+    await site.terminal.expect_refusal(machine, *command, because="`replica` setting")
+    await site.restart_relay(site.machines)

@@ -2,6 +2,7 @@
 
 import asyncio
 
+from cmkms.nodes.relay.dispatch import HEDGE_SECONDS
 from cmkms.privval.messages import PubKeyRequest as ForwardedKeyRequest
 from judge.wire import PubKeyRequest
 from tests.sim.relay.world import CHAIN, KEY, OTHER_KEY, hold, sign, simulated
@@ -54,3 +55,19 @@ async def test_fastest_replica_cannot_keep_the_node_on_the_old_key(world):
     for height in range(1, CHANGED):
         await world.node.play(height)
     assert [await _key(world) for _ in range(4)][1:] == [OTHER_KEY] * 3
+
+
+@simulated
+async def test_a_lagging_node_gets_its_key_at_once_while_only_one_replica_is_connected(world):
+    world.start()
+    await asyncio.sleep(2)
+    await world.node.play(1)
+    for replica in world.replicas[1:]:
+        replica.kill()
+    await asyncio.sleep(0.1)
+
+    waits = [(await world.node.ask(PubKeyRequest(CHAIN)))[1] for _ in range(5)]
+
+    assert max(waits) < HEDGE_SECONDS
+    world.let_all_answer(lambda request: sign(request, OTHER_KEY))
+    assert await _key(world) is KEY

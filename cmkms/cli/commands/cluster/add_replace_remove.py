@@ -15,7 +15,7 @@ import typer
 from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.home_set import command_for_home
 from cmkms.cli.options import HomeDir, Timeout, Yes, argument, parse_given
-from cmkms.cli.replica_client import STEP_SECONDS, ReplicaClient, wait_for
+from cmkms.cli.replica_client import STEP_SECONDS, ReplicaClient, ask_status, wait_for
 from cmkms.cli.terminal import confirm, printable
 from cmkms.config.model import Peer
 from cmkms.config.syntax import parse_peer, parse_replica_id
@@ -146,10 +146,13 @@ def remove(
         raise OperatorError(f"{names}: no such replica, or removed already; {_members_are(cluster)}")
     for chain, members in {chain_of(key): members for key, members in reversed(cluster["signing"].items())}.items():
         typer.echo(f"{chain:<12} will be signed for by {', '.join(name for name in members if name not in removed)}")
+    has_relay = any(link.relay for chain in ask_status(home).chains for link in chain.connections)
     confirm("Continue?", yes=yes)
     approve(chains, lambda _: {"members": [f"!{name}" for name in removed]}, seconds)
     _save_peers(replica, _with_current_keys(replica.ask("machines"), _current_keys(chains)), {}, removed, seconds)
     typer.echo(f"Now stop {', '.join(sorted(removed))}, and remove the key there.")
+    if has_relay:
+        typer.echo("Then delete each removed replica from the relay's `replica` setting, and restart the relay.")
 
 
 def _parse_line(text: str) -> Peer:
