@@ -5,7 +5,7 @@ import contextlib
 import signal
 
 from tests.drills.checks import check_signing
-from tests.drills.outcomes import until
+from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, until
 from tests.drills.procedures.membership import renew_guard
 from tests.drills.steps import STEPS, Need, sets, step
 
@@ -61,7 +61,23 @@ async def _recover_from_restore(site, machine):
         return "" if address == site.main.key.address else f"{machine.name} does not get the current key"
 
     await until(outdated_key)
+    await _update_peers_if_asked(site, machine)
     await renew_guard(site, machine)
+
+
+async def _update_peers_if_asked(site, machine):
+    """A snapshot from before both a membership change and a rotation may reach too few of the current members."""
+
+    async def unknown_members():
+        return "" if (await machine.chain_status(site.main.id) or {}).get("roster") else "the members are unknown"
+
+    try:
+        await until(unknown_members, DEADLINE_SECONDS / 5)
+    except DrillError:
+        await site.terminal.expect_refusal(machine, "cluster", "renew-guard", machine.name, because="set `peer`")
+        await machine.stop()
+        machine.set_peers([member.line for member in site.machines])
+        await machine.start()
 
 
 @step(is_event=True, needs=(_RESTORABLE,), may_discard=True)

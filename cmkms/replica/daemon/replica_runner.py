@@ -23,6 +23,7 @@ from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.cluster.terms import FileTermStore
 from cmkms.cluster.timing import Timing
 from cmkms.config.model import NodeConfig, Peer
+from cmkms.core.guard.status import GuardPhase
 from cmkms.core.membership.signed_statements import signs
 from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.derived_identities import authority_of
@@ -215,6 +216,9 @@ class ReplicaRunner:
             "lines": self.network.lines() | {peer.id: str(peer) for peer in self._config.peers},
             "older": self.network.older_releases,
             "catching_up": self.replica.others.cut_off or bool(self.replica.key_rotation.ineligible),
+            "others_sign": any(
+                claim.phase is GuardPhase.ARMED for other in self.replica.others for claim in other.guards.values()
+            ),
             "unreached": {link.id: link.detail for link in self.network.statuses() if link.detail},
         }
 

@@ -183,7 +183,7 @@ def _find_members(
         time.sleep(STEP_SECONDS)
         cluster = replica.ask("machines")
     if not cluster["signing"]:
-        raise OperatorError("this replica signs for no chain yet. Run the command on a replica that signs")
+        raise OperatorError(_why_members_unknown(cluster))
     if older := [name for name in cluster["older"] if name not in leaving]:
         raise OperatorError(
             f"{', '.join(older)}: runs an older release, which accepts no change of the peer list. Upgrade it first"
@@ -195,6 +195,16 @@ def _find_members(
     if shared := next((key for key in keys if key.in_shares), None):
         replica.require_approved(shared, changing)
     return _with_current_keys(cluster, keys), chains
+
+
+def _why_members_unknown(cluster: Fields) -> str:
+    if not (cluster.get("others_sign") and cluster["unreached"]):
+        return "this replica signs for no chain yet. Run the command on a replica that signs"
+    return (
+        f"this replica cannot learn the current members, because it does not reach {', '.join(cluster['unreached'])}. "
+        f"If the members have changed since this home was backed up, set `peer` in its config.toml to the lines that "
+        f"`cmkms identity show` prints on the current members, and restart it. Otherwise, see `cmkms status`"
+    )
 
 
 def _current_keys(chains: Iterable[ReplicaClient]) -> list[ServedKey]:
