@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from cmkms.cluster.environment import Environment
 from cmkms.cluster.peers.messages import ObservedPrecommit
 from cmkms.core.errors import DiskError
+from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import HRS, NEVER, place_of
@@ -47,6 +48,8 @@ class OnChainSignatures:
         self._reports: dict[str, OnChain] = {}
         self._newest: tuple[HRS, bytes, float] = (NEVER, b"", 0.0)
         """The newest precommit of this key in a block, and when it was seen."""
+        self._seen_under: Roster | None = None
+        """The roster that was in force then."""
         self._elsewhere: set[int] = set()
         """Heights at which another signer has signed."""
         self._seen_at = 0.0
@@ -86,6 +89,7 @@ class OnChainSignatures:
             self._found_elsewhere(hrs)
         elif ours is None and hrs > self._newest[0]:
             self._newest = hrs, sign_bytes, self._others.clock()
+            self._seen_under = self._chain.roster
 
     def _is_from_before(self, hrs: HRS) -> bool:
         """Whether it is from before the current member list. All guards may have been lowered since."""
@@ -113,7 +117,8 @@ class OnChainSignatures:
         if len(claims) < needed:
             return
         self._newest = NEVER, b"", 0.0
-        if sum(claim.hrs >= hrs for claim in sure) >= needed or self._is_from_before(hrs):
+        was_reset_since = roster.lowered and roster != self._seen_under
+        if was_reset_since or sum(claim.hrs >= hrs for claim in sure) >= needed or self._is_from_before(hrs):
             return
         if sum(claim.hrs < hrs for claim in sure) >= denying:
             self._found_elsewhere(hrs)

@@ -7,9 +7,10 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.membership.signed_statements import signs
 from cmkms.replica.guard_recovery import plan_replacement, replace_guard
 from cmkms.replica.operator_commands import operate
+from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import change, copy_state, home_alone, lower, renew_guard
-from tests.unit.signing.messages import BLOCK_B, CHAIN, prevote
+from tests.unit.signing.messages import BLOCK_B, CHAIN, KEY, precommit, prevote
 
 ONE = "node-0"
 
@@ -47,6 +48,24 @@ def test_a_guard_from_before_the_reset_joins(tmp_path, lowered):
     change(cluster, ONE)
     cluster.kill("node-2")
     assert cluster.ask(prevote(2)).signed
+
+
+def test_a_block_seen_just_before_the_reset_does_not_count_as_another_signers(tmp_path):
+    """The replica compares an observed signature with the guards a second later, when they have been lowered."""
+    cluster = Cluster(tmp_path).up()
+    _, sign_bytes = hrs_and_sign_bytes(precommit(100))
+    assert cluster.ask(precommit(101)).signed
+    cluster.run(1)
+    process = cluster.process(ONE)
+    process.run(lambda: process.chain.on_chain.observe(sign_bytes, KEY.sign(sign_bytes)))
+    lower(cluster)
+    assert cluster.run(0.9, until=lambda: all(process.chain.roster.lowered for process in cluster.running))
+    assert cluster.ask(prevote(1)).signed
+
+    cluster.run(2)
+
+    assert not process.chain.on_chain.signed_elsewhere
+    assert process.chain.claim.hrs.height == 1
 
 
 def test_only_members_have_to_approve_a_reset(tmp_path):
