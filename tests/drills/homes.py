@@ -44,7 +44,8 @@ async def _generated_key(site):
 async def activate(site, network, *flags):
     # The chain has run on without this key, which draws a warning about a stated starting point.
     consent = ["--yes", "--confirm", network.id] if flags else ["--yes"]
-    await site.terminal.run(site.any_machine(), "cluster", "begin", network.id, *flags, *consent)
+    words = ("cluster", "begin", network.id, *flags, *consent)
+    await site.terminal.run(site.any_machine(), *words, done="is active already. Continue only if")
 
 
 def chain_flags(site, name=None):

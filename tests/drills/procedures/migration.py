@@ -60,7 +60,8 @@ async def _move_to_new_homes(site, key, *begin_flags, by_import=False):
 @step("state export", "cluster begin")
 async def export(site):
     """Export the state for another signer, and reclaim the key before that signer starts. Twice in a row."""
-    for _ in range(2):
+    # Earlier releases undo an export that directly follows a reclaim.
+    for _ in range(2 if site.layout.has_key_states else 1):
         await _export(site)
         await _reclaim(site)
     await site.main.node.start()

@@ -425,6 +425,7 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
         )
     if state is None or state.hrs <= last:
         if history.skipped and above is None:
+            typer.echo(f"chain {chain} is active already. Continue only if the chain waits for this key", err=True)
             open_skipped(replica, history.chain, history.skipped, given.confirm)
         else:
             typer.echo(f"chain {chain} is active already, after {last.words}: nothing was changed")
