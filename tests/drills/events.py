@@ -66,10 +66,12 @@ async def _recover_from_restore(site, machine):
 
 
 async def _update_peers_if_asked(site, machine):
-    """A snapshot from before both a membership change and a rotation may reach too few of the current members."""
+    """A snapshot from before a membership change may reach too few of the current members."""
 
     async def unknown_members():
-        return "" if (await machine.chain_status(site.main.id) or {}).get("roster") else "the members are unknown"
+        status = await machine.chain_status(site.main.id) or {}
+        reaches_others = sum(not part["away"] for part in status.get("parts", ())) > 1
+        return "" if status.get("roster") and reaches_others else "the members are unknown"
 
     try:
         await until(unknown_members, DEADLINE_SECONDS / 5)

@@ -216,6 +216,7 @@ class ReplicaRunner:
             "lines": self.network.lines() | {peer.id: str(peer) for peer in self._config.peers},
             "older": self.network.older_releases,
             "catching_up": self.replica.others.cut_off or bool(self.replica.key_rotation.ineligible),
+            "cut_off": self.replica.others.cut_off,
             "others_sign": any(
                 claim.phase is GuardPhase.ARMED for other in self.replica.others for claim in other.guards.values()
             ),

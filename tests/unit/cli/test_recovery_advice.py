@@ -10,7 +10,6 @@ from dataclasses import dataclass
 import pytest
 from msgspec.structs import replace
 
-from cmkms.cli.commands.cluster.add_replace_remove import _why_members_unknown
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import read_expected_guard
@@ -278,15 +277,3 @@ def test_no_guard_is_replaced_below_the_height_of_the_chain(ready):
         ran = ready.at_home("guard", "replace", CHAIN, "--above", "10", "--confirm", CHAIN)
         assert (ran.code, "the chain is at height 100" in ran.err) == (2, True)
         assert ready.at_home("guard", "replace", CHAIN, "--above", "100", "--confirm", CHAIN).code == 0
-
-
-@pytest.mark.parametrize(
-    ("others_sign", "unreached", "advice"),
-    [
-        (True, {"kms-1": "another fingerprint"}, "does not reach kms-1. If the members have changed"),
-        (False, {"kms-1": "nothing listens"}, "signs for no chain yet"),
-        (True, {}, "signs for no chain yet"),
-    ],
-)
-def test_a_restored_replica_that_reaches_too_few_members_is_told_to_update_its_peers(others_sign, unreached, advice):
-    assert advice in _why_members_unknown({"others_sign": others_sign, "unreached": unreached})

@@ -87,6 +87,8 @@ def renew_guard(
     cluster, chains = _find_members(home, changing=())
     lost = {key: why[name] for key, why in cluster["troubles"].items() if name in why}
     if not lost:
+        if cluster.get("cut_off") and cluster["unreached"]:  # Only the others can tell that a guard was restored.
+            raise OperatorError(_why_members_unknown(cluster))
         if all(name not in members for members in cluster["signing"].values()):
             raise OperatorError(
                 f"{name}: no such replica signs; {_members_are(cluster)}. To add a replica: `cmkms cluster add LINE`"
@@ -183,7 +185,9 @@ def _find_members(
         time.sleep(STEP_SECONDS)
         cluster = replica.ask("machines")
     if not cluster["signing"]:
-        raise OperatorError(_why_members_unknown(cluster))
+        if cluster.get("others_sign") and cluster["unreached"]:
+            raise OperatorError(_why_members_unknown(cluster))
+        raise OperatorError("this replica signs for no chain yet. Run the command on a replica that signs")
     if older := [name for name in cluster["older"] if name not in leaving]:
         raise OperatorError(
             f"{', '.join(older)}: runs an older release, which accepts no change of the peer list. Upgrade it first"
@@ -198,8 +202,6 @@ def _find_members(
 
 
 def _why_members_unknown(cluster: Fields) -> str:
-    if not (cluster.get("others_sign") and cluster["unreached"]):
-        return "this replica signs for no chain yet. Run the command on a replica that signs"
     return (
         f"this replica cannot learn the current members, because it does not reach {', '.join(cluster['unreached'])}. "
         f"If the members have changed since this home was backed up, set `peer` in its config.toml to the lines that "

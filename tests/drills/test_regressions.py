@@ -1,0 +1,21 @@
+"""Sequences that once failed in a way that only real processes show."""
+
+import subprocess
+import sys
+
+import pytest
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "sequence",
+    [
+        pytest.param("--start whole --seed 382 replace rotate restore", id="restored-without-the-new-members"),
+        pytest.param("--start shares --seed 526 grow shrink restore", id="restored-after-its-peers-have-left"),
+        pytest.param("--start relay --seed 0 refused-rotation", id="relay-with-former-members"),
+    ],
+)
+def test_a_sequence_passes(sequence, request):
+    command = [sys.executable, "-m", "tests.drills", *sequence.split()]
+    result = subprocess.run(command, cwd=request.config.rootpath, capture_output=True, text=True, check=False)
+    assert result.stdout.splitlines()[-1].startswith("1 passed, 0 failed"), result.stdout
