@@ -21,9 +21,13 @@ def _other_threshold(layout):
     return 0 if layout.threshold else 3
 
 
-@step(
-    "cluster change", needs=(CLUSTER, WHOLE_KEY), then=sets(custody=Custody.SHARES), reconfigures=True, may_discard=True
-)
+def _all_in_shares(layout):
+    """A split covers every key that may still come to sign."""
+    shares = Custody.SHARES
+    return replace(layout, custody=shares, pending=layout.pending and shares, discarded=layout.discarded and shares)
+
+
+@step("cluster change", needs=(CLUSTER, WHOLE_KEY), then=_all_in_shares, reconfigures=True, may_discard=True)
 async def split(site):
     """Split the whole key into shares, and remove the key files."""
     places = [await place_of(site, machine, site.main.key) for machine in site.machines]
