@@ -32,6 +32,7 @@ class KeyHandover:
         self.has_returned = False
         """Whether an operator took the key back. Other replicas may not know that yet."""
         self._changed_at = 0.0
+        """When the key last left or returned here."""
 
     @property
     def is_gone(self) -> bool:
