@@ -189,8 +189,9 @@ async def lose_a_guard(on, rng):
         if time.monotonic() > until:
             raise CondemnedError(f"the guard of {victim} does not become a member\n{on.cluster.logs()}")
         asked = rng.choice(on.cluster.others(victim))
+        storming = asyncio.create_task(storm(on, rng, rng.uniform(0.0, 2.0)))
         with suppress(SignerProcessError):
-            storming = storm(on, rng, rng.uniform(0.0, 2.0))
-            await asyncio.gather(storming, asyncio.to_thread(change, on.cluster, asked, "--timeout", "4"))
+            await asyncio.to_thread(change, on.cluster, asked, "--timeout", "4")
+        await storming  # Even if the command has failed: a storm that outlived `wake` could leave a replica stopped.
         wake(on)
     on.tally["changes"] += 1
