@@ -460,7 +460,7 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
 
     left = wait_for(_LEAVING_SECONDS, lambda: replica.ask("leave"), missing)
     status = ask_status(home)
-    chain = next(chain for chain in status.chains if chain.chain_id == chain_id)
+    (chain,) = status.only(chain_id).chains
     watermarks = [
         HRS(guard.height, guard.round, Step(guard.step))
         for replica in status.replicas

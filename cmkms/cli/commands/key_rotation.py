@@ -62,7 +62,7 @@ def rotate(
     if plan.in_shares and plan.key_id not in plan.states:
         replica.ask("check approvals")
     _check_chain(plan)
-    _check_relays(next(chain for chain in ask_status(home).chains if chain.chain_id == chain_of(plan.key_id)))
+    _check_relays(ask_status(home).only(chain_of(plan.key_id)).chains[0])
     confirm_further_key(plan, yes=yes)
     pub_key = _wait_until_ready(replica, plan, timeout, shares=shares)
     address, registered = address_of(pub_key), sdk_pub_key(pub_key)
