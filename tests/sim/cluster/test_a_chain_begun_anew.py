@@ -13,6 +13,8 @@ from tests.sim.cluster.operators import change, copy_state, home_alone, lower, r
 from tests.unit.signing.messages import BLOCK_B, CHAIN, KEY, precommit, prevote
 
 ONE = "node-0"
+_AFTER_THE_RESET = 10**9
+"""Seconds that date a vote later than any simulated clock."""
 
 
 def lowered_while_it_runs(cluster):
@@ -66,6 +68,23 @@ def test_a_block_seen_just_before_the_reset_does_not_count_as_another_signers(tm
 
     assert not process.chain.on_chain.signed_elsewhere
     assert process.chain.claim.hrs.height == 1
+
+
+def test_another_signer_is_still_noticed_after_a_reset(tmp_path):
+    cluster = Cluster(tmp_path).up()
+    assert cluster.ask(precommit(100)).signed
+    lower(cluster)
+    cluster.run(3)
+    assert cluster.ask(precommit(1)).signed
+    cluster.run(1)
+    process = cluster.process(ONE)
+    process.host.besieged = True
+    _, sign_bytes = hrs_and_sign_bytes(precommit(5, seconds=_AFTER_THE_RESET))
+
+    process.run(lambda: process.chain.on_chain.observe(sign_bytes, KEY.sign(sign_bytes)))
+    cluster.run(2)
+
+    assert process.chain.on_chain.signed_elsewhere == 5
 
 
 def test_only_members_have_to_approve_a_reset(tmp_path):
