@@ -25,7 +25,7 @@ Forms = Mapping[str, Callable[[bytes], T]]
 MAX_KEY_FILE_BYTES: Final = 16 * 1024
 """An Ed25519 file has 345 bytes; CometBFT's longest key (ML-DSA-65) about 8 KiB, and must be readable to be refused."""
 
-_TYPE_NAME: Final = re.compile(r"[a-z]{1,12}/(?:Priv|Pub)Key[A-Za-z0-9_]{1,16}")
+_TYPE_NAME: Final = re.compile(r"(?:[a-z]{1,12}/|/tm\.)(?:Priv|Pub)Key[A-Za-z0-9_]{1,16}")
 """Errors contain the type name. A text of another form may be the key itself in the wrong field."""
 
 _OTHER_KEY_TYPES: Final = ("secp256k1eth", "sr25519", "bls12_381", "mldsa65")
@@ -103,9 +103,9 @@ def decode_bare_key(content: bytes, loaders: Mapping[int, Callable[[bytes], T]],
 
 
 def decode_entry(entry: object, field: str, forms: Forms[T], path: Path) -> T:
-    """Read the key in the document's `field`, an object with `type` and `value`. Raises SecretFileError."""
+    """Read the key in the document's `field`, an object with a type and a value. Raises SecretFileError."""
     match entry:
-        case {"type": str(found), "value": str(encoded)}:
+        case {"type": str(found), "value": str(encoded)} | {"@type": str(found), "value": str(encoded)}:
             pass
         case _:
             form = f'{{"type": "{next(iter(forms))}", "value": "<base64>"}}'

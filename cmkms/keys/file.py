@@ -1,4 +1,4 @@
-"""Consensus keys in files: CometBFT's `priv_validator_key.json` (privval/file.go, FilePVKey), and bare base64.
+"""Consensus keys in files: CometBFT's `priv_validator_key.json` (privval/file.go), gno.land's, and bare base64.
 
 Must never overwrite a key, nor load one that other users could read.
 """
@@ -17,6 +17,7 @@ from cmkms.config.home import read_secret
 from cmkms.core.errors import SecretFileError
 from cmkms.core.files import create_durably
 from cmkms.keys.amino_json import MAX_KEY_FILE_BYTES, decode_bare_key, decode_entry, parse_key_document
+from cmkms.keys.bech32 import bech32
 from cmkms.keys.ed25519 import GO_PRIVATE_BYTES
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.types import ED25519, KEY_TYPES, SECRET_BYTES, KeyType, WholeKey, type_of
@@ -26,10 +27,17 @@ _EXPECTED: Final = "CometBFT's priv_validator_key.json"
 _SCALAR_KEY_TYPE: Final = "cmkms/PrivKeyEd25519Expanded"
 """Our own type, for a key without a seed: scalar and prefix. CometBFT refuses the name, and would misread the value."""
 
-_PRIVATE: Final = {kind.priv_key_name: kind.load for kind in KEY_TYPES.values()} | {_SCALAR_KEY_TYPE: Ed25519ScalarKey}
-_PUBLIC: Final = {kind.pub_key_name: kind.check_pub_key for kind in KEY_TYPES.values()}
+_PRIVATE: Final = {kind.priv_key_name: kind.load for kind in KEY_TYPES.values()} | {
+    _SCALAR_KEY_TYPE: Ed25519ScalarKey,
+    "/tm.PrivKeyEd25519": ED25519.load,
+}
+_PUBLIC: Final = {kind.pub_key_name: kind.check_pub_key for kind in KEY_TYPES.values()} | {
+    "/tm.PubKeyEd25519": ED25519.check_pub_key
+}
+"""The names that begin with a slash are gno.land's."""
+_GNO_ADDRESS_PREFIX: Final = "g"
 
-_ADDRESS: Final = re.compile(r"[0-9A-Fa-f]{0,40}")
+_ADDRESS: Final = re.compile(r"[0-9A-Fa-f]{0,40}|g1[a-z0-9]{38}")
 """Errors contain the address of the file. A text of another form may be the key itself."""
 
 
@@ -60,7 +68,8 @@ def parse_key(content: bytes, path: Path, bare: KeyType = ED25519) -> WholeKey:
             raise SecretFileError(_mismatch(path, "pub_key", stated.hex(), key.pub_key.hex()))
     if "address" in document:
         address = document["address"]
-        if not isinstance(address, str) or address.upper() != key.address:
+        in_bech32 = bech32(_GNO_ADDRESS_PREFIX, bytes.fromhex(key.address))
+        if not isinstance(address, str) or address.upper() not in {key.address, in_bech32.upper()}:
             shown = address if isinstance(address, str) and _ADDRESS.fullmatch(address) else "no address at all"
             raise SecretFileError(_mismatch(path, "address", shown, key.address))
     return key

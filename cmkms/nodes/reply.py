@@ -39,7 +39,7 @@ def encode_answer(request: SignVoteRequest | SignProposalRequest, sign_bytes: by
     vote = request.vote
     if answer.sign_bytes != sign_bytes:
         vote = replace(vote, timestamp=parse_sign_bytes(answer.sign_bytes).timestamp)
-    return encode_signed_vote_response(vote, answer.signature, answer.extension_signature)
+    return encode_signed_vote_response(request, vote, answer.signature, answer.extension_signature)
 
 
 def describe_wrong_chain(chain_id: str, served: str) -> str:

@@ -49,6 +49,9 @@ MAX_DESCRIPTION_BYTES = 200
 MAX_UNIQUE_ID_BYTES = 100
 """Of an id for raw bytes. Celestia's have at most 21."""
 
+_MAX_ADDRESS_BYTES = 64
+"""An address has 20 bytes, or 32 on some forks. It is echoed, and a response must stay small."""
+
 _KINDS = {kind.value: kind for kind in RequestKind}
 _SIGN_VOTE, _SIGN_PROPOSAL = RequestKind.SIGN_VOTE, RequestKind.SIGN_PROPOSAL
 _VOTE_TYPES = {int(kind): kind for kind in (SignedMsgType.PREVOTE, SignedMsgType.PRECOMMIT)}
@@ -111,6 +114,8 @@ class SignVoteRequest(Struct, frozen=True):
     skip_extension_signing: bool
     validator: bytes = b""
     """The address of the key that the node wants it signed with."""
+    validator_index: int = 0
+    """That key's position in the validator set."""
 
 
 class SignProposalRequest(Struct, frozen=True):
@@ -248,8 +253,10 @@ def _describe(kind: RequestKind | None) -> str:
 def _sign_vote_request(wire: privval_pb2.SignVoteRequest) -> SignVoteRequest:
     if not wire.HasField("vote"):
         raise UndecodableRequestError(RequestKind.SIGN_VOTE, "the request holds no vote")
-    vote = _vote(wire.vote)
-    return SignVoteRequest(wire.chain_id, vote, wire.skip_extension_signing, wire.vote.validator_address)
+    sent = wire.vote
+    if len(address := sent.validator_address) > _MAX_ADDRESS_BYTES:
+        raise UndecodableRequestError(_SIGN_VOTE, f"the validator's address has {len(address)} bytes, not 20")
+    return SignVoteRequest(wire.chain_id, _vote(sent), wire.skip_extension_signing, address, sent.validator_index)
 
 
 def _sign_proposal_request(wire: privval_pb2.SignProposalRequest, body: bytes) -> SignProposalRequest:
@@ -331,8 +338,8 @@ def encode_pub_key_response(key_type: str, pub_key: bytes) -> bytes:
 def encode_request(request: Request) -> bytes:
     """Encode a request as a node does, to forward it. `decode_request` reads it."""
     match request:
-        case SignVoteRequest(chain_id=chain_id, vote=vote, skip_extension_signing=skips, validator=validator):
-            vote_field = message_field(1, _vote_bytes(vote, chunk_field(6, validator) + chunk_field(9, vote.extension)))
+        case SignVoteRequest(chain_id=chain_id, vote=vote, skip_extension_signing=skips):
+            vote_field = message_field(1, _vote_bytes(vote, _voter_bytes(request) + chunk_field(9, vote.extension)))
             return message_field(_SIGN_VOTE, vote_field + chunk_field(2, chain_id.encode()) + varint_field(3, skips))
         case SignProposalRequest(chain_id=chain_id, proposal=proposal, validator=validator):
             fields = message_field(1, _proposal_bytes(proposal)) + chunk_field(2, chain_id.encode())
@@ -349,15 +356,25 @@ def encode_request(request: Request) -> bytes:
             return message_field(RequestKind.PING, added)
 
 
-def encode_signed_vote_response(vote: Vote, signature: bytes, extension_signature: bytes) -> bytes:
-    """Encode a signed vote without its extension, which may have 1 MiB and which the node does not read."""
-    signed = _vote_bytes(vote, chunk_field(8, signature) + chunk_field(10, extension_signature))
+def encode_signed_vote_response(
+    request: SignVoteRequest, vote: Vote, signature: bytes, extension_signature: bytes
+) -> bytes:
+    """Encode a signed vote without its extension, which may have 1 MiB and which the node does not read.
+
+    `vote` is the requested one, possibly with an earlier timestamp.
+    """
+    signed = _vote_bytes(vote, _voter_bytes(request) + chunk_field(8, signature) + chunk_field(10, extension_signature))
     return message_field(_SIGN_VOTE + 1, message_field(1, signed))
 
 
 def encode_signed_proposal_response(proposal: Proposal, signature: bytes) -> bytes:
     signed = _proposal_bytes(proposal, chunk_field(7, signature))
     return message_field(_SIGN_PROPOSAL + 1, message_field(1, signed))
+
+
+def _voter_bytes(request: SignVoteRequest) -> bytes:
+    """Encode the validator's address and index. CometBFT ignores them in a response, but gno.land compares them."""
+    return chunk_field(6, request.validator) + varint_field(7, request.validator_index)
 
 
 def _vote_bytes(vote: Vote, more: bytes) -> bytes:

@@ -2,12 +2,13 @@
 
 import base64
 import json
+from pathlib import Path
 
 import pytest
 
 from cmkms.core.errors import OperatorError, SecretFileError
 from cmkms.keys.ed25519 import Ed25519Key
-from cmkms.keys.file import load_key_file, write_key_file
+from cmkms.keys.file import load_key_file, parse_key, write_key_file
 
 # privval/msgs_test.go, TestPrivvalVectors: the key the Go tests use.
 SEED = bytes.fromhex("9d834d3fcac4ee25536b70e15376febb697861ab573405d8b89290417fd16070")
@@ -102,3 +103,10 @@ def test_one_flipped_bit_anywhere_is_refused(tmp_path, bit):
     value = bytearray(SEED + PUB_KEY)
     value[bit // 8] ^= 1 << bit % 8
     assert NO_SEED in refusal(tmp_path, with_priv_key(ED25519, b64(bytes(value))))
+
+
+def test_key_file_of_gno_land_is_read_and_its_bech32_address_is_checked(tmp_path):
+    content = (Path(__file__).parents[2] / "data" / "signers" / "gnoland" / "priv_validator_key.json").read_bytes()
+    assert parse_key(content, tmp_path).pub_key == base64.b64decode(json.loads(content)["pub_key"]["value"])
+    with pytest.raises(SecretFileError, match="address says g1qq"):
+        parse_key(content.replace(b'"g1er', b'"g1qq'), tmp_path)

@@ -5,6 +5,7 @@ import pytest
 from cmkms.core.votes.values import Proposal, SignedMsgType, Timestamp, Vote
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.messages import (
+    SignVoteRequest,
     encode_error_response,
     encode_pub_key_response,
     encode_signed_proposal_response,
@@ -45,20 +46,22 @@ def test_nodes_of_v1_can_read_a_public_key():
     assert (ours.pub_key_bytes, ours.pub_key_type) == (gos.pub_key_bytes, gos.pub_key_type)
 
 
-def test_a_signed_vote_equals_gos_without_the_validators_address_and_index():
-    gos = pb.Message.FromString(MESSAGES["vote_response"])
-    gos.signed_vote_response.vote.ClearField("validator_address")
-    gos.signed_vote_response.vote.ClearField("validator_index")
+def respond(vote, signature=b"", extension_signature=b"", validator=bytes(20), index=0):
+    request = SignVoteRequest("c-1", vote, skip_extension_signing=False, validator=validator, validator_index=index)
+    return encode_signed_vote_response(request, vote, signature, extension_signature)
 
-    ours = encode_signed_vote_response(Vote(SignedMsgType.PREVOTE, 3, 2, BLOCK, TIME), b"", b"")
 
-    assert ours == gos.SerializeToString()
+def test_a_signed_vote_equals_gos_including_the_validators_address_and_index():
+    gos = pb.Message.FromString(MESSAGES["vote_response"]).signed_vote_response.vote
+    vote = Vote(SignedMsgType.PREVOTE, 3, 2, BLOCK, TIME)
+
+    assert respond(vote, validator=gos.validator_address, index=gos.validator_index) == MESSAGES["vote_response"]
 
 
 def test_a_signed_vote_has_both_signatures():
     vote = Vote(SignedMsgType.PRECOMMIT, 3, 2, BLOCK, TIME)
 
-    message = pb.Message.FromString(encode_signed_vote_response(vote, b"s" * 64, b"e" * 64))
+    message = pb.Message.FromString(respond(vote, b"s" * 64, b"e" * 64))
 
     assert message.signed_vote_response.vote.signature == b"s" * 64
     assert message.signed_vote_response.vote.extension_signature == b"e" * 64
@@ -68,7 +71,7 @@ def test_a_signed_vote_has_both_signatures():
 def test_the_longest_vote_stays_below_300_bytes_because_its_extension_is_left_out():
     vote = Vote(SignedMsgType.PRECOMMIT, 2**63 - 1, 2**31 - 1, BLOCK, LONGEST_TIME, extension=b"x" * 1024 * 1024)
 
-    assert len(encode_signed_vote_response(vote, b"s" * 64, b"e" * 64)) < MAX_ANSWER_BYTES
+    assert len(respond(vote, b"s" * 64, b"e" * 64)) < MAX_ANSWER_BYTES
 
 
 def test_a_signed_proposal_has_the_requested_fields_and_a_signature():

@@ -45,6 +45,7 @@ def test_a_vote_request_of_v038_is_decoded():
         vote=Vote(SignedMsgType.PRECOMMIT, 3, 2, BLOCK, TIME, b"extension"),
         skip_extension_signing=False,
         validator=bytes.fromhex("6AF1F4111082EFB388211BC72C55BCD61E9AC3D5"),
+        validator_index=56789,
     )
 
 
