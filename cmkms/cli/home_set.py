@@ -31,7 +31,7 @@ from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme, 
 from cmkms.config.settings import DEFAULT_TTL, HTTP_ADDR, KEY, NODE, RECOVERY, SHARES_TABLE
 from cmkms.config.syntax import parse_listen_addr, parse_peer, parse_validator_addr
 from cmkms.config.value_sources import SERVICE_HOME, Flags, split_list, toml_string
-from cmkms.config.writing import render_sample, with_values
+from cmkms.config.writing import ChainTable, render_sample, with_values
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError
 from cmkms.core.files import create_durably, make_private_dir
 from cmkms.keys.file import load_key_file, write_key_file
@@ -67,6 +67,7 @@ class HomeChain(Struct, frozen=True):
     key: WholeKey | None
     place: str = ""
     """The reference to the key, if it is not a file of the home."""
+    rpc: tuple[str, ...] = ()
 
 
 class HomeSet(Struct, frozen=True):
@@ -149,7 +150,10 @@ def make_homes(plan: HomeSet) -> tuple[Peer, ...]:
     """
     homes = {node: Home(plan.path(node)) for node in plan.nodes}
     if existing := [str(home.path) for home in homes.values() if os.path.lexists(home.path)]:
-        raise OperatorError(f"{', '.join(existing)}: exists already. Nothing was changed; choose another --out")
+        raise OperatorError(
+            f"{', '.join(existing)}: exists already. Nothing was changed. For another cluster, choose another --out; "
+            f"to add a chain to these replicas, run `cmkms chain add` on each"
+        )
     shares = plan.shares
     if plan.threshold and plan.key is not None and not shares:
         if why := KEY_TYPES[plan.key.type_name].why_not_in_shares:
@@ -175,7 +179,10 @@ def make_homes(plan: HomeSet) -> tuple[Peer, ...]:
 def _config_of(plan: HomeSet, node: Peer, home: Home, members: Sequence[Peer]) -> str:
     peer = tuple(str(member) for member in members)
     flags = replace(plan.flags, id=node.id, peer=peer, http_addr=str(plan.http_addr(node)))
-    tables = [(chain.id, chain.validator_addr, _key_reference(plan, home, chain)) for chain in plan.chains]
+    tables = [
+        ChainTable(chain.id, chain.validator_addr, _key_reference(plan, home, chain), chain.rpc)
+        for chain in plan.chains
+    ]
     content = render_sample(flags, tables if len(tables) > 1 else ())
     if plan.recovery_key:
         content += f"\n[{SHARES_TABLE}]\n{RECOVERY.key} = {toml_string(plan.recovery_key)}\n"
@@ -224,8 +231,9 @@ def _explain_unfinished(paths: list[Path]) -> Generator[None]:
 # ----------------------------------------------------------------------------------------------------------- next steps
 
 
-def command_for_home(home: str, command: str) -> str:
-    return f"sudo -u cmkms cmkms {command}" if home == SERVICE_HOME else f"cmkms {command} --home {home}"
+def command_for_home(quoted_home: str, command: str) -> str:
+    is_service = quoted_home == SERVICE_HOME
+    return f"sudo -u cmkms cmkms {command}" if is_service else f"cmkms {command} --home {quoted_home}"
 
 
 def print_next(plan: HomeSet, before: Sequence[str], begin: Callable[[str], str]) -> None:
@@ -235,7 +243,7 @@ def print_next(plan: HomeSet, before: Sequence[str], begin: Callable[[str], str]
     """
     homes = [shlex.quote(str(plan.path(node))) for node in plan.nodes]
     if plan.is_local:
-        start = "\n".join(["Start the replicas:", *(f"cmkms start --home {home}" for home in homes)])
+        start = "\n".join(["Start the replicas:", *(f"cmkms start --home {quoted}" for quoted in homes)])
         print_steps([*before, start, *_relay_step(plan), begin(homes[0])])
         return
     copy = ["Copy each home to its machine, and to no other machine. For example:"]

@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-import tomllib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -19,6 +18,7 @@ from typing import Final, cast
 from msgspec import structs
 
 from cmkms.config import settings, syntax
+from cmkms.config.bounded_toml import parse_toml
 from cmkms.config.home import Home, is_private
 from cmkms.config.key_reference import KeyReference, parse_key_reference
 from cmkms.config.model import ChainConfig, HostPort, LogFormat, NodeConfig, OnOutage, Peer, Scheme
@@ -65,7 +65,7 @@ def resolve_config(
 ) -> tuple[NodeConfig, tuple[EffectiveValue, ...]]:
     """Load the configuration, and all values with their sources. Raises ConfigError with all problems."""
     home, home_source = find_home(flags, environ)
-    table = read_config_file(home) if content is None else tomllib.loads(content)
+    table = read_config_file(home) if content is None else parse_toml(content)
     reader = Reader(home.config_file, table, flags, environ)
     reader.faulty = {} if skip_faulty else None
     _check_keys(reader)

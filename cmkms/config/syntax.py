@@ -254,8 +254,8 @@ def parse_log_format(text: str) -> LogFormat:
 
 
 def parse_rpc(text: str) -> str:
-    """Parse the URL of a node's RPC; `none` is empty."""
-    if text == "none":
+    """Parse the URL of a node's RPC; `none` and an empty text both mean that there is none."""
+    if text in {"none", ""}:
         return ""
     with contextlib.suppress(ValueError):
         parts = urlsplit(text if "://" in text else f"http://{text}")

@@ -6,9 +6,10 @@ TOML parsers only report where they stopped. This module never repeats a value, 
 from __future__ import annotations
 
 import re
-import tomllib
 import unicodedata
 from typing import Any, Final
+
+from cmkms.config.bounded_toml import DeepKeyError, parse_toml
 
 _PLACEHOLDER: Final = re.compile(r"<[^>]+>|\$\{?\w+|\{\{|%\w+%|\bYOUR[_-]")
 _MAX_SHOWN: Final = 200
@@ -96,7 +97,9 @@ def _is_alike(char: str, name: str, text: str) -> bool:
 def read_toml(text: str) -> dict[str, Any]:
     """Parse a TOML file that people write. Raises ValueError with the line and the mistake."""
     try:
-        return tomllib.loads(text)
+        return parse_toml(text)
+    except DeepKeyError:
+        raise
     except (ValueError, RecursionError) as error:
         raise ValueError(_explain_error(text, str(error)[:_MAX_SHOWN])) from None
 

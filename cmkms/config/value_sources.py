@@ -169,7 +169,8 @@ class Reader:
     def many(self, setting: Setting, parse: Callable[[str], _Value]) -> tuple[_Value, ...]:
         unread = (cast("_Value", None),)
         given = self.given(setting)
-        if given is None and setting.default is not None:
+        # A template leaves an empty list where it has no value.
+        if (given is None or not (given.texts or given.fault)) and setting.default is not None:
             given = Given((setting.default,), "default", setting.key)
         if given is None or not (given.texts or given.fault):
             if not self.partial:

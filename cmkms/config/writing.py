@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import re
 import textwrap
-import tomllib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from cmkms.config import settings
+from cmkms.config.bounded_toml import parse_toml
 from cmkms.config.home import Home
 from cmkms.config.load import list_faults, read_values, shared_by_chains, sole_entry
 from cmkms.config.model import CELESTIA, Peer
@@ -63,23 +63,32 @@ _TAIL: Final = f"""\
 """
 
 
-def render_sample(given: Flags, chains: Sequence[tuple[str, tuple[str, ...], str]] = ()) -> str:
+class ChainTable(NamedTuple):
+    """The settings of one of several chains in a new file."""
+
+    id: str
+    validator_addr: tuple[str, ...]
+    key: str
+    rpc: tuple[str, ...] = ()
+
+
+def render_sample(given: Flags, chains: Sequence[ChainTable] = ()) -> str:
     """Return a new configuration file with the `given` values. Only the id has a default, not the peer list.
 
-    `chains`: id, node addresses and key of each of several chains; then `given` has none. The caller checks the values
-    first (`check_flags`).
+    If there are several `chains`, `given` has none. The caller checks the values first (`check_flags`).
     """
     reader = Reader(Path(), {}, replace(given, id=given.id or DEFAULT_ID))
     every = (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS)
     proposed = {settings.RAW_BYTES: Given(("celestia",), "", "")} if CELESTIA.fullmatch(given.chain_id or "") else {}
     keys = [_render(setting, reader.given(setting) or proposed.get(setting)) for setting in every]
-    tables = [_new_chain_table(*chain) for chain in chains]
+    tables = [_new_chain_table(chain) for chain in chains]
     return "\n".join([_HEAD, *keys, *(tables or [_TAIL])])
 
 
-def _new_chain_table(chain_id: str, validator_addr: tuple[str, ...], key: str) -> str:
-    more = {settings.RAW_BYTES.key: "celestia"} if CELESTIA.fullmatch(chain_id) else {}
-    return _chain_table({"id": chain_id, "validator_addr": validator_addr, "key": key, **more})
+def _new_chain_table(chain: ChainTable) -> str:
+    more = {settings.RAW_BYTES.key: "celestia"} if CELESTIA.fullmatch(chain.id) else {}
+    rpc = {settings.RPC.key: chain.rpc} if chain.rpc else {}
+    return _chain_table({"id": chain.id, "validator_addr": chain.validator_addr, "key": chain.key, **rpc, **more})
 
 
 def check_flags(given: Flags) -> tuple[Peer, ...]:
@@ -131,7 +140,7 @@ def with_values(content: str, chain_id: str, values: Mapping[str, str]) -> str |
 
     None if the file has an unusual form, so that the result would not have exactly these values.
     """
-    wanted = tomllib.loads(content)
+    wanted = parse_toml(content)
     index = _table_index(wanted, chain_id)
     if (found := _chain_span(content, wanted, index)) is None:
         return None
@@ -168,7 +177,7 @@ def _chain_span(content: str, table: Mapping[str, Any], index: int | None) -> tu
 def _checked(edited: str, wanted: Mapping[str, Any]) -> str | None:
     """Return the edited file if it has exactly the wanted values, else None."""
     try:
-        return edited if tomllib.loads(edited) == wanted else None
+        return edited if parse_toml(edited) == wanted else None
     except ValueError:
         return None
 
@@ -188,7 +197,7 @@ def _chain_table(values: Mapping[str, str | Sequence[str]]) -> str:
 
 def _with_tables_only(content: str) -> str:
     """Move the chain at the top of the file into a table, because older releases cannot read a file with both forms."""
-    wanted = tomllib.loads(content)
+    wanted = parse_toml(content)
     top = {setting.key: wanted.pop(setting.key) for setting in settings.CHAIN_SETTINGS if setting.key in wanted}
     if settings.CHAIN_ID.key not in top:
         return content
@@ -205,7 +214,7 @@ def without_chain(content: str, chain_id: str) -> str | None:
 
     None if the file has no such chain, or has an unusual form.
     """
-    wanted = tomllib.loads(content)
+    wanted = parse_toml(content)
     index = _table_index(wanted, chain_id)
     found = _chain_span(content, wanted, index)
     if found is None or (index is None and wanted.get(settings.CHAIN_ID.key) != chain_id):
@@ -238,7 +247,7 @@ def _commented_out(section: str, keys: Sequence[str]) -> str:
 
 def with_table_value(content: str, table: str, key: str, value: str) -> str | None:
     """Return the file with another value in a table, which may be new; None as in `with_values`."""
-    wanted = tomllib.loads(content)
+    wanted = parse_toml(content)
     wanted.setdefault(table, {})[key] = value
     line = f"{key} = {toml_string(value)}"
     if found := re.search(rf"(?m)^[ \t]*\[[ \t]*{re.escape(table)}[ \t]*\].*\n?", content):

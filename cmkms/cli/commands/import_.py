@@ -26,10 +26,10 @@ from cmkms.cli.home_set import (
     parse_nodes,
     print_next,
 )
-from cmkms.cli.migration.keys import read_key, read_shares
-from cmkms.cli.migration.signers import ForeignChain
+from cmkms.cli.migration.keys import key_files, prefer_named_key, read_key, read_shares
+from cmkms.cli.migration.signers import Device, ForeignChain
 from cmkms.cli.migration.sources import find_chains
-from cmkms.cli.migration.states import last_signature_of
+from cmkms.cli.migration.states import last_signature_of, why_state_is_ambiguous
 from cmkms.cli.options import argument, flag, takes_settings
 from cmkms.cli.tables import aligned, short_address
 from cmkms.cli.terminal import printable
@@ -49,6 +49,7 @@ from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import usual_threshold
 
 _SINGLE_NODE: Final = "node-0=127.0.0.1:9430"
+_ADD_THE_OTHERS: Final = "Once the replicas exist, `cmkms chain add` adds each further chain to them"
 _PIN: Final = "file:priv/pin"
 
 
@@ -64,16 +65,20 @@ class _Imported(Struct, frozen=True):
     where: str
     """The file with the last signed height, or why there is none."""
     left_out: tuple[str, ...]
-
-    @property
-    def device(self) -> ForeignChain | None:
-        """The home whose key is in a device that cmkms supports, if no key file was found."""
-        return next((chain for chain in self.found if chain.device and self.key is None), None)
+    device: Device | None
+    """The device with the key, if no file has it."""
 
     @property
     def place(self) -> str:
         """The reference to a key in a device; else empty."""
-        return f"pkcs11:{self.device.device}" if self.device else ""
+        return f"pkcs11:{self.device.key}" if self.device else ""
+
+    @property
+    def origin(self) -> str:
+        """Where the key was taken from; empty if there is none."""
+        if self.device:
+            return self.device.description
+        return ", ".join(dict.fromkeys(map(str, key_files(list(self.found))))) if self.key else ""
 
     @property
     def trouble(self) -> str:
@@ -101,6 +106,9 @@ def import_(
 
     Shows what was found. With --out, it makes the home of one replica, or of each replica in --node. The old signer
     continues to sign. `cmkms cluster begin --from` reads its last signed height at the cut-over.
+
+    A key file among the paths overrides the key that a configuration names. With several chains, write --rpc and
+    --validator-addr as CHAIN=ADDRESS.
     """
     harden_process()
     found = find_chains(paths)
@@ -109,11 +117,12 @@ def import_(
     if flags.chain_id not in {None, *ids}:
         raise OperatorError(f"--chain-id {flags.chain_id}: no such chain there; found {', '.join(map(str, ids))}")
     wanted = [chain_id for chain_id in ids if flags.chain_id in {None, chain_id}]
+    _check_named_keys([chain for chain in found if chain.id in {None, *wanted}])
     chains = [_read_chain(chain_id, [chain for chain in found if chain.id in {None, chain_id}]) for chain_id in wanted]
     if len(chains) > 1:
         _show_all(chains)
     else:
-        _show(chains[0], flags.validator_addr or ())
+        _show(chains[0], _per_chain("--validator-addr", flags.validator_addr, wanted)[wanted[0]])
     if out is None:
         typer.echo("\nNothing was written. To make the replicas' homes: --out DIR, with --node ID=HOST:PORT for each.")
         return
@@ -127,21 +136,49 @@ def import_(
     named = " ".join(f"--from {shlex.quote(str(path.absolute()))}" for path in paths)
     if not homes.is_local:
         named += "    (on another machine: a copy, made after the stop)"
-    source = named if any(one.state_files for chain in chains for one in chain.found) else FROM_STATE
+    has_state = any(one.files.states for chain in chains for one in chain.found)
+    is_certain = not any(why_state_is_ambiguous(list(chain.found)) for chain in chains)
+    is_overridden = any(not (one.is_key_file or one.files.states) for chain in chains for one in chain.found)
+    source = named if has_state and is_certain and not is_overridden else FROM_STATE
     # Without an id it is for all of them.
     only = f" {shlex.quote(chains[0].id or '')}" if len(chains) == 1 else ""
 
     def begin(home: str) -> str:
         return begin_step(f"{command_for_home(home, f'cluster begin{only}')} {source}")
 
-    print_next(homes, [*_node_step(homes, chains), *_device_step(chains)], begin)
+    print_next(homes, [*_node_step(homes), *_device_step(chains)], begin)
+
+
+def _check_named_keys(found: list[ForeignChain]) -> None:
+    """Refuse a key file that would replace the different keys of several chains."""
+    named = next((chain.home for chain in found if chain.is_key_file), None)
+    keys = {chain.id: (chain.files.keys, chain.devices, chain.why_no_key) for chain in found if chain.id is not None}
+    if named is not None and len(set(keys.values())) > 1:
+        raise OperatorError(
+            f"{named}: it is not known which of {', '.join(map(str, keys))} this key is for. Select that chain with "
+            f"--chain-id. {_ADD_THE_OTHERS}"
+        )
+
+
+def _find_key(found: list[ForeignChain]) -> WholeKey | Device:
+    """Raises OperatorError unless these homes have exactly one key."""
+    devices, files = dict.fromkeys(device for chain in found for device in chain.devices), key_files(found)
+    if not devices:
+        return read_key(found)
+    if any(chain.is_key_file for chain in found):
+        read_key(found)  # It would have replaced the devices if it were intact.
+    if len(devices) > 1 or files:
+        places = " and ".join([*map(str, files), *(device.description for device in devices)])
+        raise OperatorError(f"{places} may be different keys. Keep one in a copy of the configuration, and name that")
+    return next(iter(devices))
 
 
 def _read_chain(chain_id: str | None, found: list[ForeignChain]) -> _Imported:
     """Read the key, nodes and last signed height of one chain. Raises OperatorError for a damaged state."""
-    key, why = None, ""
+    found, key, device, why = prefer_named_key(found), None, None, ""
     try:
-        key = read_key(found)
+        located = _find_key(found)
+        key, device = (None, located) if isinstance(located, Device) else (located, None)
     except OperatorError as error:
         why = str(error)
     nodes: list[str] = []
@@ -153,13 +190,13 @@ def _read_chain(chain_id: str | None, found: list[ForeignChain]) -> _Imported:
             nodes.append(str(found_at if found_at.scheme is Scheme.NOISE else replace(found_at, node_id=None)))
         except ValueError as error:
             left_out[f"the node at {addr}: {error}"] = None
-    last, where = NEVER, ""
-    if chain_id is not None:
+    last, where = NEVER, why_state_is_ambiguous(found)
+    if chain_id is not None and not where:
         # If the key is in a device, the signature in the state is not checked here. The cut-over checks it.
         verify = partial(signed_by, key.pub_key) if key else lambda *_: True
         state, where = last_signature_of(found, key_named(chain_id), verify)
         last = state.hrs
-    return _Imported(chain_id, key, why, tuple(nodes), tuple(found), last, where, tuple(left_out))
+    return _Imported(chain_id, key, why, tuple(nodes), tuple(found), last, where, tuple(left_out), device)
 
 
 def _show(chain: _Imported, given_nodes: Sequence[str]) -> None:
@@ -170,6 +207,7 @@ def _show(chain: _Imported, given_nodes: Sequence[str]) -> None:
     lines = [("chain", chain.id or "not known: add --chain-id")]
     lines += [("from", f"{one.signer}: {one.home}") for one in chain.found]
     lines += [("validator", chain.key.address if chain.key else chain.place or chain.why_no_key)]
+    lines += [("key from", chain.origin)] if chain.origin else []
     lines += [("public key", genesis_pub_key(chain.key.pub_key)["value"])] if chain.key else []
     lines += [("signed last", last)]
     lines += [("node", ", ".join(given_nodes or chain.nodes) or "not known: add --validator-addr")]
@@ -195,7 +233,12 @@ def _show_all(chains: list[_Imported]) -> None:
         typer.echo(printable(line))
     typer.echo()
     sources = dict.fromkeys(f"{one.signer}: {one.home}" for chain in chains for one in chain.found)
-    _print([*(("from", source) for source in sources), *_differences(chains)])
+    origins = [
+        ("key from", f"{chain.id}: {chain.origin}" + (f", validator {chain.key.address}" if chain.key else ""))
+        for chain in chains
+        if chain.origin
+    ]
+    _print([*(("from", source) for source in sources), *origins, *_differences(chains)])
 
 
 def _differences(chains: list[_Imported]) -> list[tuple[str, str]]:
@@ -203,6 +246,8 @@ def _differences(chains: list[_Imported]) -> list[tuple[str, str]]:
     celestia = [chain.id for chain in chains if chain.id and CELESTIA.fullmatch(chain.id)]
     of = f" for {name_some(celestia)}" if len(chains) > 1 else ""
     lines = [("raw bytes", f'signed, too{of}: the new homes get raw_bytes = "celestia"')] if celestia else []
+    if any(one.has_extension_setting for chain in chains for one in chain.found):
+        lines.append(("extensions", "always signed when the node asks, so sign_extensions is not needed"))
     alike = group_by_text(
         (reduce(lambda text, addr: text.replace(addr, "each node"), chain.nodes, what), what)
         for chain in chains
@@ -219,8 +264,10 @@ def _print(lines: Iterable[tuple[str, str]]) -> None:
 def _home_set(flags: Flags, node: list[str], out: Path, chains: list[_Imported], *, in_shares: bool) -> HomeSet:
     """Return the homes to make. Raises OperatorError if the operator has to add something."""
     nodes = parse_nodes(node)
+    ids = [chain.id for chain in chains]
+    addrs, rpcs = _per_chain("--validator-addr", flags.validator_addr, ids), _per_chain("--rpc", flags.rpc, ids)
     usable = [
-        HomeChain(chain.id, flags.validator_addr or chain.nodes, chain.key, chain.place)
+        HomeChain(chain.id, addrs[chain.id] or chain.nodes, chain.key, chain.place, rpcs[chain.id])
         for chain in chains
         if chain.id and (chain.key or chain.place)
     ]
@@ -229,20 +276,38 @@ def _home_set(flags: Flags, node: list[str], out: Path, chains: list[_Imported],
         prefix = f"{keyless[0].id}: " if keyless and len(chains) > 1 else ""
         why = prefix + keyless[0].why_no_key if keyless else "the chain is not known. Add --chain-id ID"
         raise OperatorError(f"{why}. Nothing was written")
-    if in_shares and (len(usable) > 1 or len(nodes) == 1):
-        raise OperatorError("--shares: needs several replicas (--node), and one chain at a time (--chain-id)")
+    if in_shares and len(nodes) == 1:
+        raise OperatorError("--shares: needs several replicas. Name each with --node")
+    if in_shares and len(usable) > 1:
+        raise OperatorError(
+            "--shares: takes a single chain. Leave it out, and split each key after the activation with "
+            "`cmkms cluster change CHAIN --shares`"
+        )
     if in_shares and usable[0].place:
         raise OperatorError(f"--shares: the key is in a device, {usable[0].place}, which does not release it")
-    for option, given in (("--validator-addr", flags.validator_addr), ("--rpc", flags.rpc)):
-        if len(usable) > 1 and given:
-            raise OperatorError(f"{option}: fits one chain only. Import one chain at a time, with --chain-id")
     device, flags = _device_table(chains), fit_ttl(flags, nodes)
     flags, http_addrs = _keep_settings(flags, nodes, chains[0].found)
-    if len(usable) == 1:
-        flags = replace(flags, chain_id=usable[0].id, validator_addr=usable[0].validator_addr)
-    check_flags(replace(flags, id=nodes[0].id, peer=tuple(map(str, nodes))))
+    for chain in usable:
+        single = replace(flags, chain_id=chain.id, validator_addr=chain.validator_addr, rpc=chain.rpc)
+        check_flags(replace(single, id=nodes[0].id, peer=tuple(map(str, nodes))))
+        flags = single if len(usable) == 1 else replace(flags, validator_addr=(), rpc=())
     wanted = HomeSet(out.absolute(), nodes, flags, tuple(usable), device=device, http_addrs=http_addrs)
     return _in_shares(wanted, chains[0].found) if in_shares else wanted
+
+
+def _per_chain(option: str, values: Sequence[str], ids: Sequence[str | None]) -> dict[str | None, tuple[str, ...]]:
+    """Assign the values of an option to chains. With several chains, each value begins with `CHAIN=`."""
+    assigned: dict[str | None, tuple[str, ...]] = dict.fromkeys(ids, ())
+    for value in filter(None, values):
+        chain = max((name for name in ids if name and value.startswith(f"{name}=")), key=len, default=None)
+        if chain is None and len(ids) > 1:
+            example = shlex.quote(f"{ids[0]}=ADDRESS")
+            raise OperatorError(
+                f"{option}: there are several chains, so name the chain before each address, as in {option} {example}. "
+                f"The chains are {', '.join(map(str, ids))}"
+            )
+        assigned[chain or ids[0]] += (value.removeprefix(f"{chain}="),)
+    return assigned
 
 
 def _keep_settings(
@@ -270,22 +335,23 @@ def _keep_settings(
 
 def _device_table(chains: list[_Imported]) -> dict[str, str]:
     """Return the table `[pkcs11]` for the device with the keys, if there is one."""
-    tables = {tuple(chain.device.device_table.items()) for chain in chains if chain.device}
-    if len(tables) > 1:
+    devices = {(chain.device.table, chain.device.reached_by): chain for chain in chains if chain.device}
+    if len(devices) > 1:
+        which = "; ".join(f"{chain.id} in {chain.origin}" for chain in devices.values())
         raise OperatorError(
-            "the keys are in several devices, and cmkms uses one. Import one chain at a time, with --chain-id"
+            f"the keys are in several devices, and a replica uses one: {which}. Import each chain into a cluster of "
+            f"its own, with --chain-id, another --out, and other ports in --node and --http-addr"
         )
-    return {**dict(*tables), "pin": _PIN} if tables else {}
+    return next(({**dict(table), "pin": _PIN} for table, _ in devices), {})
 
 
 def _device_step(chains: list[_Imported]) -> list[str]:
     device = next((chain.device for chain in chains if chain.device), None)
     if device is None:
         return []
-    pin = f"Write the device's PIN into {_PIN.removeprefix('file:')} of each home, with mode 0600: {device.device_pin}."
-    return [
-        f"{pin}\nCheck `module` and `token` below [pkcs11] in each config.toml. `cmkms key check` then finds the key."
-    ]
+    pin = f"Write the device's PIN into {_PIN.removeprefix('file:')} of each home, with mode 0600: {device.pin}."
+    names = "`module`, `token` and `serial`" if "serial" in dict(device.table) else "`module` and `token`"
+    return [f"{pin}\nCheck {names} below [pkcs11] in each config.toml. `cmkms key check` then finds the key."]
 
 
 def _in_shares(homes: HomeSet, found: tuple[ForeignChain, ...]) -> HomeSet:
@@ -298,12 +364,9 @@ def _in_shares(homes: HomeSet, found: tuple[ForeignChain, ...]) -> HomeSet:
     return replace(homes, threshold=threshold, shares=take_shares(ED25519, homes.key.pub_key, threshold, given))
 
 
-def _node_step(homes: HomeSet, chains: list[_Imported]) -> list[str]:
+def _node_step(homes: HomeSet) -> list[str]:
     """Return which node addresses are missing, or only worked on the old signer's machine."""
-    addrs = {
-        chain.id or "": [parse_validator_addr(text) for text in homes.flags.validator_addr or chain.nodes]
-        for chain in chains
-    }
+    addrs = {chain.id: [parse_validator_addr(text) for text in chain.validator_addr] for chain in homes.chains}
     steps: list[str] = []
     if missing := [chain for chain, found in addrs.items() if not found]:
         steps.append(f"Write validator_addr of {', '.join(missing)}, the node's address, into every config.toml.")

@@ -11,13 +11,16 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from msgspec.structs import replace
+
+from cmkms.cli.migration.locations import Files
 from cmkms.cli.migration.signers import ForeignChain
 from cmkms.cli.migration.sources import explain_denied, parse_document, read_text
 from cmkms.core.errors import OperatorError
 from cmkms.keys.ed25519 import GROUP_ORDER, SEED_BYTES
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.file import parse_key
-from cmkms.keys.types import KEY_TYPES, KeyType, WholeKey
+from cmkms.keys.types import KEY_TYPES, KeyType, WholeKey, address_of
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import interpolate
 
@@ -40,10 +43,13 @@ def read_key(found: list[ForeignChain]) -> WholeKey:
 
     Raises OperatorError if there is no key, if two keys differ, or if there are too few shares.
     """
-    files = [chain.key_file for chain in found if chain.key_file is not None]
-    if not files:
+    if not (files := key_files(found)):
         raise OperatorError(f"{found[0].home}: {found[0].why_no_key}")
     keys = _read_all(found)
+    by_key = {key.pub_key: path for path, key in reversed([*zip(files, keys, strict=True)])}
+    if len(by_key) > 1:
+        both = " and ".join(f"{path} (validator {address_of(pub_key)})" for pub_key, path in reversed(by_key.items()))
+        raise OperatorError(f"{both} are different keys. Name only the homes of one validator, or add the right file")
     shares = [key for key in keys if isinstance(key, Share)]
     key = next((key for key in keys if not isinstance(key, Share)), None) or _join(shares)
     if key is None:
@@ -51,17 +57,49 @@ def read_key(found: list[ForeignChain]) -> WholeKey:
             f"{files[0]}: is a share, and there are too few shares for a key. Add the homes of more cosigners, or the "
             f"file with the whole key"
         )
-    if other := next((path for path, other in zip(files, keys, strict=True) if other.pub_key != key.pub_key), None):
-        raise OperatorError(f"{other}: is another key than {files[0]}. Name only the homes of one validator")
     return key
 
 
-def public_key_of(chain: ForeignChain) -> bytes | None:
-    """Return the public key of the signer in this home; None if this user cannot read its key."""
-    if chain.key_file is not None:
-        with suppress(OperatorError, OSError):
-            return _read(chain.key_file, KEY_TYPES[chain.key_type]).pub_key
+def key_files(found: list[ForeignChain]) -> list[Path]:
+    return [path for chain in found for path in chain.files.keys]
+
+
+def public_key_of(path: Path, key_type: str) -> bytes | None:
+    """Return the public key of a key or share; None if this user cannot read it."""
+    with suppress(OperatorError, OSError):
+        return _read(path, KEY_TYPES[key_type]).pub_key
     return None
+
+
+def narrow_to(chain: ForeignChain, pub_key: bytes) -> ForeignChain:
+    """Choose this key among the files that a configuration may mean, if it is one of them."""
+    if len(chain.files.keys) <= 1:
+        return chain
+    matching = (path for path in chain.files.keys if public_key_of(path, chain.key_type) == pub_key)
+    return chain if (path := next(matching, None)) is None else replace(chain, files=chain.files.with_key(path))
+
+
+def prefer_named_key(found: list[ForeignChain]) -> list[ForeignChain]:
+    """Let a whole key from the command line override the keys that configurations name."""
+    named = [chain for chain in found if chain.is_key_file]
+    try:
+        pub_key = read_key(named).pub_key if named else None
+    except OperatorError:
+        pub_key = None  # It is a share, or is damaged. Reading all keys together reports the latter.
+    if pub_key is None:
+        return found
+    return [chain if chain.is_key_file else _overridden(narrow_to(chain, pub_key), pub_key) for chain in found]
+
+
+def _overridden(chain: ForeignChain, pub_key: bytes) -> ForeignChain:
+    keys = {path: public_key_of(path, chain.key_type) for path in chain.files.keys}
+    if set(keys.values()) == {pub_key}:
+        return replace(chain, devices=())
+    others = [f"{path} (validator {address_of(key)})" for path, key in keys.items() if key is not None]
+    # The state beside another key says nothing about this one.
+    files = Files() if others else replace(chain.files, keys=())
+    left_out = [f"{other} and its state, because another key was named" for other in others]
+    return replace(chain, files=files, devices=(), left_out=(*chain.left_out, *left_out))
 
 
 def read_shares(found: list[ForeignChain]) -> tuple[int, dict[int, bytes]]:
@@ -80,7 +118,7 @@ def _join(shares: list[Share]) -> Ed25519ScalarKey | None:
 
 
 def _read_all(found: list[ForeignChain]) -> list[WholeKey | Share]:
-    return [_read(chain.key_file, KEY_TYPES[chain.key_type]) for chain in found if chain.key_file is not None]
+    return [_read(path, KEY_TYPES[chain.key_type]) for chain in found for path in chain.files.keys]
 
 
 def _read(path: Path, bare: KeyType) -> WholeKey | Share:

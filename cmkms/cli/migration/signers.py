@@ -5,13 +5,16 @@ A reader takes a parsed configuration and its path. It raises KeyError or TypeEr
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import os
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from msgspec import Struct
 
+from cmkms.cli.migration.locations import Files, locate, locate_keys
+from cmkms.config.redaction import redact_url
 from cmkms.config.syntax import parse_listen_addr, parse_log_format, parse_log_level
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import read_bounded
@@ -25,7 +28,6 @@ SHARE_STATE: Final = "_share_sign_state.json"
 _NO_KEY: Final = "no key is configured for it. Also name a file with the key"
 _MANUAL_STEPS: Final = 'Make the homes with `cmkms cluster init`, and write key = "{}" into each config.toml'
 _DEVICES: Final = {
-    "yubihsm": f"a YubiHSM. {_MANUAL_STEPS.format('pkcs11:LABEL')}",
     "ledgertm": "a Ledger, which cmkms does not support. Also name a file with the key, if there is one",
     "fortanixdsm": f"Fortanix DSM. {_MANUAL_STEPS.format('pkcs11:LABEL')}",
     "hashicorp": f"HashiCorp Vault. {_MANUAL_STEPS.format('vault-transit:KEY')}",
@@ -49,32 +51,64 @@ _MAX_GENESIS_BYTES: Final = 64 * 1024 * 1024
 """Some chains have a genesis of gigabytes. Then the operator has to give the chain id."""
 
 
+class Device(Struct, frozen=True):
+    """A key in a PKCS#11 device.
+
+    Attributes:
+        key: Its name, as in `key = "pkcs11:NAME"`.
+        table: The known part of the table `[pkcs11]`.
+        pin: Describes the PIN.
+        reached_by: A slot or connector that tells this device from others, but has no place in the table.
+    """
+
+    key: str
+    table: tuple[tuple[str, str], ...]
+    pin: str
+    reached_by: str = ""
+
+    @property
+    def description(self) -> str:
+        serial = dict(self.table).get("serial", "")
+        where = ", ".join(filter(None, (serial and f"serial {serial}", self.reached_by)))
+        return f"pkcs11:{self.key}" + (f" ({where})" if where else "")
+
+
 class ForeignChain(Struct, frozen=True):
-    """One chain in one home of another signer. The files may be missing.
+    """One chain in one home of another signer.
 
-    `state_files` have the last signed height only if `homes_needed` homes of that signer were read. `id` is None for a
-    key or state without a configuration. `key_type` is for key files that do not contain it. `left_out` names settings
-    that cmkms does not have. `settings` are those of `replica` that cmkms has, too.
-
-    `device` is the name of a key in a PKCS#11 device, `device_table` the known part of the table `[pkcs11]`, and
-    `device_pin` describes the PIN.
+    Attributes:
+        home: The configuration, or the single key or state file.
+        id: None for a key or state without a configuration.
+        key_type: For key files that do not contain their type.
+        homes_needed: The states have the last signed height only if this many homes of that signer were read.
+        left_out: Settings that cmkms does not have.
+        has_extension_setting: The configuration switches the signing of vote extensions on or off.
+        devices: The keys in devices. Together with the key files there should be only one.
+        settings: Those of `replica` that cmkms has, too.
     """
 
     signer: str
     home: Path
     id: str | None = None
-    key_file: Path | None = None
+    files: Files = Files()
     key_type: str = "ed25519"
     why_no_key: str = "has no key. Also name a file with the key"
-    state_files: tuple[Path, ...] = ()
     homes_needed: int = 1
     nodes: tuple[str, ...] = ()
     left_out: tuple[str, ...] = ()
-    device: str = ""
-    device_table: Mapping[str, str] = {}
-    device_pin: str = ""
+    has_extension_setting: bool = False
+    devices: tuple[Device, ...] = ()
     replica: str = ""
     settings: Mapping[str, str] = {}
+
+    @property
+    def is_key_file(self) -> bool:
+        """Whether the operator named the key itself, rather than a configuration."""
+        return self.files.keys == (self.home,)
+
+    @property
+    def is_state_file(self) -> bool:
+        return self.files.states == (self.home,)
 
 
 def _by_id(key_id: bytes) -> str:
@@ -82,16 +116,29 @@ def _by_id(key_id: bytes) -> str:
     return "id=" + "".join(f"%{byte:02x}" for byte in key_id)
 
 
-def _yubihsm(providers: Document, chain_id: str) -> tuple[str, str]:
-    """Return the name of a chain's key in a YubiHSM of tmkms, and a description of the PIN; empty if there is none."""
+def _yubihsm_keys(providers: Document, chain_id: str) -> Iterator[Device]:
+    """Yield the consensus keys that tmkms has for a chain in YubiHSMs."""
     for device in providers.get("yubihsm", ()):
+        login = int(device.get("auth", {}).get("key", 1))
+        pin = f"{login:04x}, followed by the password of authentication key {login}"
+        # tmkms writes a serial number with ten digits, and Yubico's module with eight.
+        serial = {"serial": f"{int(device['serial_number']):08}"} if "serial_number" in device else {}
+        connector = device.get("adapter", {}).get("addr")
+        reached_by = f"connector {redact_url(connector)}" if connector else ""
         for key in device.get("keys", ()):
-            if chain_id in key["chain_ids"]:
-                login = int(device.get("auth", {}).get("key", 1))
-                pin = f"{login:04x}, followed by the password of authentication key {login}"
+            if chain_id in key["chain_ids"] and key.get("type", "consensus") == "consensus":
                 # The PKCS#11 id is the object's number, in two bytes.
-                return _by_id(int(key["key"]).to_bytes(2, "big")), pin
-    return "", ""
+                name = _by_id(int(key["key"]).to_bytes(2, "big"))
+                yield Device(name, tuple((_YUBIHSM | serial).items()), pin, reached_by)
+
+
+def _other_providers(providers: Document, chain_id: str) -> Iterator[str]:
+    """Describe the providers that cmkms cannot import from, if they have a consensus key for this chain."""
+    for name in sorted(providers.keys() - {"softsign", "yubihsm"}):
+        entries = providers[name] if isinstance(providers[name], list) else [providers[name]]
+        keys = [key for entry in entries for key in entry.get("keys") or entry.get("signing_keys") or [entry]]
+        if any(chain_id in key.get("chain_ids", [key.get("chain_id", chain_id)]) for key in keys):
+            yield _DEVICES.get(name, name)
 
 
 def _left_out(table: Document, taken: str, of: str = "") -> list[str]:
@@ -104,17 +151,19 @@ def _tmkms(path: Path, document: Document) -> list[ForeignChain]:
     """`tmkms.toml`: several chains, with keys in files or devices."""
     found: list[ForeignChain] = []
     providers = document["providers"]
-    device = next((_DEVICES.get(name, name) for name in providers if name != "softsign"), "")
     for chain in document["chain"]:
         name = chain["id"]
         soft = [key for key in providers.get("softsign", ()) if name in key["chain_ids"]]
-        keys = {key.get("key_type", "consensus"): key["path"] for key in soft}
+        devices, elsewhere = tuple(_yubihsm_keys(providers, name)), next(_other_providers(providers, name), "")
         # An "account" key (secp256k1) signs votes only if there is no other key.
-        kind = "consensus" if "consensus" in keys or device else "account"
-        in_yubihsm, pin = _yubihsm(providers, name) if kind not in keys else ("", "")
+        has_consensus_key = devices or elsewhere or any(key.get("key_type") != "account" for key in soft)
+        kind = "consensus" if has_consensus_key else "account"
+        keys = [key["path"] for key in soft if key.get("key_type", "consensus") == kind]
+        state = chain.get("state_file", f"{name}_priv_validator_state.json")
         nodes = [node for node in document.get("validator", ()) if node["chain_id"] == name]
         left_out = [f"max_height {node['max_height']} of {node['addr']}" for node in nodes if "max_height" in node]
-        left_out += _left_out(chain, "id state_file")
+        left_out += _left_out(chain, "id state_file sign_extensions")
+        left_out += [f"{one.reached_by}: set it in yubihsm_pkcs11.conf" for one in devices if one.reached_by]
         left_out += [
             text for node in nodes for text in _left_out(node, "addr chain_id max_height", f" of {node['addr']}")
         ]
@@ -123,15 +172,14 @@ def _tmkms(path: Path, document: Document) -> list[ForeignChain]:
                 "tmkms",
                 path,
                 name,
-                key_file=_find_file(keys[kind], path.parent) if kind in keys else None,
+                # With a second key in a device that cmkms cannot read, the file may be the wrong one.
+                locate(path.parent, [] if elsewhere else keys, state),
                 key_type="ed25519" if kind == "consensus" else "secp256k1",
-                why_no_key=f"its key is in {device}" if device else _NO_KEY,
-                state_files=(_find_file(chain.get("state_file", f"{name}_priv_validator_state.json"), path.parent),),
+                why_no_key=f"its key is in {elsewhere}" if elsewhere else _NO_KEY,
                 nodes=tuple(node["addr"] if "://" in node["addr"] else f"tcp://{node['addr']}" for node in nodes),
                 left_out=tuple(left_out),
-                device=in_yubihsm,
-                device_table=_YUBIHSM if in_yubihsm else {},
-                device_pin=pin,
+                has_extension_setting="sign_extensions" in chain,
+                devices=() if elsewhere else devices,
             )
         )
     return found
@@ -142,47 +190,48 @@ def _cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
     found: list[ForeignChain] = []
     for chain in document["chains"]:
         name = chain["id"]
-        key = next((key for key in document.get("keys", ()) if name in key["chain_ids"]), None)
-        kind = str((key or {}).get("algorithm") or "ed25519").lower()
-        backend = (key or {}).get("backend") or "file"
-        why = (
-            f"its key is in {backend}, which does not release it, and which cmkms does not support" if key else _NO_KEY
-        )
-        if kind != "ed25519":
-            why = f"its key is a {kind} key, which cmkms cannot use"
-        file = key and kind == "ed25519" and key.get("key_file")
-        in_device = backend == "pkcs11" and kind == "ed25519"
+        keys = [key for key in document.get("keys", ()) if name in key["chain_ids"]]
+        why = next(filter(None, map(_why_unusable, keys)), "")
+        usable = [] if why else keys
+        devices = tuple(_cosmos_device(key) for key in usable if key.get("backend") == "pkcs11")
+        files = [key["key_file"] for key in usable if key.get("backend") != "pkcs11" and key.get("key_file")]
         nodes = [node for node in document.get("validators", ()) if node["chain_id"] == name]
         left_out = _left_out(chain, "id state_file")
         left_out += [text for node in nodes for text in _left_out(node, "addr chain_id", f" of {node['addr']}")]
-        if in_device and key and "slot" in key:
-            left_out.append(f"slot {key['slot']}: write the label of the token there as `token` into [pkcs11]")
+        advice = "write the label of the token there as `token` into [pkcs11]"
+        left_out += [f"{device.reached_by}: {advice}" for device in devices if device.reached_by]
         found.append(
             ForeignChain(
                 "cosmos/kms",
                 path,
                 name,
-                key_file=_find_file(file, path.parent) if file else None,
-                why_no_key=why,
-                state_files=(_find_file(chain.get("state_file") or f"state/{name}.json", path.parent),),
+                locate(path.parent, files, chain.get("state_file") or f"state/{name}.json"),
+                why_no_key=why or _NO_KEY,
                 nodes=tuple(node["addr"] for node in nodes),
                 left_out=tuple(left_out),
-                device=_cosmos_device(key) if key and in_device else "",
-                device_table=_cosmos_table(key) if key and in_device else {},
-                device_pin="the one that cosmos/kms has" if in_device else "",
+                devices=devices,
             )
         )
     return found
 
 
-def _cosmos_table(key: Document) -> dict[str, str]:
-    """Return the table `[pkcs11]`. cosmos/kms names a token by its label or by its slot (config/config.go)."""
-    label = key.get("token_label")
-    return {"module": str(key["module"])} | ({"token": str(label)} if label else {})
+def _why_unusable(key: Document) -> str:
+    """Return why cmkms cannot use a key of cosmos/kms, or an empty string."""
+    kind, backend = (key.get("algorithm") or "ed25519").lower(), key.get("backend") or "file"
+    if kind != "ed25519":
+        return f"its key is a {kind} key, which cmkms cannot use"
+    is_supported = backend in {"file", "pkcs11"}
+    return (
+        "" if is_supported else f"its key is in {backend}, which does not release it, and which cmkms does not support"
+    )
 
 
-def _cosmos_device(key: Document) -> str:
-    return str(key.get("key_label") or "") or _by_id(bytes.fromhex(str(key["key_id"]).removeprefix("0x")))
+def _cosmos_device(key: Document) -> Device:
+    """cosmos/kms names a token by its label or by its slot (config/config.go)."""
+    name = key.get("key_label") or _by_id(bytes.fromhex(key["key_id"].removeprefix("0x")))
+    table = {"module": key["module"]} | ({"token": key["token_label"]} if key.get("token_label") else {})
+    slot = f"slot {key['slot']}" if "slot" in key else ""
+    return Device(name, tuple(table.items()), "the one that cosmos/kms has", slot)
 
 
 def _horcrux(path: Path, document: Document) -> list[ForeignChain]:
@@ -191,11 +240,13 @@ def _horcrux(path: Path, document: Document) -> list[ForeignChain]:
     `threshold` cosigners made a signature, so any n - threshold + 1 homes include one of them.
     """
     home, shared = path.parent, document.get("thresholdMode")
-    keys, states = home / (document.get("keyDir") or ""), home / "state"
+    key_dir, states = Path(document.get("keyDir") or ""), home / "state"
     key = "_shard.json" if shared else "_priv_validator_key.json"
     endings = ["_priv_validator_state.json", *([SHARE_STATE] if shared else [])]
-    chains = {file.name.removesuffix(key) for file in keys.glob(f"*{key}")}
-    chains |= {file.name.removesuffix(ending) for ending in endings for file in states.glob(f"*{ending}")}
+    chains = {file.name.removesuffix(key) for keys in (home, home / key_dir) for file in _glob(keys, f"*{key}")}
+    # Unlike `glob`, this raises if access is denied.
+    names = [file.name for file in states.iterdir()] if states.is_dir() else []
+    chains |= {name.removesuffix(ending) for ending in endings for name in names if name.endswith(ending)}
     nodes = tuple(node["privValAddr"] for node in document.get("chainNodes") or ())
     left_out = _left_out(document, "keyDir signMode thresholdMode chainNodes")
     left_out += _left_out(shared or {}, "threshold cosigners")
@@ -206,14 +257,21 @@ def _horcrux(path: Path, document: Document) -> list[ForeignChain]:
             "Horcrux",
             path,
             chain,
-            key_file=keys / f"{chain}{key}",
-            state_files=tuple(states / f"{chain}{ending}" for ending in endings),
+            Files(
+                locate_keys(home, [str(key_dir / f"{chain}{key}")]),
+                tuple(states / f"{chain}{ending}" for ending in endings),
+            ),
             homes_needed=len(shared["cosigners"]) - int(shared["threshold"]) + 1 if shared else 1,
             nodes=nodes if len(chains) == 1 else (),
             left_out=tuple(left_out),
         )
         for chain in sorted(chains)
     ]
+
+
+def _glob(folder: Path, pattern: str) -> list[Path]:
+    """Return nothing for a directory that this user may not enter: a readable copy may lie elsewhere."""
+    return list(folder.glob(pattern)) if os.access(folder, os.X_OK) else []
 
 
 def _horcrux_2(path: Path, _document: Document) -> NoReturn:
@@ -235,9 +293,8 @@ def _node(path: Path, document: Document) -> list[ForeignChain]:
             path,
             chain_id,
             # A node with a remote signer also has a key file, which signs nothing.
-            key_file=None if document["priv_validator_laddr"] else _find_file(key, home),
+            locate(home, [] if document["priv_validator_laddr"] else [key], state),
             why_no_key="priv_validator_laddr shows that another program signs for this node. Name its home",
-            state_files=(_find_file(state, home),),
         )
     ]
 
@@ -261,8 +318,7 @@ def _cometkms(path: Path, document: Document) -> list[ForeignChain]:
             path,
             # Empty if it was a flag.
             document.get("chain_id") or None,
-            key_file=priv / "priv_validator_key.json",
-            state_files=(priv / "priv_validator_state.json",),
+            Files((priv / "priv_validator_key.json",), (priv / "priv_validator_state.json",)),
             homes_needed=len(_items(document.get("peer", ""))) or _USUAL_REPLICAS,
             nodes=_items(document.get("validator_addr", "")),
             left_out=tuple(_left_out(document, " ".join(["chain_id id peer raft_addr validator_addr", *settings]))),
@@ -275,20 +331,6 @@ def _cometkms(path: Path, document: Document) -> list[ForeignChain]:
 def _items(value: str | list[str]) -> tuple[str, ...]:
     texts = [value] if isinstance(value, str) else value
     return tuple(item.strip() for text in texts for item in text.split(",") if item.strip())
-
-
-def _find_file(text: str, folder: Path) -> Path:
-    """Find the file that a configuration in `folder` names.
-
-    The path may be that of a container (`/tmkms/state/x.json`) or of another machine. Then the file may be below
-    `folder`, under the end of that path.
-    """
-    named = folder / text
-    if named.exists():
-        return named
-    parts = [part for part in Path(text).parts if part != "/"]
-    ends = (folder.joinpath(*parts[start:]) for start in range(len(parts)))
-    return next((path for path in ends if path.is_file()), named)
 
 
 READERS: Final[dict[str, Callable[[Path, Document], list[ForeignChain]]]] = {

@@ -5,11 +5,8 @@ from __future__ import annotations
 import json
 import os
 import re
-import tomllib
-from collections import deque
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Generator, Iterable
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from shlex import quote
 from typing import Any, Final, cast
@@ -18,7 +15,9 @@ import yaml
 from msgspec import convert
 from msgspec.structs import asdict
 
+from cmkms.cli.migration.locations import Files
 from cmkms.cli.migration.signers import READERS, Document, ForeignChain
+from cmkms.config.bounded_toml import DeepKeyError, parse_toml
 from cmkms.config.files import read_text_file
 from cmkms.config.home import Home
 from cmkms.config.home_detection import CONFIG_FILES, Kind, classify_folder, has_begun
@@ -32,12 +31,8 @@ _EXPECTED: Final = (
     "expected tmkms.toml, the home of Horcrux, cosmos/kms, the Go CometKMS or a CometBFT node, or a key file"
 )
 
-_PARSERS: Final[tuple[Callable[[str], Any], ...]] = (
-    json.loads,
-    tomllib.loads,
-    # BaseLoader reads everything as text, because a chain id can look like a number.
-    partial(yaml.load, Loader=yaml.BaseLoader),
-)
+_MAX_YAML_NODES: Final = 100_000
+"""With aliases expanded. A few lines of nested aliases can stand for billions of values."""
 
 
 @contextmanager
@@ -50,8 +45,8 @@ def explain_denied() -> Generator[None]:
         if not isinstance(denied, PermissionError):
             raise
         raise OperatorError(
-            f"{denied.filename}: user {os.geteuid()} may not read it. Make a copy that this user can read, and name "
-            f"the copy"
+            f"{denied.filename}: user {os.geteuid()} may not read it. Make a copy that this user can read, with the "
+            f"configuration, the key and the state in one directory, and name the copy"
         ) from None
 
 
@@ -62,7 +57,7 @@ def find_chains(paths: Iterable[Path]) -> list[ForeignChain]:
     for path in paths:
         if path.is_dir() or path.suffix == ".toml":
             _refuse_own(path)
-        chains = _in_folder(path) if path.is_dir() else _single_file(path) or _from_config(path)
+        chains = _in_folder(path) if path.is_dir() else _from_config(path) or _single_file(path)
         if not chains:
             raise OperatorError(f"{path}: has no complete file of a signer; {_EXPECTED}")
         found |= {(chain.home.resolve(), chain.id): chain for chain in chains}
@@ -91,9 +86,13 @@ def _in_folder(folder: Path) -> list[ForeignChain]:
         files = [path for home in homes for pattern in CONFIG_FILES for path in sorted(home.glob(pattern))]
         if found := [chain for path in files if path.is_file() for chain in _from_config(path)]:
             return found
-    loose = [chain for path in sorted(folder.glob("*.json")) for chain in _single_file(path)]
-    if sum(chain.key_file is not None for chain in loose) > 1:
-        raise OperatorError(f"{folder}: has several keys and no configuration. Name the file")
+    # A node's own key for P2P lies beside the validator's.
+    others = [path for path in sorted(folder.glob("*.json")) if path.name != "node_key.json"]
+    if found := [chain for path in others for chain in _from_config(path)]:
+        return found
+    loose = [chain for path in others for chain in _single_file(path)]
+    if len(keys := [chain.home.name for chain in loose if chain.is_key_file]) > 1:
+        raise OperatorError(f"{folder}: has several keys and no configuration: {', '.join(keys)}. Name the file")
     return loose
 
 
@@ -105,23 +104,33 @@ def _from_config(path: Path) -> list[ForeignChain]:
         _refuse_mistakes(path, text)
         document = {}
     reader = next((reader for field, reader in READERS.items() if field in document), None)
+    if reader is None:
+        return []
     try:
-        chains = [] if reader is None else reader(path, document)
         # The readers do not check types.
-        return [convert(asdict(chain), ForeignChain) for chain in chains]
-    except (LookupError, TypeError, ValueError, AttributeError, OSError) as error:
+        return [_checked(chain) for chain in reader(path, document)]
+    except PermissionError:
+        raise
+    except (LookupError, TypeError, ValueError, AttributeError, OverflowError, OSError) as error:
         # No value is shown, because it may be a password.
         missing = f"{error} is missing" if isinstance(error, KeyError) else "a value has another form than expected"
         raise OperatorError(f"{path}: {missing}. Is the file complete?") from None
 
 
+def _checked(chain: ForeignChain) -> ForeignChain:
+    return convert(asdict(chain) | {"devices": [asdict(device) for device in chain.devices]}, ForeignChain)
+
+
 def _refuse_mistakes(path: Path, text: str) -> None:
     try:
         if path.suffix == ".toml":
-            tomllib.loads(text)
+            parse_toml(text)
         elif path.suffix in {".yaml", ".yml"}:
             # A file with several documents is valid, though no signer has one.
-            deque(yaml.load_all(text, Loader=yaml.BaseLoader), maxlen=0)
+            for root in yaml.compose_all(text, Loader=yaml.BaseLoader):
+                _check_size(root)
+    except (DeepKeyError, _TooManyAliasesError) as error:
+        raise OperatorError(f"{path}: {error}") from None
     except (ValueError, RecursionError, yaml.YAMLError) as error:
         # The parser's own text may quote a password.
         raise OperatorError(
@@ -144,9 +153,10 @@ def _single_file(path: Path) -> list[ForeignChain]:
     if '"priv_key"' in content or '"privateShard"' in content or _BARE_KEY.fullmatch(content):
         # Before Tendermint 0.28 key and state were one file.
         states = (path,) if '"last_height"' in content else ()
-        return [ForeignChain("a key", path, key_file=path, state_files=states)]
-    if content.startswith("{") or path.suffix == ".json":
-        return [ForeignChain("a state file", path, state_files=(path,))]
+        return [ForeignChain("a key", path, files=Files((path,), states))]
+    is_config = not READERS.keys().isdisjoint(parse_document(content) or ())
+    if not is_config and (content.startswith("{") or path.suffix == ".json"):
+        return [ForeignChain("a state file", path, files=Files(states=(path,)))]
     return []
 
 
@@ -162,10 +172,35 @@ def read_text(path: Path) -> str:
 
 def parse_document(text: str) -> Document | None:
     """Parse a JSON object, a TOML file or a YAML mapping; None for anything else."""
-    for parse in _PARSERS:
+    for parse in (json.loads, parse_toml, _parse_yaml):
         try:
             loaded = parse(text)
         except (ValueError, RecursionError, yaml.YAMLError):
             continue
         return cast("Document", loaded) if isinstance(loaded, dict) else None
     return None
+
+
+class _TooManyAliasesError(ValueError):
+    """A YAML document is huge once its aliases are expanded."""
+
+
+def _parse_yaml(text: str) -> Any:
+    # BaseLoader reads everything as text, because a chain id can look like a number.
+    _check_size(yaml.compose(text, Loader=yaml.BaseLoader))
+    return yaml.load(text, Loader=yaml.BaseLoader)  # noqa: S506 - it constructs no objects
+
+
+def _check_size(root: yaml.Node | None) -> None:
+    pending = [root]
+    for _ in range(_MAX_YAML_NODES):
+        match pending.pop():
+            case yaml.MappingNode(value=pairs):
+                pending += [node for pair in pairs for node in pair]
+            case yaml.SequenceNode(value=nodes):
+                pending += nodes
+        if not pending:
+            return
+        if len(pending) > _MAX_YAML_NODES:
+            break
+    raise _TooManyAliasesError(f"has more than {_MAX_YAML_NODES:,} values once its aliases are expanded: remove them")

@@ -12,9 +12,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from cmkms.cli.migration.keys import public_key_of
+from cmkms.cli.migration.keys import narrow_to, public_key_of
 from cmkms.cli.migration.signers import SHARE_STATE, ForeignChain
 from cmkms.cli.migration.sources import explain_denied, find_chains, parse_document, read_text
+from cmkms.config.files import is_missing
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import read_bounded
 from cmkms.core.votes.hrs import NEVER
@@ -46,17 +47,19 @@ def read_last_signature(paths: Sequence[Path], key_id: KeyId, pub_key: bytes) ->
     state is damaged or of another key, or if the signer keeps its state in more homes than were named.
     """
     named = ", ".join(map(str, paths))
-    homes_of_chain = [chain for chain in find_chains(paths) if chain.id in {None, key_id}]
+    homes_of_chain = [narrow_to(chain, pub_key) for chain in find_chains(paths) if chain.id in {None, key_id}]
     if not homes_of_chain:
         raise OperatorError(f"{named}: has no chain {key_id!r}")
-    with_state = [chain for chain in homes_of_chain if chain.state_files]
+    if why := why_state_is_ambiguous(homes_of_chain):
+        raise OperatorError(f"{why}, or, {_OTHERWISE}")
+    with_state = [chain for chain in homes_of_chain if chain.files.states]
     if not with_state:
         raise OperatorError(f"{named}: is a key, not a state. Name the state file, or, {_OTHERWISE}")
-    found = [chain for chain in with_state if any(path.exists() for path in chain.state_files)]
+    found = [chain for chain in with_state if not all(map(is_missing, chain.files.states))]
     if not found:
         raise OperatorError(
-            f"{with_state[0].state_files[0]}: no such file, so the last signed height is not known. For a new key, use "
-            f"--never-signed; {_OTHERWISE}"
+            f"{with_state[0].files.states[0]}: no such file, so the last signed height is not known. For a new key, "
+            f"use --never-signed; {_OTHERWISE}"
         )
     homes = Counter(chain.signer for chain in found)
     short = next((chain for chain in found if chain.homes_needed > homes[chain.signer]), None)
@@ -65,16 +68,25 @@ def read_last_signature(paths: Sequence[Path], key_id: KeyId, pub_key: bytes) ->
             f"{short.home}: only some homes of {short.signer} have the last signed height. Name {short.homes_needed} "
             f"homes with their states; {_OTHERWISE}"
         )
-    keys = [public_key_of(chain) for chain in found]
-    for chain, key in zip(found, keys, strict=True):
+    keys = {path: public_key_of(path, chain.key_type) for chain in found for path in chain.files.keys}
+    for path, key in keys.items():
         if key not in {None, pub_key}:
             theirs, ours = (b64encode(public or b"").decode() for public in (key, pub_key))
             raise OperatorError(
-                f"{chain.key_file}: is another key (public key {theirs}) than the key here ({ours}), so the state "
+                f"{path}: is another key (public key {theirs}) than the key here ({ours}), so the state "
                 f"beside it does not count. Give the state of the key here; {_OTHERWISE}"
             )
     state, where = last_signature_of(found, key_id, partial(signed_by, pub_key))
-    return LastSignature(state, where, is_proven=state.signature is not None or None not in keys)
+    has_keys = all(chain.files.keys for chain in found) and None not in keys.values()
+    return LastSignature(state, where, is_proven=state.signature is not None or has_keys)
+
+
+def why_state_is_ambiguous(found: list[ForeignChain]) -> str:
+    """Return which files may be the state, unless the operator has named one; else an empty string."""
+    rivals = [str(path) for chain in found for path in chain.files.rival_states]
+    if not rivals or any(chain.is_state_file for chain in found):
+        return ""
+    return f"{' and '.join(rivals)} differ, and either may be the signer's state. Name the right file"
 
 
 @explain_denied()
@@ -82,8 +94,8 @@ def last_signature_of(
     found: list[ForeignChain], key_id: KeyId, verify: Callable[[bytes, bytes], bool]
 ) -> tuple[SignState, str]:
     """Return the highest state in these homes, and its file. Raises OperatorError if a state is damaged."""
-    files = [path for chain in found for path in chain.state_files]
-    states = {path: _read(path, key_id, verify) for path in files if path.exists()}
+    files = [path for chain in found for path in chain.files.states]
+    states = {path: _read(path, key_id, verify) for path in files if not is_missing(path)}
     if not states:
         return SignState(NEVER), "there is no state file"
     path, last = max(states.items(), key=lambda item: (item[1].hrs, item[1].sign_bytes is not None))

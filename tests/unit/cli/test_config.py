@@ -3,6 +3,8 @@
 import json
 from shlex import quote
 
+import pytest
+
 from cmkms.keys.identity import load_identity
 from tests.unit.cli.conftest import CHAIN
 
@@ -70,3 +72,15 @@ def test_json_also_has_the_names_of_earlier_releases(ready):
     config.write_text(f'id = "node-0"\n{peer}chain_id = "one-1"\n{one.format(1)}')
     shown = {value["key"]: value["value"] for value in json.loads(ready.at_home("config", "show", "--json").out)}
     assert shown["rpc"] == '"http://127.0.0.1:9"'
+
+
+@pytest.mark.parametrize("line", ['rpc = ""', "rpc = []", 'rpc = [""]', 'raw_bytes = ""'])
+def test_empty_optional_list_means_none(ready, line):
+    ready.prepend(line)
+    (chain,) = ready.config().chains
+    assert (chain.rpc, chain.raw_bytes) == ((), frozenset())
+
+
+def test_deeply_dotted_key_is_refused_before_it_is_parsed(ready):
+    ready.prepend("a" + ".a" * 30_000 + " = 1")
+    assert "line 1 has a name of more than 32 dotted parts" in ready.refused("config", "check")

@@ -237,8 +237,8 @@ REFUSED = {
         "horcrux config migrate",
     ),
     "a key in a device": (
-        {"tmkms.toml": '[[chain]]\nid = "one"\n[[providers.yubihsm]]\nauth = { password = "secret" }\n'},
-        "its key is in a YubiHSM",
+        {"tmkms.toml": '[[chain]]\nid = "one"\n[[providers.fortanixdsm]]\napi_key = "secret"\n'},
+        "its key is in Fortanix DSM",
     ),
     "a key of an unknown type": (
         {"key": "ab" * 32, "kms.yaml": UNKNOWN_TYPE},

@@ -4,7 +4,7 @@ import pytest
 
 from cmkms.config.load import load_config
 from cmkms.config.value_sources import Flags
-from cmkms.config.writing import render_sample
+from cmkms.config.writing import ChainTable, render_sample
 from cmkms.core.errors import ConfigError
 
 
@@ -37,7 +37,7 @@ class TestAChainOfCelestia:
     @pytest.mark.parametrize("chain_id", ["celestia", "mocha-4", "arabica-11"])
     def test_gets_raw_bytes_in_a_new_home(self, tmp_path, chain_id):
         given = Flags(id="a", peer=("a=127.0.0.1:1",), chain_id=chain_id, validator_addr=("unix:///n",))
-        tables = [(name, (f"unix:///{name}",), f"priv/{name}/key.json") for name in (chain_id, "other-1")]
+        tables = [ChainTable(name, (f"unix:///{name}",), f"priv/{name}/key.json") for name in (chain_id, "other-1")]
         for content in (render_sample(given), render_sample(Flags(id="a", peer=given.peer), tables)):
             (tmp_path / "config.toml").write_text(content)
             config = load_config(Flags(home=str(tmp_path)), {})

@@ -1,0 +1,82 @@
+"""Find the key and state files that another signer's configuration names.
+
+The configured path may be that of a container (`/tmkms/state/x.json`) or of another machine, with the real file beside
+the configuration, under the end of that path. This machine may have an unrelated file at the configured path too. If
+several files qualify and differ, none is chosen: the operator has to name one.
+"""
+
+from __future__ import annotations
+
+import filecmp
+import os
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+
+class Files(Struct, frozen=True):
+    """The files of one chain in one home. They may be missing or unreadable.
+
+    Attributes:
+        keys: The files that may be the key. There are several only if they differ.
+        states: Files that all count, the highest deciding.
+        rival_states: Files of which only one is the state, in place of `states`.
+        folder: The directory beside which files were searched.
+    """
+
+    keys: tuple[Path, ...] = ()
+    states: tuple[Path, ...] = ()
+    rival_states: tuple[Path, ...] = ()
+    folder: Path = Path()
+
+    def with_key(self, key: Path) -> Files:
+        """Choose one of `keys`, and with it the state on the same side: beside the configuration, or not."""
+        is_beside = _is_below(key, self.folder)
+        same_side = tuple(path for path in self.rival_states if _is_below(path, self.folder) == is_beside)
+        return Files((key,), same_side) if len(same_side) == 1 else replace(self, keys=(key,))
+
+
+def locate(folder: Path, keys: Sequence[str], state: str) -> Files:
+    """Find the files for these paths from a configuration in `folder`."""
+    all_keys = [path for key in keys for path in _candidates(key, folder)]
+    distinct_keys, states = _distinct(all_keys), _distinct(_candidates(state, folder))
+    # With the same key on both sides, one side is a copy of the other, and both states are of that key.
+    is_copy = len(all_keys) > len(distinct_keys) == 1
+    if len(states) > 1 and not is_copy:
+        return Files(distinct_keys, rival_states=states, folder=folder)
+    return Files(distinct_keys, states)
+
+
+def locate_keys(folder: Path, keys: Sequence[str]) -> tuple[Path, ...]:
+    return _distinct(path for key in keys for path in _candidates(key, folder))
+
+
+def _candidates(configured: str, folder: Path) -> list[Path]:
+    """Return the files that a path may mean. If there is none, return the path itself, so that errors name it."""
+    named = folder / configured
+    if os.path.isfile(named) and _is_below(named, folder):  # noqa: PTH113 - it does not raise if access is denied
+        return [named]
+    parts = [part for part in Path(configured).parts if part not in {"/", ".."}]
+    beside = [folder.joinpath(*parts[start:]) for start in range(len(parts))]
+    return [path for path in (named, *beside) if os.access(path, os.R_OK) and path.is_file()] or [named]
+
+
+def _is_below(path: Path, folder: Path) -> bool:
+    return any(Path(form(path)).is_relative_to(form(folder)) for form in (os.path.abspath, os.path.realpath))
+
+
+def _distinct(paths: Iterable[Path]) -> tuple[Path, ...]:
+    distinct: list[Path] = []
+    for path in dict.fromkeys(paths):
+        if not any(_are_equal(path, other) for other in distinct):
+            distinct.append(path)
+    return tuple(distinct)
+
+
+def _are_equal(first: Path, second: Path) -> bool:
+    try:
+        return filecmp.cmp(first, second, shallow=False)
+    except OSError:
+        return False
