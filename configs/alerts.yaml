@@ -68,8 +68,20 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: The validator is not in the validator set of {{ $labels.chain_id }}. It was probably jailed.
+          summary: The validator is not in the validator set of {{ $labels.chain_id }}. `cmkms status` shows why.
           runbook: docs/TROUBLESHOOTING.md#CmkmsNoValidator
+      - alert: CmkmsJailed
+        expr: max by (job, chain_id) (cmkms_jailed) == 1 unless max by (job, chain_id) (cmkms_tombstoned) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: The validator is jailed on {{ $labels.chain_id }}. `cmkms status` shows when it can unjail.
+          runbook: docs/TROUBLESHOOTING.md#CmkmsJailed
+      - alert: CmkmsTombstoned
+        expr: max by (job, chain_id) (cmkms_tombstoned) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: The validator is tombstoned on {{ $labels.chain_id }} for a double-sign. Find and stop the other signer.
+          runbook: docs/TROUBLESHOOTING.md#CmkmsTombstoned
       - alert: CmkmsDoubleSignPrevented
         # Nothing was signed twice. At the validator's turn each of its nodes proposes a block: that is not counted here.
         expr: sum by (job, chain_id) (increase(cmkms_double_sign_prevented_total{reason="conflict"}[10m])) > 0

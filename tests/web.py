@@ -28,7 +28,7 @@ def web(answer, tls=None, at=("127.0.0.1", 0)):
     with http.server.ThreadingHTTPServer(at, Handler) as server:
         if tls:
             server.socket = tls.wrap_socket(server.socket, server_side=True)
-        threading.Thread(target=server.serve_forever).start()
+        threading.Thread(target=server.serve_forever, args=(0.02,)).start()
         try:
             yield f"http{'s' if tls else ''}://{at[0]}:{server.server_port}"
         finally:

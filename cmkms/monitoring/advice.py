@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from cmkms.monitoring.can_sign import Code, ReplicaHealth
+from cmkms.monitoring.can_sign import STOP_OTHER_SIGNERS, Code, ReplicaHealth
 from cmkms.monitoring.headline import Headline
 from cmkms.monitoring.status import ChainStatus, NodeStatus
 from cmkms.monitoring.troubleshooting import what_to_run
@@ -51,11 +51,18 @@ def _what_to_do(status: NodeStatus, code: str, chains: Sequence[ChainStatus]) ->
             return "correct what the message names before this replica restarts. `cmkms config check` shows mistakes"
         case Code.NOT_LISTED if others:
             return f"`cmkms cluster add LINE` on {others[0]}, with the line that `cmkms identity show` prints here"
+    return _from_manual(code, chains)
+
+
+def _from_manual(code: str, chains: Sequence[ChainStatus]) -> str:
+    """Return the remedy from the troubleshooting page, with the commands that the messages name."""
     in_message = ", or ".join(
         dict.fromkeys(command for chain in chains for command in _COMMAND.findall(chain.waiting_for))
     )
-    run = what_to_run(code)
-    return in_message if in_message and code == Code.NOT_READY else run.replace(_IN_MESSAGE, in_message or _IN_MESSAGE)
+    if not in_message or code != Code.NOT_READY:
+        return what_to_run(code).replace(_IN_MESSAGE, in_message or _IN_MESSAGE)
+    is_cut_over = any(STOP_OTHER_SIGNERS in chain.waiting_for for chain in chains)
+    return f"{STOP_OTHER_SIGNERS}, then {in_message}" if is_cut_over else in_message
 
 
 def _on_replica(status: NodeStatus, replica: str) -> str:

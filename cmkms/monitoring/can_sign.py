@@ -10,10 +10,14 @@ from collections.abc import Mapping
 from enum import StrEnum
 from functools import lru_cache
 from itertools import combinations
+from shlex import quote
 from typing import Final, Literal
 
 from msgspec import Struct
 from msgspec.structs import replace
+
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.times import to_second
 
 
 class Code(StrEnum):
@@ -30,6 +34,8 @@ class Code(StrEnum):
     NODE_VOTES_NIL = "node-votes-nil"
     NODE_QUIET = "node-quiet"
     NO_VALIDATOR = "no-validator"
+    JAILED = "jailed"
+    TOMBSTONED = "tombstoned"
     NO_NODE = "no-node"
     OTHER_CHAIN = "other-chain"
     NOT_READY = "not-ready"
@@ -61,9 +67,12 @@ QUIET_SECONDS: Final = 600.0
 """A healthy node asks for three signatures a block."""
 
 NO_VALIDATOR: Final = (
-    "this key is not among the validators of the chain, so its votes do not count: the validator is jailed, or not "
-    "created yet, or has another key (`cmkms key show`)"
+    "this key is not among the validators of the chain, so its votes do not count: the validator is not created yet, "
+    "has too little stake, or has another key (`cmkms key show`)"
 )
+_TOMBSTONED: Final = "this validator is tombstoned for a double-sign, and can never return to the validator set"
+STOP_OTHER_SIGNERS: Final = "permanently stop every other signer of this key"
+_STOP_IT_FIRST: Final = "Stop that signer first, and make sure that it cannot restart"
 _REACHES_NONE: Final = "it reaches no node, so it cannot replace another replica: run `cmkms doctor` there"
 
 NodeState = Literal["away", "waits", "served"]
@@ -162,8 +171,10 @@ class ChainView(Struct, frozen=True):
     """How long nodes have waited for a signature (s)."""
     nil_heights: int = 0
     """How many of the last heights in a row the node has voted nil."""
-    is_outside: bool = False
-    """Whether the validator is outside the validator set."""
+    standing: OnChain = OnChain()
+    """Whether the validator is in the validator set, or jailed."""
+    is_active: bool = True
+    """Whether the cluster has been activated."""
     quiet: float = 0.0
     """How long ago a node sent the last request (s)."""
 
@@ -330,8 +341,10 @@ def _alarm(view: ChainView, address: str) -> _Trouble | None:
 
 def _notice(view: ChainView) -> _Trouble | None:
     """Return what is wrong outside cmkms."""
-    if view.is_outside:
-        return _Trouble(Code.NO_VALIDATOR, NO_VALIDATOR)
+    if (excluded := _why_excluded(view.standing)) is not None:
+        return excluded
+    if not view.is_active:
+        return _old_signer(view)
     if view.nil_heights >= NIL_HEIGHTS:
         return _Trouble(
             Code.NODE_VOTES_NIL,
@@ -346,6 +359,34 @@ def _notice(view: ChainView) -> _Trouble | None:
         f"its node is connected, and has asked for nothing for {QUIET_SECONDS / 60:.0f} minutes: the chain stands "
         f"still, the node hangs, or the validator is jailed",
     )
+
+
+def advise_activation(chain_id: str) -> str:
+    return f"{STOP_OTHER_SIGNERS}, then run `cmkms cluster begin {quote(chain_id)}` on one replica"
+
+
+def describe_exclusion(report: OnChain) -> str:
+    """Return why the validator's votes do not count, or an empty string if they do."""
+    excluded = _why_excluded(report)
+    return "" if excluded is None else excluded.text
+
+
+def _why_excluded(report: OnChain) -> _Trouble | None:
+    if report.is_tombstoned:
+        return _Trouble(Code.TOMBSTONED, _TOMBSTONED)
+    if report.is_jailed:
+        when = f". It can unjail from {to_second(report.jailed_until)} UTC" if report.jailed_until else ""
+        return _Trouble(Code.JAILED, f"this validator is jailed, so its votes do not count{when}")
+    return _Trouble(Code.NO_VALIDATOR, NO_VALIDATOR) if report.is_outside else None
+
+
+def _old_signer(view: ChainView) -> _Trouble | None:
+    """Return the evidence that the cut-over has not happened yet."""
+    if view.on_chain:
+        return _Trouble(Code.NOT_READY, f"the old signer is still signing with this key. {_STOP_IT_FIRST}")
+    if address := node_served_elsewhere(view.nodes):
+        return _Trouble(Code.NOT_READY, f"the node at {address} still uses the old signer. {_STOP_IT_FIRST}")
+    return None
 
 
 def _why_unanswered(view: ChainView) -> _Trouble | None:
@@ -405,8 +446,8 @@ def _why_height_refused(view: ChainView) -> _Trouble | None:
         return _Trouble(
             Code.NODE_TOO_HIGH,
             f"the node asks for height {asked.height}, too far above {passed.height}, where the key signed last. If "
-            f"the chain is really there, stop each replica in turn and run `cmkms chain allow-height {asked.chain_id} "
-            f"{asked.height}`",
+            f"the chain is really there, stop each replica in turn and run `cmkms chain allow-height "
+            f"{quote(asked.chain_id)} {asked.height}`",
         )
     if passed.round == _LAST_ROUND and asked.height <= passed.height:
         text = f"signing starts at height {passed.height + 1}, as you set with `--above`; the node is at {asked.height}"
@@ -425,7 +466,7 @@ def _why_height_refused(view: ChainView) -> _Trouble | None:
         return _Trouble(
             Code.CHAIN_RESET,
             f"the node asks for height 1, and the key has signed up to {passed.height}: the chain has begun again. "
-            f"Only if this is a test network that was reset, {on_each} `{lower} {asked.chain_id}`",
+            f"Only if this is a test network that was reset, {on_each} `{lower} {quote(asked.chain_id)}`",
         )
     return _Trouble(
         Code.NODE_BEHIND,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from operator import attrgetter
-from typing import Final, Literal
+from typing import Final, Literal, get_args
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -20,22 +20,22 @@ from cmkms.monitoring.status import (
     PeerStatus,
     Tone,
     describe_guard,
-    duration,
     group_by_text,
     name_some,
     summarise_troubles,
-    to_minute,
-    unix,
 )
+from cmkms.monitoring.times import duration, to_minute, unix
 
 _TRANSIENT_STATES: Final = frozenset({"unborn", "bound", "moved", "missing"})
 """States of a guard that need no repair. `missing`: the replica does not sign for a chain, or not yet."""
 
-Outcome = Literal["Danger", "Cannot sign", "No node is connected", "Can sign"]
-_WORST_FIRST: Final[tuple[Outcome, ...]] = ("Danger", "Cannot sign", "No node is connected", "Can sign")
+Outcome = Literal["Danger", "Tombstoned", "Jailed", "Cannot sign", "No node is connected", "Can sign"]
+_WORST_FIRST: Final[tuple[Outcome, ...]] = get_args(Outcome)
 _TONES: Final[tuple[Tone, ...]] = ("bad", "doubt", "good")
 _COUNTS: Final[Mapping[Outcome, str]] = {
     "Danger": "on {} of {} chains",
+    "Tombstoned": "on {} of {} chains",
+    "Jailed": "on {} of {} chains",
     "Cannot sign": "for any of {1} chains",
     "No node is connected": "for any of {1} chains",
     "Can sign": "{} of {} chains",
@@ -105,7 +105,7 @@ def _many_chains_headline(status: NodeStatus) -> Headline:
     verdict = worst.verdict if worst.verdict == "Danger" or not able else "Can sign"
     troubles = [(chain.chain_id, line) for chain, summary in all_headlines for line in _own_lines(chain, summary)]
     total = len(by_chain)
-    codes = group_by_text((summary.code, chain_id) for chain_id, summary in by_chain.items() if summary.code)
+    codes = group_by_text((code, chain_id) for chain_id, summary in by_chain.items() for code in summary.codes)
     prospects = worst.prospects
     if verdict == "Can sign":
         weakest = min(able, key=lambda chain: chain.spare or 0)
@@ -143,11 +143,16 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
     name, codes = chain.chain_id, {chain.code: ""} if chain.code else {}
     unable = () if chain.can_sign else (f"{name}: {chain.waiting_for}",)
     alarms = (f"{name}: {chain.alarm}",) if chain.alarm else ()
-    rpc = chain.rpc_trouble and f"rpc: {chain.rpc_trouble}"
-    notices = tuple(f"{name}: {why}" for why in (chain.notice, rpc) if why)
+    notices = tuple(f"{name}: {why}" for why in (chain.notice, *chain.rpc_lines) if why)
+    if chain.jail == "Tombstoned":
+        # Advice on how to sign again would be pointless, but another signer may still endanger other chains.
+        codes = {Code.TOMBSTONED: ""} | (codes if chain.is_danger else {})
+        return Headline("bad", "Tombstoned", "", notices + alarms, "", codes)
     if chain.is_danger:
         more = tuple(dict.fromkeys((*alarms, *unable, *chain.lacking, *notices)))
         return Headline("bad", "Danger", "this validator may double-sign", more, chain.since, codes)
+    if chain.jail:
+        return _jailed_headline(status, chain, (*notices, *alarms, *(unable or chain.lacking)))
     if not chain.can_sign and status.peers and all(peer.turns_away for peer in status.peers):
         reason, code = _why_rejected(status, chain)
         return Headline("bad", "Cannot sign", "", (reason, *unable), chain.since, {code: ""})
@@ -157,7 +162,7 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
         sees = f"as far as {status.id} can see: it reaches {reached} of {len(chain.parts)} replicas"
         is_cut_off = bool(chain.parts) and len(chain.parts) - reached >= chain.needed
         prospects = sees if is_cut_off else ""
-        return Headline("bad", "Cannot sign", prospects, unable, chain.since, codes)
+        return Headline("bad", "Cannot sign", prospects, unable + notices, chain.since, codes)
     missing = (
         f"{status.id} has no connection to {peer.id}, but {peer.reported_by} has: {peer.detail}"
         for peer in status.peers
@@ -174,6 +179,16 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
     lines += chain.foreign_nodes
     doubtful = bool(lines) or (len(chain.parts) > 1 and not chain.spare)
     return Headline("doubt" if doubtful else "good", "Can sign", chain.prospects, lines, chain.since, codes)
+
+
+def _jailed_headline(status: NodeStatus, chain: ChainStatus, lines: tuple[str, ...]) -> Headline:
+    """What caused the jail must be repaired before the unjail, so its advice comes first."""
+    prospects, cause = "the replicas are ready to sign", chain.code
+    if not chain.can_sign:
+        prospects = "and the replicas cannot sign"
+    elif not status.served(chain):
+        prospects, cause = "and no node is connected", Code.NO_NODE
+    return Headline("bad", "Jailed", prospects, tuple(dict.fromkeys(lines)), "", {cause: "", Code.JAILED: ""})
 
 
 def _why_rejected(status: NodeStatus, chain: ChainStatus) -> tuple[str, Code]:
@@ -215,9 +230,9 @@ def _chain_row(chain: ChainStatus, summary: Headline, now: float) -> ChainRow:
     signed_at, on_chain = unix(chain.signed_at), chain.on_chain
     missed = f"{chain.heights_missed}/{chain.heights_counted}" if chain.heights_missed else ""
     if on_chain is not None and on_chain.missed:
-        missed = f"{on_chain.missed}/{on_chain.window}"
+        missed = ", ".join(filter(None, (f"{on_chain.missed}/{on_chain.window}", on_chain.describe_age(now))))
     state = {"Can sign": "signs", "No node is connected": "NO NODE"}.get(summary.verdict, summary.verdict.upper())
-    code = summary.code if summary.code != Code.NO_NODE else ""
+    code = "" if summary.code in {Code.NO_NODE, summary.verdict.lower()} else summary.code
     return ChainRow(
         chain.chain_id,
         summary.tone,

@@ -25,15 +25,11 @@ from cmkms.monitoring.status import (
     ChainStatus,
     NodeStatus,
     describe_guard,
-    duration,
     mask_chain_id,
     mask_variable_parts,
     name_some,
-    rfc3339,
-    short_duration,
-    to_minute,
-    unix,
 )
+from cmkms.monitoring.times import duration, rfc3339, short_duration, to_minute, unix
 
 Kind = Literal["good", "note", "doubt", "bad"]
 """`bad`: something was not signed, or could not be. `doubt`: something is missing that may be needed."""
@@ -111,6 +107,7 @@ class History:
         self._merged: dict[tuple[Kind, str, str], _MergedEntry] = {}
         self._entries: deque[Entry] = deque(maxlen=_MAX_ENTRIES)
         self._slow: set[str] = set()
+        self._jails: dict[str, str] = {}
         self._no_node: dict[str, int] = {}
         """For how many checks in a row no node was connected, by chain."""
         self._unable: dict[str, int] = {}
@@ -196,6 +193,18 @@ class History:
                 self._before = replace(status, leader_id=before.leader_id, term=before.term)
         for chain in status.chains:
             self._check_chain(chain, served=status.served(chain))
+            self._check_jail(chain)
+
+    def _check_jail(self, chain: ChainStatus) -> None:
+        """Add an entry when the validator is jailed, tombstoned or released, also if that was before this start."""
+        name = chain.chain_id
+        if chain.on_chain is None or chain.jail == self._jails.get(name, ""):
+            return
+        self._jails[name] = chain.jail
+        if chain.jail:
+            self._note_chain(name, "bad", f"{chain.jail.upper()} on ", f": {chain.notice}")
+        else:
+            self._note_chain(name, "good", "No longer jailed on ")
 
     def _check_chain(self, chain: ChainStatus, *, served: int) -> None:
         """Add an entry if nothing can be signed, or no node is connected, for some checks, and when that is over."""
@@ -230,7 +239,9 @@ class History:
 
     def _compare_chain(self, before: ChainStatus, after: ChainStatus) -> None:
         name = after.chain_id
-        if after.notice and not before.notice:
+        if before.jail or after.jail:
+            pass  # `_check_jail` has its own entries.
+        elif after.notice and not before.notice:
             self._note_chain(name, "doubt", "", f": {after.notice}")
         elif before.notice and not after.notice:
             self._note_chain(name, "good", "", f": this is over: {before.notice}")

@@ -24,7 +24,9 @@ from prometheus_client.registry import Collector
 
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent, SignEvent, SignKind, SignResult
-from cmkms.monitoring.status import NodeStatus, unix
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.status import NodeStatus
+from cmkms.monitoring.times import unix
 
 DOUBLE_SIGN_REASONS: Final = ("conflict", "regression", "sealed", "held", "proposal")
 """Reasons for which guards refuse a conflicting or older vote. `proposal`: a second node of the validator proposed a
@@ -187,6 +189,11 @@ _GAUGES: Final = {
     "cmkms_heights_missed": "Of the last 100 heights, those without our precommit, or with one that came late.",
     "cmkms_slashing_missed": "Blocks that this validator missed, of the chain's slashing window.",
     "cmkms_slashing_may_miss": "How many of these it may miss before it is jailed.",
+    "cmkms_slashing_misses_left": "How many more blocks it can miss before it is jailed.",
+    "cmkms_jailed": "1 while this validator is jailed or tombstoned; absent where no RPC tells.",
+    "cmkms_jailed_until_seconds": "From when it can unjail, in Unix seconds; 0 if it is not jailed, or never can.",
+    "cmkms_tombstoned": "1 once the chain has removed this validator permanently for a double-sign.",
+    "cmkms_on_chain_timestamp_seconds": "When the on-chain figures were read, in Unix seconds.",
     "cmkms_in_validator_set": "1 while this validator is in the validator set; absent where no RPC tells.",
     "cmkms_activated": "1 once this replica's guard was activated.",
     "cmkms_guard_armed": "1 while the guard is ready; 0 while it is not activated, disabled or cannot be used.",
@@ -204,6 +211,21 @@ _GAUGES: Final = {
     "cmkms_peer_guard_armed": "1 while that replica is connected and its guard is ready.",
     "cmkms_peer_guard_height": "Height of that replica's guard, as last reported; 0 if not known.",
 }
+
+
+def _on_chain_gauges(report: OnChain) -> Iterator[tuple[str, float]]:
+    """Yield only what the report knows, so that a failing node does not look like good news."""
+    if report.window:
+        yield "cmkms_slashing_missed", report.missed
+        yield "cmkms_slashing_may_miss", report.may_miss
+        yield "cmkms_slashing_misses_left", report.misses_left
+    if report.has_record:
+        yield "cmkms_jailed", report.is_jailed
+        yield "cmkms_jailed_until_seconds", unix(report.jailed_until) or 0
+        yield "cmkms_tombstoned", report.is_tombstoned
+    if not report.trouble:
+        yield "cmkms_in_validator_set", not report.is_outside
+        yield "cmkms_on_chain_timestamp_seconds", unix(report.observed_at) or 0
 
 
 def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float]]:
@@ -224,11 +246,8 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float]]:
         yield "cmkms_last_signed_step", labels, last.step if last else 0
         yield "cmkms_heights_missed", labels, chain.heights_missed
         yield "cmkms_heights_voted_nil", labels, chain.nil_heights
-        if chain.on_chain and chain.on_chain.window:
-            yield "cmkms_slashing_missed", labels, chain.on_chain.missed
-            yield "cmkms_slashing_may_miss", labels, chain.on_chain.may_miss
-        if chain.on_chain and not chain.on_chain.trouble:
-            yield "cmkms_in_validator_set", labels, not chain.on_chain.is_outside
+        for name, value in _on_chain_gauges(chain.on_chain) if chain.on_chain else ():
+            yield name, labels, value
         yield "cmkms_activated", labels, chain.guard.state not in {"unborn", "bound"}
         yield "cmkms_guard_armed", labels, chain.guard.state == "armed"
         yield "cmkms_fuse_tripped", labels, chain.guard.fuse is not None

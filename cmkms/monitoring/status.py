@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Final, Literal
 
@@ -20,51 +18,12 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.can_sign import Verdict
-
-_EARLIEST = -62_135_596_800.0
-_LATEST = 253_402_300_799.0
-"""The years 1 to 9999, in Unix seconds. A damaged file may contain any other number."""
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.times import to_second
 
 _MAX_NAMED: Final = 4
 
 _VARIABLE_PARTS: Final = re.compile(r"\w+://\S+|\S+:\d+|\b[0-9A-F]{40}\b|(?<![\w-])\d[\d.]*")
-
-
-def rfc3339(unix: float) -> str:
-    within = min(max(unix, _EARLIEST), _LATEST)
-    return datetime.fromtimestamp(within, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-
-
-def to_minute(rfc3339: str) -> str:
-    """Shorten a time for people: `2026-12-21 07:00`."""
-    return rfc3339[:16].replace("T", " ")
-
-
-def to_second(rfc3339: str) -> str:
-    return f"{rfc3339[:10]} {rfc3339[11:19]}"
-
-
-def unix(rfc3339: str) -> float | None:
-    """Parse a time of `rfc3339`; None for any other text."""
-    with suppress(ValueError):
-        return datetime.fromisoformat(rfc3339).timestamp()
-    return None
-
-
-def duration(seconds: float) -> str:
-    """Format a duration with its two largest units."""
-    minutes, hours, days = (int(seconds // size) for size in (60, 3600, 86400))
-    if not minutes:
-        return f"{seconds:.1f} s"
-    if not hours:
-        return f"{minutes} min {int(seconds % 60)} s"
-    return f"{hours} h {minutes % 60} min" if not days else f"{days} d {hours % 24} h"
-
-
-def short_duration(seconds: float) -> str:
-    value, unit = (seconds, "s") if seconds >= 1 else (seconds * 1000, "ms")
-    digits = 0 if value >= 10 else 1 if value >= 1 else 2  # noqa: PLR2004 - 12, 1.2, 0.12
-    return f"{value:.{digits}f} {unit}"
 
 
 def group_by_text(pairs: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
@@ -182,29 +141,6 @@ class PubKey(Struct, frozen=True):
     value: str
 
 
-class OnChain(Struct, frozen=True):
-    """This validator on its chain, by the RPC of a node. If nothing is known, all are 0, and `trouble` has the reason.
-
-    `signed`: the newest height with its signature. `missed`: missed blocks of the slashing `window`. If there are more
-    than `may_miss`, the validator is jailed. `is_behind`: the node does not have the newest blocks. `is_outside`: the
-    validator is not in the validator set.
-    """
-
-    height: int = 0
-    signed: int = 0
-    missed: int = 0
-    window: int = 0
-    may_miss: int = 0
-    trouble: str = ""
-    is_behind: bool = False
-    is_outside: bool = False
-
-    @property
-    def newest_signed(self) -> int | None:
-        """The newest height with a signature of this key; None if it is not known."""
-        return None if self.trouble else self.signed
-
-
 class RosterStatus(Struct, frozen=True):
     """The member list in force: which replicas sign, and how many of them together.
 
@@ -274,15 +210,25 @@ class ChainStatus(Verdict, frozen=True):
     """All keys that the validator has had on this chain, the oldest first."""
     awaits_block: bool = False
     """Whether the guard has just started. A vote that needs it waits for a sentry, until a new block is made."""
+    rpc_problems: tuple[str, ...] = ()
+    """The cause and remedy for each node in `rpc` that fails."""
 
     @property
     def foreign_nodes(self) -> tuple[str, ...]:
         return tuple(f"{link.address}: {link.detail}" for link in self.connections if link.state == "refused")
 
     @property
-    def rpc_trouble(self) -> str:
-        """Why no RPC shows this validator; empty if one does, or none is asked."""
-        return self.on_chain.trouble if self.on_chain else ""
+    def rpc_lines(self) -> tuple[str, ...]:
+        """What is wrong with the nodes in `rpc`. Earlier releases report that only if all of them fail."""
+        problems = self.rpc_problems or (self.on_chain.trouble if self.on_chain else "",)
+        return tuple(f"rpc: {problem}" for problem in problems if problem)
+
+    @property
+    def jail(self) -> Literal["", "Jailed", "Tombstoned"]:
+        """Whether the chain has removed this validator from its set as a penalty."""
+        if self.on_chain is None or not self.on_chain.is_jailed:
+            return ""
+        return "Tombstoned" if self.on_chain.is_tombstoned else "Jailed"
 
     @property
     def relay_notice(self) -> str:

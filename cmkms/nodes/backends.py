@@ -9,17 +9,16 @@ a sentry as soon as any of its backends is one.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from cmkms.nodes.rpc import NodeRpc
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.replies import Status
 
 SAMPLES: Final = 16
 """Consecutive replies that classify an address as the validator's node. Round robin over up to this many backends
 reaches all of them, and a random choice between two misses one of them once in 65,000 times."""
 _MAX_BACKENDS: Final = 64
 """Bounds the memory that an endpoint can take by inventing node ids."""
-_MAX_FIELD_CHARS: Final = 40
-"""The length of a node id, and of a validator address."""
 
 
 class _Backend(NamedTuple):
@@ -40,24 +39,20 @@ class Backends:
         self._own_replies = 0
         """Consecutive replies from the validator's own node."""
 
-    def sample(self) -> dict[str, Any]:
-        """Request `/status` over a fresh connection, record who replied, and return the reply. Raises as `ask`."""
-        # An error may come from a sentry that is down, so it restarts an unfinished count.
+    def sample(self) -> Status:
+        """Request `/status` over a fresh connection, record who replied, and return the reply. Raises RpcError."""
+        # An error may come from a sentry that is down, so it restarts an unfinished count. A retry would hide it.
         replies, self._own_replies = self._own_replies, self._own_replies if self.is_own_node else 0
-        status: dict[str, Any] = self._rpc.ask("/status")
-        node, validator = status["node_info"], status.get("validator_info", {})
-        node_id, address, version = (
-            str(field or "")[:_MAX_FIELD_CHARS]
-            for field in (node.get("id"), validator.get("address"), node.get("version"))
-        )
-        backend = _Backend(address.upper(), version)
+        status = self._rpc.status(retry=False)
+        node_id, address = status.node_info.id, status.validator_info.address if status.validator_info else None
+        backend = _Backend((address or "").upper(), status.node_info.version)
         if node_id in self._by_id or len(self._by_id) < _MAX_BACKENDS:
             self._by_id[node_id] = backend
         self._own_replies = replies + 1 if self._is_own(backend) else 0
         return status
 
     def classify(self) -> None:
-        """Sample until a sentry has replied, or until the address counts as the validator's node. Raises as `ask`."""
+        """Sample until a sentry has replied, or until the address counts as the validator's node. Raises RpcError."""
         for _ in range(SAMPLES):
             if self.is_own_node or self.has_sentry:
                 return

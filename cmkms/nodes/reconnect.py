@@ -18,7 +18,8 @@ from cmkms.common.tcp import Host, connect
 from cmkms.config.model import ValidatorAddress
 from cmkms.monitoring.can_sign import NodeSeen, NodeState
 from cmkms.monitoring.events import ConnectionEvent
-from cmkms.monitoring.status import ConnectionStatus, rfc3339
+from cmkms.monitoring.status import ConnectionStatus
+from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.connection import Caller, NodeConnection
 from cmkms.nodes.connection_errors import Trouble, TroubleKind, from_os_error
 

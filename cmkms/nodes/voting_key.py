@@ -12,9 +12,9 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from cmkms.core.errors import UnavailableError
 from cmkms.nodes.node_progress import NodeProgress
-from cmkms.nodes.rpc import NodeRpc
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.endpoint import RpcError
 
 PATIENCE_SECONDS: Final = 0.5
 """For each of the two lookups. CometBFT waits 5 s for its signer, and starts the next height after `timeout_commit`."""
@@ -23,7 +23,6 @@ _RETRY_SECONDS: Final = 0.03
 """Another node may have the newest block a moment later."""
 _UNUSED_HEIGHTS: Final = 3
 """After this many heights without a vote, an RPC that lists the node's key is wrong. A slow node misses one."""
-_BAD_REPLY: Final = (UnavailableError, KeyError, TypeError, ValueError)
 
 
 class KeyStanding(NamedTuple):
@@ -50,7 +49,7 @@ class ValidatorSets:
     """Look up the validator set at the RPC nodes of one chain."""
 
     def __init__(self, rpcs: Sequence[str]) -> None:
-        self._nodes = [NodeRpc(rpc) for rpc in rpcs]
+        self._nodes = [NodeRpc(rpc, patience=0) for rpc in rpcs]
         """The node that answered last comes first."""
 
     async def find(self, height: int, not_before: int) -> Collection[str]:
@@ -72,7 +71,7 @@ class ValidatorSets:
         deadline = time.monotonic() + PATIENCE_SECONDS
         while time.monotonic() < deadline:
             for node in tuple(self._nodes):
-                with suppress(*_BAD_REPLY):
+                with suppress(RpcError):
                     return node.powers(_PER_NODE_SECONDS, height)
                 self._nodes = sorted(self._nodes, key=lambda other: other is node)
                 if time.monotonic() >= deadline:
@@ -82,8 +81,8 @@ class ValidatorSets:
 
 
 def _current_set(node: NodeRpc) -> _ValidatorSet | None:
-    with suppress(*_BAD_REPLY):
-        newest = int(node.ask("/status", _PER_NODE_SECONDS)["sync_info"]["latest_block_height"])
+    with suppress(RpcError):
+        newest = node.status(_PER_NODE_SECONDS).sync_info.latest_block_height
         return _ValidatorSet(newest + 1, node.powers(_PER_NODE_SECONDS))
     return None
 

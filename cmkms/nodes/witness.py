@@ -6,35 +6,39 @@ CometBFT 0.37 to 0.40). So the result comes in stages, the quick one first.
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from statistics import median
-from typing import Any, Final
+from typing import Final
 
+from msgspec import Raw
 from msgspec.msgpack import Decoder, encode
 from msgspec.structs import asdict, replace
 
 from cmkms.core import json_text
-from cmkms.core.errors import UnavailableError
 from cmkms.core.guard.doubt_rules import ChainObservation
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.core.votes.names import KeyId, signs_for
-from cmkms.monitoring.status import unix
+from cmkms.monitoring.times import unix
 from cmkms.nodes.backends import SAMPLES, Backends
-from cmkms.nodes.rpc import ABSENT, TIMEOUT_SECONDS, NodeRpc
+from cmkms.nodes.rpc.client import TIMEOUT_SECONDS, NodeRpc
+from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.replies import Commit, RoundState
 
 _SETTLED_SECONDS: Final = 0.3
 """A node that reaches a height gets older votes from its peers within 0.1 s."""
 _BALANCED_SECONDS: Final = 0.5
 """The timeout for votes from a load balancer that may pick the validator's node, which will not reply. It leaves time
 to try another backend while the guard is still waiting (`PATIENCE_SECONDS`)."""
-_ADDRESS_DIGITS: Final = 12
-"""Digits of a validator's address in a vote's text (types/vote.go, String)."""
+_VOTE: Final = rb'"(?:nil-Vote|Vote\{(?:index=)?\d+:(?:[0-9A-F]{12}|[0-9A-F]{40}) [^"]*+)"'
+_KNOWN_VOTES: Final = re.compile(rb"\[(?:\s*+" + _VOTE + rb"\s*+,?)*+\s*\]")
+"""A JSON array of votes as CometBFT prints them, `Vote{3:` and 12 digits of the address, or as Sei does, with `index=`
+and the whole address (types/vote.go, String). Any other text could be a vote of this key that goes unnoticed."""
+_SHORT_ADDRESS: Final = 12
 _HANGING: Final = {"0.34.28", "0.37.1"}
 """Releases of CometBFT that stop sending to a peer after this call (PeerState.MarshalJSON)."""
-_FAILURES: Final = (KeyError, TypeError, ValueError, AttributeError, IndexError)
-"""Raised for an answer of another form."""
 _REPORT: Final = Decoder(ChainObservation)
 
 
@@ -54,6 +58,8 @@ class Witness:
         self._since = 0.0
         self._voted = NEVER
         """The last vote that any backend has shown. Another backend's reply must not retract it."""
+        self.problem = ""
+        """Why the last `show` did not get as far as the votes; empty if it did, or had no need to."""
 
     def show(self, height: int) -> Iterator[ChainObservation]:
         """Yield what the address knows about a vote at this height. Each result supersedes the previous one.
@@ -61,39 +67,57 @@ class Witness:
         The first has only the blocks. It is followed by the votes if the address is a sentry, or by a correction if
         the address turns out to be the validator's own node.
         """
-        with suppress(UnavailableError, *_FAILURES):
-            observed = self._observe_blocks(height)
-            yield observed
-            if observed.is_own or (self._key_id and not signs_for(self._key_id, observed.chain_id)):
-                return
-            self.backends.classify()
-            if self.backends.is_own_node:
-                yield replace(observed, is_own=True)
-            elif observed.newest < height and not self.backends.versions & _HANGING:
-                # Each request may reach another backend.
-                for _ in self.backends.ids[:SAMPLES]:
-                    with suppress(UnavailableError, *_FAILURES):
-                        yield self._add_votes(observed)
+        try:
+            yield from self._show(height)
+        except RpcError as error:
+            self.problem = str(error)
+        else:
+            self.problem = ""
+
+    def _show(self, height: int) -> Iterator[ChainObservation]:
+        observed = self._observe_blocks(height)
+        yield observed
+        if observed.is_own or (self._key_id and not signs_for(self._key_id, observed.chain_id)):
+            return
+        self.backends.classify()
+        if self.backends.is_own_node:
+            yield replace(observed, is_own=True)
+        elif observed.newest < height:
+            yield from self._show_votes(observed)
+
+    def _show_votes(self, observed: ChainObservation) -> Iterator[ChainObservation]:
+        """Request the votes once for each backend, since each request may reach another. Raises if all fail."""
+        if hanging := self.backends.versions & _HANGING:
+            raise RpcError(f"{self._node.name}: CometBFT {min(hanging)} hangs when asked for its votes; upgrade it")
+        backends, errors = self.backends.ids[:SAMPLES], list[RpcError]()
+        for _ in backends:
+            try:
+                yield self._add_votes(observed)
+            except RpcError as error:
+                errors.append(error)
+                if self._voted != observed.voted:  # A vote of this key counts even beside an unknown one.
+                    yield replace(observed, voted=self._voted)
+        if len(errors) == len(backends):
+            raise errors[0]
 
     def show_own_node(self, height: int) -> ChainObservation | None:
         """Return the blocks of a node that is known to be the validator's, such as a relay's; None if it is silent."""
-        with suppress(UnavailableError, *_FAILURES):
+        with suppress(RpcError):
             return replace(self._observe_blocks(height), is_own=True)
         return None
 
     def survey(self) -> Iterator[None]:
         """Sample the address to discover all its backends. Yields before each request, so the caller can pace it."""
-        with suppress(UnavailableError, *_FAILURES):
+        with suppress(RpcError):
             for _ in range(SAMPLES):
                 yield
                 self.backends.sample()
 
     def _observe_blocks(self, height: int) -> ChainObservation:
         status = self.backends.sample()
-        network = str(status["node_info"]["network"])
-        newest, made = int(status["sync_info"]["latest_block_height"]), 0.0
+        network, newest, made = status.node_info.network, status.sync_info.latest_block_height, 0.0
         if 0 < height - 1 <= newest:
-            made = _commit_time(self._node.ask(f"/commit?height={height - 1}")["signed_header"]["commit"])
+            made = _commit_time(self._node.commit(height - 1).signed_header.commit)
         if self._voted.height != height:
             self._voted = NEVER
         is_own = self.backends.is_own_node
@@ -102,42 +126,63 @@ class Witness:
     def _needs_key(self) -> bool:
         """Whether this validator has a third of the voting power. That changes slowly, so it is asked once."""
         if self._address.upper() not in self._powers:
-            with suppress(UnavailableError, *_FAILURES):
+            with suppress(RpcError):
                 self._powers = self._node.powers()
         return 3 * self._powers.get(self._address.upper(), 0) >= sum(self._powers.values()) > 0
 
     def _add_votes(self, observed: ChainObservation) -> ChainObservation:
         """Add this key's votes at that height, if the node has reached it and has the votes of its peers."""
-        dump = self._node.ask(
-            "/dump_consensus_state", _BALANCED_SECONDS if self.backends.has_own_node else TIMEOUT_SECONDS
-        )
-        state = dump["round_state"]
-        position = int(state["height"]), max(int(state["round"]), 0)
-        peers = [int(peer["peer_state"]["round_state"]["height"]) for peer in dump["peers"]]
+        dump = self._node.consensus_state(_BALANCED_SECONDS if self.backends.has_own_node else TIMEOUT_SECONDS)
+        state = dump.round_state
+        self._voted = max([self._voted, *(vote for vote in self._own_votes(state) if vote.height == observed.height)])
+        if not _is_understood(state):
+            raise RpcError(
+                f"{self._node.name}: it prints votes in an unknown form, so it cannot serve as a sentry; remove it "
+                f"from `rpc`, and report the chain to the cmkms maintainers"
+            )
+        position = state.height, max(state.round, 0)
+        peers = [peer.peer_state.round_state.height for peer in dump.peers or ()]
         now = time.monotonic()
         # If most peers are at a higher height, they do not send the old votes.
         if self._position != position or position[0] not in peers or median(peers) > position[0]:
             self._position, self._since = position, now
         is_settled = position[0] == observed.height and now >= self._since + _SETTLED_SECONDS
-        self._voted = max([self._voted, *(vote for vote in self._own_votes(state) if vote.height == observed.height)])
         newest = max(observed.newest, position[0] - 1)
         return replace(observed, newest=newest, round=position[1] if is_settled else -1, voted=self._voted)
 
-    def _own_votes(self, state: dict[str, Any]) -> Iterator[HRS]:
+    def _own_votes(self, state: RoundState) -> Iterator[HRS]:
         """Yield each vote or proposal of this key at the node's height."""
-        height, short_address = int(state["height"]), f":{self._address[:_ADDRESS_DIGITS]} "
-        for votes in state["votes"]:
-            for step, kind in ((Step.PREVOTE, "prevotes"), (Step.PRECOMMIT, "precommits")):
-                if any(short_address in vote for vote in votes[kind]):
-                    yield HRS(height, int(votes["round"]), step)
-        if state.get("proposal") and state["validators"]["proposer"]["address"] == self._address:
-            yield HRS(height, int(state["proposal"]["round"]), Step.PROPOSE)
+        short, rest = self._address[:_SHORT_ADDRESS], self._address[_SHORT_ADDRESS:]
+        own_vote = re.compile(f":{short}(?:{rest})? ".encode())
+        for votes in state.votes:
+            for step, texts in ((Step.PREVOTE, votes.prevotes), (Step.PRECOMMIT, votes.precommits)):
+                if own_vote.search(memoryview(texts)):
+                    yield HRS(state.height, max(votes.round, 0), step)
+        if state.proposal is not None and _proposer(state) == self._address:
+            yield HRS(state.height, max(state.proposal.round, 0), Step.PROPOSE)
 
 
-def _commit_time(commit: dict[str, Any]) -> float:
-    """Return the median time of a block's signatures, which is when the next height began."""
-    times = [unix(vote["timestamp"]) or 0.0 for vote in commit["signatures"] if vote["block_id_flag"] != ABSENT]
-    return median(times)
+def _proposer(state: RoundState) -> str | None:
+    proposer = state.validators.proposer if state.validators else None
+    return proposer.address if proposer else None
+
+
+def _is_understood(state: RoundState) -> bool:
+    """Return whether the author of every vote and of the proposal can be told.
+
+    The last commit is checked too, so that an unknown form is noticed even while the current height has no votes.
+    """
+    arrays: list[Raw] = [texts for votes in state.votes for texts in (votes.prevotes, votes.precommits)]
+    if state.last_commit is not None:
+        arrays.append(state.last_commit.votes)
+    has_proposer = state.proposal is None or bool(_proposer(state))
+    return has_proposer and all(_KNOWN_VOTES.fullmatch(memoryview(texts)) for texts in arrays)
+
+
+def _commit_time(commit: Commit) -> float:
+    """Return the median time of a block's signatures, which is when the next height began; 0 if it is unknown."""
+    times = [unix(signature.timestamp) or 0.0 for signature in commit.signatures if not signature.is_absent]
+    return max(median(times or [0.0]), 0.0)
 
 
 def pack(observed: ChainObservation) -> bytes:

@@ -9,6 +9,7 @@ import hashlib
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from shlex import quote
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
@@ -163,7 +164,7 @@ def _load_key(
         if others := sorted({*config.home.shares_marker(chain.id).parent.glob("*.shares")} - known):
             raise SecretFileError(
                 f"chain {chain.id} has no key here, and {others[0].stem} has one in shares: if that is its former id, "
-                f"stop this replica and run `cmkms shares rename {others[0].stem} {chain.id}`"
+                f"stop this replica and run `cmkms shares rename {quote(others[0].stem)} {quote(chain.id)}`"
             )
         raise SecretFileError(
             f"{chain.key.path}: no such file; the configuration has the key of chain {chain.id} there. Put it there "

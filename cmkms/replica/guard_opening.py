@@ -42,6 +42,7 @@ from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, number_of, signs_for
 from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, knows_more, last_known_signature, load_released
+from cmkms.monitoring.can_sign import advise_activation
 
 SYSTEM_CLOCKS: Final = GuardClocks(wall=time.time, monotonic=lambda: time.clock_gettime(time.CLOCK_BOOTTIME))
 SIGNED_ELSEWHERE: Final = "another signer has signed with this key: nothing is signed there or below any more"
@@ -297,7 +298,7 @@ def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...])
     return (
         f"the peer list names {files.member_id} only, and {', '.join(others)} may sign for chain {files.key_id}, "
         f"too. The peer list is no way to change who signs: put the old peer list back, run `cmkms cluster change "
-        f"{files.chain_id} --member {files.member_id}`, and shorten the list after that"
+        f"{quote(files.chain_id)} --member {files.member_id}`, and shorten the list after that"
     )
 
 
@@ -349,13 +350,13 @@ def state_objection(files: GuardFiles, record: GuardRecord) -> str:
 
 
 def recovery_hint(files: GuardFiles) -> str:
-    home = quote(str(files.home.path))
+    quoted_home = quote(str(files.home.path))
     if files.alone:
-        command = f"cmkms guard replace --home {home} {quote(files.chain_id)}"
+        command = f"cmkms guard replace --home {quoted_home} {quote(files.chain_id)}"
         return f"`{command} --above HEIGHT`, with a HEIGHT above the newest block of the chain"
     return (
-        f"while this replica runs, run `cmkms cluster renew-guard --home {home} {files.member_id}` here. Until then "
-        f"the others go on without this guard, as long as they are a majority"
+        f"while this replica runs, run `cmkms cluster renew-guard --home {quoted_home} {files.member_id}` here. "
+        f"Until then the others go on without this guard, as long as they are a majority"
     )
 
 
@@ -479,5 +480,5 @@ def _why_not_armed(files: GuardFiles, record: GuardRecord, successors: tuple[str
     if successors:
         return f"this replica was removed, and {', '.join(successors)} sign for {files.key_id} without it"
     if record.roster_id == NO_ROSTER:
-        return f"not activated yet: run `cmkms cluster begin {files.chain_id}` on one replica, while all run"
+        return f"not activated yet: {advise_activation(files.chain_id)}, while all run"
     return f"not activated yet: it waits for the other members of list {record.roster_id}"

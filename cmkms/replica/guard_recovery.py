@@ -10,6 +10,7 @@ import time
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
+from shlex import quote
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -168,7 +169,7 @@ def _opened(files: GuardFiles, disk: Disk, command: str) -> Generator[Guard]:
 def _not_activated(files: GuardFiles) -> str:
     return (
         f"the guard of chain {files.key_id} is not activated yet: start all replicas, and run `cmkms cluster begin "
-        f"{files.chain_id} --from FILE` on one. If others sign already, run `cmkms cluster renew-guard "
+        f"{quote(files.chain_id)} --from FILE` on one. If others sign already, run `cmkms cluster renew-guard "
         f"{files.member_id}` here instead, while all run"
     )
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from shlex import quote
 from typing import Any, Final, cast
 
 from msgspec import ValidationError, convert, to_builtins
@@ -22,7 +23,7 @@ from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, end_of
 from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.monitoring.can_sign import node_served_elsewhere
-from cmkms.monitoring.status import OnChain
+from cmkms.monitoring.on_chain import OnChain
 from cmkms.replica.approved_lists import explain_differences, list_differences, why_not_ready_for_new_chain
 from cmkms.replica.chain.chain import ReplicaChain
 from cmkms.replica.control import UNKNOWN_BEFORE, UNKNOWN_REQUEST
@@ -213,7 +214,7 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
     unfit = [f"{member} {why}" for member, why in statuses.items() if why not in _JOIN_STATUSES]
     unfit += [
         f"{member} has a guard that signs with others, or did: if that is over, stop the replica, run "
-        f"`cmkms guard replace {name}` there, start it, and run this again"
+        f"`cmkms guard replace {quote(name)}` there, start it, and run this again"
         for member, status in statuses.items()
         if status == "new" and chain.roster_change.is_foreign(member)
     ]
@@ -396,6 +397,7 @@ def _activation_status(replica: Replica, chain: ReplicaChain) -> Reply:
         # The RPC of a node can raise the starting height, or object to it. It cannot start a key.
         "newest": on_chain.height,
         "rpc": not on_chain.trouble or on_chain.is_behind,
+        "has_rpc": bool(chain.config.rpc),
         "behind": on_chain.trouble if on_chain.is_behind else "",
         "asked_seconds": chain.asked.seconds,
         "found": {member: to_builtins(guard.claim.beyond) for member, guard in guards.items()},

@@ -12,7 +12,8 @@ from cmkms.config.syntax import parse_listen_addr
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, RosterId
 from cmkms.core.guard.status import GuardPhase, GuardStatus
-from cmkms.monitoring.status import FuseStatus, OwnGuardStatus, PeerGuardStatus, PeerStatus, rfc3339
+from cmkms.monitoring.status import FuseStatus, OwnGuardStatus, PeerGuardStatus, PeerStatus
+from cmkms.monitoring.times import rfc3339
 
 _STATES: Final = {
     GuardPhase.REFUSED: "refused",

@@ -78,7 +78,7 @@ def test_each_message_on_the_page_is_one_of_the_product():
         ("testnet-1: 2 of 3 replicas must sign together; b: not connected", "CANNOT SIGN"),
         ("backwards", "A GUARD WENT BACKWARDS"),
         ("a roster is not taken", "a member list is not taken"),
-        ("jailed", "this key is not among the validators of the chain"),
+        ("jailed", "this validator is jailed"),
         ("error: can't get pubkey: send: endpoint connection timed out", "endpoint connection timed out"),
         ("status=226/NAMESPACE", "226/NAMESPACE"),
     ],

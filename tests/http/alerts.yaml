@@ -135,6 +135,11 @@ tests:
       - {series: 'cmkms_privval_connected{job="cmkms", chain_id="c-1", instance="a"}', values: 0x19 1x40}
       - {series: 'cmkms_in_validator_set{job="cmkms", chain_id="c-1", instance="a"}', values: 0x19 1x40}
       - {series: 'cmkms_last_signed_height{job="cmkms", chain_id="c-1", instance="a"}', values: 100x19 109+9x40}
+      # The validator is jailed on c-3, and tombstoned on c-4.
+      - {series: 'cmkms_in_validator_set{job="cmkms", chain_id="c-3", instance="a"}', values: 0x19 1x40}
+      - {series: 'cmkms_jailed{job="cmkms", chain_id="c-3", instance="a"}', values: 1x19 0x40}
+      - {series: 'cmkms_jailed{job="cmkms", chain_id="c-4", instance="a"}', values: 1x19 0x40}
+      - {series: 'cmkms_tombstoned{job="cmkms", chain_id="c-4", instance="a"}', values: 1x19 0x40}
       # For c-2 all is signed, but with trouble.
       - {series: 'cmkms_can_sign{job="cmkms", chain_id="c-2", instance="a"}', values: 1x60}
       - {series: 'cmkms_last_signed_height{job="cmkms", chain_id="c-2", instance="a"}', values: 100+9x60}
@@ -169,7 +174,9 @@ tests:
           - {labels: '{alertname="CmkmsAnotherSigner", severity="critical"}', value: 1}
           - {labels: '{alertname="CmkmsSignsNothing", severity="critical"}', value: 1}
           - {labels: '{alertname="CmkmsNoNode", severity="critical"}', value: 1}
-          - {labels: '{alertname="CmkmsNoValidator", severity="critical"}', value: 1}
+          - {labels: '{alertname="CmkmsNoValidator", severity="critical"}', value: 2}
+          - {labels: '{alertname="CmkmsJailed", severity="critical"}', value: 1}
+          - {labels: '{alertname="CmkmsTombstoned", severity="critical"}', value: 1}
           - {labels: '{alertname="CmkmsJailIsNear", severity="critical"}', value: 1}
           - {labels: '{alertname="CmkmsDoubleSignPrevented", severity="warning"}', value: 1}
           - {labels: '{alertname="CmkmsFuseBlown", severity="warning"}', value: 1}

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.monitoring.events import SignEvent
-from cmkms.monitoring.status import OnChain
+from cmkms.monitoring.on_chain import OnChain
 from tests.patience import within
 from tests.statuses import peer
 
@@ -42,7 +42,7 @@ async def test_missed_blocks_come_from_the_chain_if_known(served):
     assert "3 of the last 100 heights missed" in (await served.client.get("/")).text
     counted = replace(chain, on_chain=OnChain(height=100, signed=99, missed=12, window=10_000, may_miss=9_500))
     served.status = replace(served.status, chains=(counted,))
-    assert "the chain counts 12 missed blocks; 9500 of 10000 are allowed" in (await served.client.get("/")).text
+    assert "missed 12 of the last 10000 blocks, can miss 9488 more" in (await served.client.get("/")).text
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="needs the browser `chromium`")

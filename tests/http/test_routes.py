@@ -57,6 +57,7 @@ async def test_status_has_the_replica_and_its_chains(served):
         "roster": roster | {"since": "2026-12-21T07:00:00.000Z"},
         "can_sign": True,
         "on_chain": None,
+        "rpc_problems": [],
         "served": None,
         "next": {"height": 0, "round": 0, "step": 0},
         "spare": 1,

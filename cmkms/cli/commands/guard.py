@@ -9,6 +9,7 @@ from base64 import b64decode
 from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 from pathlib import Path
+from shlex import quote
 from typing import Annotated, Any, Final
 
 import typer
@@ -41,8 +42,10 @@ from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.identity import load_identity
 from cmkms.keys.state_file import SignState
-from cmkms.monitoring.status import describe_guard, rfc3339
-from cmkms.nodes.rpc import NodeRpc
+from cmkms.monitoring.status import describe_guard
+from cmkms.monitoring.times import rfc3339
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.replica import guard_recovery
 from cmkms.replica.chain_loading import LoadedChain
 from cmkms.replica.control import Fields
@@ -190,8 +193,8 @@ def replace(
     in_use = keys[0].files
     if lower and not in_use.alone:
         raise OperatorError(
-            f"with several replicas, all guards are lowered together: run `cmkms cluster lower {chain} --to HEIGHT` "
-            f"while all run"
+            f"with several replicas, all guards are lowered together: run `cmkms cluster lower {quote(chain)} "
+            f"--to HEIGHT` while all run"
         )
     broken = [key for key in keys if _is_broken(key.files)]
     has_height = from_state is not None or above is not None or lower
@@ -247,8 +250,8 @@ def _plan_replacements(
 
 
 def _newest_block(loaded: LoadedChain) -> int:
-    nodes = [NodeRpc(rpc).chain_status(loaded.config.id, loaded.key.address) for rpc in loaded.config.rpc]
-    return max((node.height for node in nodes), default=0)
+    readers = (ValidatorReader(NodeRpc(url), loaded.config.id, loaded.key.address) for url in loaded.config.rpc)
+    return max((reader.read().report.height for reader in readers), default=0)
 
 
 def _give_up(guards: Sequence[GuardFiles], confirm: str | None, *, yes: bool) -> None:
@@ -273,7 +276,7 @@ def _give_up(guards: Sequence[GuardFiles], confirm: str | None, *, yes: bool) ->
         for path in guard_recovery.give_up_guard(files, Disk()):
             typer.echo(f"kept: {path}")
     chain = guards[0].chain_id
-    then = f"; then, where one signs: cmkms cluster change {chain}" if answered else ": a new guard is activated"
+    then = f"; then, where one signs: cmkms cluster change {quote(chain)}" if answered else ": a new guard is activated"
     typer.echo(f"{chain}: given up. Start this replica{then}")
 
 

@@ -11,6 +11,7 @@ from typing import Annotated, Final
 
 import typer
 from msgspec import convert
+from msgspec.structs import replace
 
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient, ask_status, wait_for
@@ -20,8 +21,12 @@ from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import chain_of
 from cmkms.keys.file import sdk_pub_key
 from cmkms.keys.types import address_of
-from cmkms.monitoring.status import ChainStatus, KeyState, OnChain
-from cmkms.nodes.rpc import NodeRpc
+from cmkms.monitoring.can_sign import describe_exclusion
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.status import ChainStatus, KeyState
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.replica.control import Fields
 from cmkms.replica.rotation.rotation import RotationPlan
 
@@ -85,7 +90,10 @@ def _check_chain(plan: RotationPlan) -> None:
             f"no node in `rpc` is current, so the replicas would not see the chain change keys: {troubles}. Repair "
             f"one, or add another to config.toml on every machine"
         )
-    if max(current, key=lambda report: report.height).is_outside:
+    newest = max(current, key=lambda report: report.height)
+    if newest.is_jailed:
+        raise OperatorError(f"{describe_exclusion(newest)}. The chain does not let it rotate its key")
+    if newest.is_outside:
         raise OperatorError(
             f"validator {plan.address} is not in the validator set. A jailed validator cannot rotate its key, so "
             f"unjail it first. If you have just sent a rotation, see `cmkms status`"
@@ -106,15 +114,15 @@ def _check_relays(chain: ChainStatus) -> None:
 
 def _ask_node(plan: RotationPlan, rpc: str) -> OnChain:
     node = NodeRpc(rpc)
-    report = node.chain_status(plan.signing, plan.address)
+    report = ValidatorReader(node, plan.signing, plan.address).read().report
     if report.trouble:
         return report
     if report.height < plan.height - _MAX_LAG_BLOCKS:
         return OnChain(trouble=f"{node.name} is {plan.height - report.height} blocks behind")
     try:
-        return OnChain(report.height, is_outside=plan.address not in node.powers())
-    except (UnavailableError, KeyError, TypeError, ValueError):
-        return OnChain(trouble=f"{node.name} does not answer /validators")
+        return replace(report, is_outside=plan.address not in node.powers())
+    except RpcError as error:
+        return OnChain(trouble=str(error))
 
 
 def confirm_further_key(plan: RotationPlan, *, yes: bool) -> None:

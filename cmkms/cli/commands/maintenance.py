@@ -10,7 +10,7 @@ from cmkms.cli.options import HomeDir, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.config.syntax import parse_duration
 from cmkms.core.errors import OperatorError
-from cmkms.monitoring.status import to_minute
+from cmkms.monitoring.times import to_minute
 
 app = typer.Typer()
 

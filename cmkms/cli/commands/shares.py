@@ -375,7 +375,7 @@ def combine(
     typer.echo(f"{out} is the key of validator {key.address}, for {reader}.")
     typer.echo("Start none of these replicas again: two signers of one key sign twice.")
     for other in others:
-        typer.echo(f"The chain has a further key in shares. `--chain-id {other}` rebuilds that one.")
+        typer.echo(f"The chain has a further key in shares. `--chain-id {shlex.quote(other)}` rebuilds that one.")
 
 
 def _keys_to_combine(configs: Sequence[NodeConfig], chain: str | None) -> list[KeyId]:

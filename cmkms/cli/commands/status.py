@@ -21,18 +21,17 @@ from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.monitoring.advice import advice
 from cmkms.monitoring.headline import chain_rows, headline, table
 from cmkms.monitoring.history import read_history
+from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import (
     ChainStatus,
     KeyState,
     NodeStatus,
     describe_guard,
-    duration,
     name_some,
     status_json,
     summarise_troubles,
-    to_second,
-    unix,
 )
+from cmkms.monitoring.times import duration, to_second, unix
 from cmkms.monitoring.troubleshooting import rows as manual_rows
 
 EXIT_DANGER: Final = 3
@@ -67,8 +66,9 @@ def status(
         bool,
         flag(
             "--check",
-            "Only report whether the cluster signs now. Exit code 0: it does. 1: it cannot, or a chain has no "
-            "node any more. 3: DANGER, another signer uses the key, or may use it.",
+            "Only report whether the cluster signs now. Exit code 0: it does. 1: it cannot, a chain has no "
+            "node any more, or a validator is jailed or tombstoned. 3: DANGER, another signer uses the key, or "
+            "may use it.",
         ),
     ] = False,
 ) -> None:
@@ -101,7 +101,10 @@ def _check(chain: str | None, home: str | None, http_addr: str | None) -> None:
     obstacles = [obstacle for obstacle in body.obstacles() if obstacle not in dangers]
     for obstacle in obstacles:
         typer.echo(f"cannot sign: {printable(obstacle)}", err=True)
-    if dangers or obstacles:
+    jailed = [chain for chain in body.chains if chain.jail]
+    for one in jailed:
+        typer.echo(printable(f"{one.jail.upper()}: {one.chain_id}: {one.notice}"), err=True)
+    if dangers or obstacles or jailed:
         raise typer.Exit(EXIT_DANGER if dangers else EXIT_FAILED)
     print_can_sign(body)
     if body.unserved():
@@ -277,11 +280,19 @@ def _chain(chain: ChainStatus) -> Iterator[_Line]:
         yield _Line(chain.roster.summary, label="members")
     if chain.heights_missed:
         yield _Line(f"{chain.heights_missed} of the last {chain.heights_counted} heights", _DOUBTFUL, label="missed")
-    if (on_chain := chain.on_chain) is not None:
-        missed = f"missed {on_chain.missed} of {on_chain.window} blocks, may miss {on_chain.may_miss}"
-        heights = f"at height {on_chain.height}, our last signature at {on_chain.signed or '?'}"
-        text = f"{heights}; {missed}" if on_chain.window else heights
-        yield _Line(on_chain.trouble or text, _DOUBTFUL if on_chain.trouble else None, label="on chain")
+    if chain.on_chain is not None:
+        yield from _on_chain(chain.on_chain)
+
+
+def _on_chain(report: OnChain) -> Iterator[_Line]:
+    if report.trouble:
+        yield _Line(report.trouble, _DOUBTFUL, label="on chain")
+        return
+    signature = f"our last signature at {report.signed}" if report.signed else "no recent signature of ours"
+    parts = (f"at height {report.height}", signature, report.describe_age(time.time()))
+    yield _Line(", ".join(filter(None, parts)), label="on chain")
+    if text := report.incomplete or report.describe_missed():
+        yield _Line(text, _DOUBTFUL if report.incomplete or report.missed else None, label="slashing")
 
 
 def _own_lines(body: NodeStatus, chain: ChainStatus) -> Iterator[_Line]:

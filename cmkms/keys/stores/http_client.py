@@ -23,6 +23,7 @@ import urllib3
 from urllib3.connection import HTTPConnection
 from urllib3.exceptions import HTTPError
 
+from cmkms.common import http
 from cmkms.config.model import HostPort
 from cmkms.core.errors import ConfigError, RefusedError, UnavailableError
 from cmkms.core.json_text import read_json
@@ -40,8 +41,10 @@ all 5xx. (Vault's HTTP API, "HTTP status codes", and system/health)
 _DENIED: Final = frozenset({HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN})
 _SOCKET: Final = "unix://"
 """The prefix of an agent's address on this machine that is a Unix socket."""
-_CLIENT_CERTIFICATE_ERRORS: Final = ("CERTIFICATE_REQUIRED", "HANDSHAKE_FAILURE", "BAD_CERTIFICATE", "UNKNOWN_CA")
-"""OpenSSL's names for the error of a server that requires client certificates."""
+_TLS_REMEDIES: Final = http.TlsRemedies(
+    untrusted="name the authority that issued it in ca_file",
+    client_certificate="name one in client_cert, and its key in client_key",
+)
 
 
 class StoreClient:
@@ -219,14 +222,9 @@ class StoreClient:
 
 
 def _explain(error: Exception) -> str:
-    cause = next((cause for cause in (error.__cause__, *error.args) if isinstance(cause, OSError)), error)
-    if isinstance(cause, ssl.SSLCertVerificationError):
-        why = f"its certificate is not trusted ({cause.verify_message})"
-        return f"{why}; name the authority that issued it in ca_file"
-    if isinstance(cause, ssl.SSLError) and any(name in str(cause.reason) for name in _CLIENT_CERTIFICATE_ERRORS):
-        return "it needs a client certificate that it trusts; name one in client_cert, and its key in client_key"
-    why = str(cause.strerror or cause) if isinstance(cause, OSError) else type(cause).__name__
-    return f"no connection: {why}; check the address and the network"
+    cause = http.cause_of(error)
+    unreachable = f"no connection: {http.describe(cause)}; check the address and the network"
+    return http.explain_tls(cause, _TLS_REMEDIES) or unreachable
 
 
 class _SocketConnection(HTTPConnection):
@@ -254,12 +252,10 @@ class _SocketPool(urllib3.HTTPConnectionPool):
 
 
 def _read(response: urllib3.BaseHTTPResponse) -> bytes:
-    until, content = time.monotonic() + _ANSWER_SECONDS, b""
-    while chunk := response.read1(65536):
-        content += chunk
-        if len(content) > _MAX_ANSWER_BYTES or time.monotonic() > until:
-            raise UnavailableError("the answer is too long, or too slow; check the address")
-    return content
+    try:
+        return bytes(http.collect(http.stream(response, time.monotonic() + _ANSWER_SECONDS), _MAX_ANSWER_BYTES))
+    except http.LimitError as error:
+        raise UnavailableError(f"{error}; check the address") from None
 
 
 # ------------------------------------------------------------------------------------------------------------- proxies

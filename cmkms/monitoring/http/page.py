@@ -21,7 +21,8 @@ from cmkms.monitoring.advice import advice
 from cmkms.monitoring.headline import Row, chain_rows, chain_summaries, headline, table
 from cmkms.monitoring.history import History
 from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS, RecentRequests, Request
-from cmkms.monitoring.status import ChainStatus, NodeStatus, duration, rfc3339, short_duration, unix
+from cmkms.monitoring.status import ChainStatus, NodeStatus
+from cmkms.monitoring.times import duration, rfc3339, short_duration, unix
 from cmkms.monitoring.troubleshooting import rows
 
 _DASH: Final = "\u2013"
@@ -89,6 +90,8 @@ class Page:
             "height": _height(last.height) if last else _DASH,
             "last": f"{last.kind}, round {last.round}{ago}" if last else "nothing signed yet",
             "missed": _missed(chain),
+            "has_missed": bool(chain.heights_missed or (chain.on_chain and chain.on_chain.missed)),
+            "checked": chain.on_chain.describe_age(time()) if chain.on_chain else "",
             "roster": "" if chain.roster is None else f"members: {chain.roster.summary}",
             "latency": f"signed in {short_duration(median(times))}, at most {short_duration(max(times))}"
             if times
@@ -101,9 +104,8 @@ class Page:
 
 def _missed(chain: ChainStatus) -> str:
     """Return the missed blocks by the chain's count, or else the missed heights by our count."""
-    on_chain = chain.on_chain
-    if on_chain is not None and on_chain.missed:
-        return f"the chain counts {on_chain.missed} missed blocks; {on_chain.may_miss} of {on_chain.window} are allowed"
+    if chain.on_chain is not None and (counted := chain.on_chain.describe_missed()):
+        return counted
     return f"{chain.heights_missed} of the last {chain.heights_counted} heights missed" if chain.heights_missed else ""
 
 

@@ -24,7 +24,7 @@ from cmkms.nodes.relay.config import RelayConfig
 from cmkms.nodes.relay.dispatch import Dispatcher
 from cmkms.nodes.relay.listener import ReplicaListener
 from cmkms.nodes.relay.reporting import RelayMonitor
-from cmkms.nodes.rpc import NodeRpc
+from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.witness import Witness, pack
 from cmkms.privval.messages import Request, SignProposalRequest, SignVoteRequest
 from cmkms.signing.pending_votes import hrs_and_sign_bytes

@@ -7,9 +7,10 @@ After two such heights this replica signs nothing until an operator decides.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -19,22 +20,34 @@ from cmkms.core.errors import DiskError
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.errors import SignBytesError
-from cmkms.core.votes.hrs import HRS, NEVER, place_of
+from cmkms.core.votes.hrs import HRS, place_of
 from cmkms.core.votes.names import signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
-from cmkms.monitoring.status import OnChain
+from cmkms.monitoring.on_chain import OnChain
 from cmkms.replica.chain.handover_to_other_signer import KeyHandover
 from cmkms.replica.chain_state import ChainState
 
 WARNING_SECONDS: Final = 600.0
-"""How long the warning about another signer lasts after its last signature. The RPC is asked once a minute."""
+"""How long the warning about another signer lasts after its last signature. The RPC is polled every minute or less."""
 SETTLED_SECONDS: Final = 1.0
 """Within this time the others report the watermarks of their guards."""
 CONFIRMING_SECONDS: Final = 10
 """After a first such height votes wait for this time, and the next blocks are checked."""
 _AGAIN_SECONDS: Final = 2
+_MAX_UNCHECKED: Final = 64
+_JAIL_DELAY: Final = 2
+"""A jailed validator stays in the set for the next block, so only a vote after that proves an unjail."""
 HEIGHTS: Final = 2
 """Another signer soon makes a second signature. A false alarm would stop the validator, and would need two, too."""
+
+
+class _Sighting(NamedTuple):
+    """A precommit in a block, when this replica saw it, and the roster that was in force then."""
+
+    hrs: HRS
+    sign_bytes: bytes
+    seen_at: float
+    roster: Roster | None
 
 
 class OnChainSignatures:
@@ -46,10 +59,10 @@ class OnChainSignatures:
         self._others = chain.others
         self._environment = environment
         self._reports: dict[str, OnChain] = {}
-        self._newest: tuple[HRS, bytes, float] = (NEVER, b"", 0.0)
-        """The newest precommit of this key in a block, and when it was seen."""
-        self._seen_under: Roster | None = None
-        """The roster that was in force then."""
+        self._last_record = OnChain()
+        """The last report that showed whether the validator is jailed."""
+        self._unchecked: deque[_Sighting] = deque(maxlen=_MAX_UNCHECKED)
+        """The precommits of this key in blocks that have not been compared with the guards yet, the lowest first."""
         self._elsewhere: set[int] = set()
         """Heights at which another signer has signed."""
         self._seen_at = 0.0
@@ -62,17 +75,34 @@ class OnChainSignatures:
     def newest_report(self) -> OnChain | None:
         """The report of the node with the highest block; None if no node is asked."""
         newest = max(self._reports.values(), key=lambda reported: (not reported.trouble, reported.height), default=None)
-        if newest is not None and newest.is_outside and self._chain.own_guard.claim.hrs.height > newest.height:
-            return replace(newest, is_outside=False)  # Its node has asked for votes since: a new key is in the set now.
-        return newest
+        if newest is None or not (newest.trouble or newest.is_outside):
+            return newest
+        voted, last = self._chain.own_guard.claim.hrs.height, self._last_record
+        if newest.is_outside and voted > newest.height:
+            newest = replace(newest, is_outside=False)  # Its node has asked for votes since, so the key is in the set.
+        # A node that cannot tell does not release the validator from jail. A later vote does, or a reset of the chain.
+        was_reset = not newest.trouble and newest.height < last.height
+        if newest.has_record or was_reset or voted >= last.height + _JAIL_DELAY:
+            return newest
+        return replace(
+            newest, is_jailed=last.is_jailed, jailed_until=last.jailed_until, is_tombstoned=last.is_tombstoned
+        )
 
-    def observe_node(self, node: str, reported: OnChain, votes: tuple[tuple[bytes, bytes], ...]) -> None:
-        """Store a node's report, with the last precommits of this key in blocks and their signatures."""
+    @property
+    def penalties(self) -> tuple[bool, bool]:
+        """Whether the validator was jailed, and tombstoned, when a node last knew. Cheaper than `newest_report`."""
+        return self._last_record.is_jailed, self._last_record.is_tombstoned
+
+    def observe_node(self, node: str, reported: OnChain, precommits: Iterable[tuple[bytes, bytes]]) -> None:
+        """Store a node's report, with the sign-bytes and signatures of this key's precommits in the last blocks."""
         self._reports[node] = reported
-        for vote in votes:
-            self.observe(*vote)
-            for other in self._others:
-                self._environment.send(other.member, ObservedPrecommit(self._chain.key_id, *vote))
+        if reported.has_record:
+            self._last_record = reported
+        for precommit in precommits:
+            if self._chain.verify(*precommit):
+                self.observe(*precommit)
+                for other in self._others:
+                    self._environment.send(other.member, ObservedPrecommit(self._chain.key_id, *precommit))
 
     def observe(self, sign_bytes: bytes, signature: bytes) -> None:
         """Handle such a precommit, from a node or another replica."""
@@ -87,9 +117,8 @@ class OnChainSignatures:
             return
         if ours is not None and ours != sign_bytes:
             self._found_elsewhere(hrs)
-        elif ours is None and hrs > self._newest[0]:
-            self._newest = hrs, sign_bytes, self._others.clock()
-            self._seen_under = self._chain.roster
+        elif ours is None and (not self._unchecked or hrs > self._unchecked[-1].hrs):
+            self._unchecked.append(_Sighting(hrs, sign_bytes, self._others.clock(), self._chain.roster))
 
     def _is_from_before(self, hrs: HRS) -> bool:
         """Whether it is from before the current member list. All guards may have been lowered since."""
@@ -105,19 +134,24 @@ class OnChainSignatures:
         return parse_sign_bytes(sign_bytes).timestamp.seconds <= record.accepted_at
 
     def recheck(self) -> None:
-        """Check whether the guards know the signature in the newest block."""
-        hrs, sign_bytes, seen_at = self._newest
-        chain, roster = self._chain, self._chain.roster
-        if hrs == NEVER or roster is None or self._others.clock() < seen_at + SETTLED_SECONDS:
+        """Check whether the guards know the newest signature about which they have had time to report."""
+        chain, roster, now = self._chain, self._chain.roster, self._others.clock()
+        settled = [sighting for sighting in self._unchecked if now >= sighting.seen_at + SETTLED_SECONDS]
+        if not settled or roster is None:
             return
-        claims = [guard.claim for guard in chain.all_guards.values() if guard.claim.answers_for(roster.id)]
+        hrs, sign_bytes, seen_at, seen_under = settled[-1]
+        # A replica that has gone silent may have signed since its last report.
+        silent = {other.member for other in self._others if other.heard < seen_at + SETTLED_SECONDS / 2}
+        guards = (guard for member, guard in chain.all_guards.items() if member not in silent)
+        claims = [guard.claim for guard in guards if guard.claim.answers_for(roster.id)]
         sure, needed = [claim for claim in claims if claim.is_sure], majority(len(roster.members))
         # If so many guards have not accepted it, the others are too few. With key shares one of them may lie.
         denying = len(roster.members) - roster.needed + (2 if chain.sharing is not None else 1)
         if len(claims) < needed:
             return
-        self._newest = NEVER, b"", 0.0
-        was_reset_since = roster.lowered and roster != self._seen_under
+        for _ in settled:
+            self._unchecked.popleft()
+        was_reset_since = roster.lowered and roster != seen_under
         if was_reset_since or sum(claim.hrs >= hrs for claim in sure) >= needed or self._is_from_before(hrs):
             return
         if sum(claim.hrs < hrs for claim in sure) >= denying:

@@ -106,6 +106,11 @@ class ChainNodes:
             f"{link.address}: {link.detail}" for link in links if link.state in {"dialling", "refused"} and link.detail
         ]
 
+    @property
+    def rpc_problems(self) -> list[str]:
+        """What is wrong with the nodes in `rpc`, which all keys share."""
+        return list(dict.fromkeys(problem for served in self.served for problem in served.rpc_problems))
+
     def leave_former(self) -> None:
         """Disconnect former nodes once a configured one is reached. It may wait: a node serves one signer."""
         own = [link.seen for link in self.links[: len(self.links) - len(self._former)]]

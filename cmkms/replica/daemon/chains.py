@@ -8,6 +8,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
+from shlex import quote
 from typing import Final
 
 from msgspec.structs import replace as replace_fields
@@ -25,6 +26,7 @@ from cmkms.monitoring.can_sign import Code
 from cmkms.monitoring.logs import ChainsLog, Log
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.refresh import TICK_SECONDS
 from cmkms.monitoring.request_log import Journal
 from cmkms.monitoring.status import ChainStatus, KeyState, OwnGuardStatus, PeerStatus, PubKey
 from cmkms.monitoring.unhandled import end_jobs
@@ -32,6 +34,7 @@ from cmkms.replica.chain.chain import ReplicaChain
 from cmkms.replica.chain_loading import KeyToComeError, LoadedChain, load_chain, open_shares
 from cmkms.replica.chain_state import OpenedChain
 from cmkms.replica.daemon.chain_nodes import ChainNodes
+from cmkms.replica.daemon.chain_watch import ChainWatch, validator_report
 from cmkms.replica.daemon.faults import ChainErrors, Faults, InternalError
 from cmkms.replica.daemon.opening import OpenedChains, log_disabled_guard, open_chain
 from cmkms.replica.daemon.served_chain import ServedChain
@@ -88,6 +91,7 @@ class ServedChains:
         self._again: dict[KeyId, float] = {}
         """When each of these is tried again, by the monotonic clock."""
         self._tasks: dict[ChainId, asyncio.Task[None]] = {}
+        self._watches: dict[ChainId, ChainWatch] = {}
         self._addresses: dict[ChainId, set[str]] = {}
         """The addresses of all keys that the validator has had on each chain."""
         self.make_in_shares: Callable[[NodeConfig, KeyId], Awaitable[None]] = _make_nothing
@@ -124,6 +128,7 @@ class ServedChains:
         served = self.served[chain.key_id] = ServedChain(chain, self._journal, self._recent, rotation.retirement)
         if served.name not in self.nodes:
             self._addresses[served.name] = retired_addresses(self._config.home, served.name)
+            self._watches[served.name] = ChainWatch(self._recent.votes[served.name])
             self.nodes[served.name] = ChainNodes(
                 self._identity, self._journal, self._log, self._faults, rotation.ineligible
             )
@@ -188,6 +193,17 @@ class ServedChains:
                 served.written_at = time.monotonic()
                 await asyncio.to_thread(served.keep_released, self._log)
 
+    async def keep_watching(self) -> None:
+        """Keep the on-chain figures current, for as long as this runs."""
+        while True:
+            await asyncio.sleep(TICK_SECONDS)
+            for chain_id, watch in self._watches.items():
+                if (keys := self.keys_of(chain_id)) and keys[0].chain.config.rpc:
+                    try:
+                        watch.tick(time.monotonic(), self._key_in_use(chain_id), keys)
+                    except Exception as error:  # noqa: BLE001 - the other chains are still watched
+                        self._faults.report(chain_id, error)
+
     def statuses(self) -> tuple[ChainStatus, ...]:
         """Return every configured chain's status, in the order of the configuration; those with a mistake come last."""
         shown: dict[str, ChainStatus] = {served.name: self._status_or_error(served) for served in self.in_use}
@@ -239,7 +255,7 @@ class ServedChains:
         """Return a chain's status. Other keys of it are no trouble, and show what their rotation waits for."""
         keys, rotation = self._validator_keys(served.name), self._replica.key_rotation
         status = replace_fields(
-            served.status(),
+            served.status(validator_report(served, self.keys_of(served.name))),
             connections=tuple(link.status() for link in self.nodes[served.name].links),
             rotation=rotation_note(rotation, keys, self._replica.chains.values()),
             keys=key_statuses(keys),
@@ -299,7 +315,7 @@ class ServedChains:
         }
         lost = {key_id: chain for key_id, chain in former.items() if key_id not in {*listed, *dropped}}
         wanted = without_faulty(replace(config, chains=(*lost.values(), *config.chains)), faulty).chains
-        self.unused = {key_id: _LOST.format(key_id) for key_id in lost}
+        self.unused = {key_id: _LOST.format(quote(key_id)) for key_id in lost}
         changed = {chain.id: chain for chain in wanted if self._differs(chain, config)}
         errors = ChainErrors({one: OperatorError(why) for one, why in faulty.items()})
         loaded: list[LoadedChain] = []

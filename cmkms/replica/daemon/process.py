@@ -212,6 +212,7 @@ class _Replica:
         await self._chains.start(opened)
         jobs = {
             "saving the last signatures": self._chains.keep_released,
+            "polling the nodes": self._chains.keep_watching,
             "logging reminders": self._remind,
             "serving HTTP": self._serve_http,
             _COMMANDS: self._serve_control,
@@ -342,6 +343,7 @@ class _Replica:
                 name = chain_named(str(answer.get("chain")))
                 if request.get("do") == "known" and name in self._chains.nodes:
                     answer["node_troubles"] = self._chains.nodes[name].troubles
+                    answer["rpc_problems"] = self._chains.nodes[name].rpc_problems
                 return answer
 
     def _announce_maintenance(self, seconds: int) -> dict[str, Any]:
@@ -426,13 +428,15 @@ class _Replica:
             self._has_history = True  # After a failure, this job restarts without loading the file again.
             await asyncio.to_thread(history.load)
             history.note("note", f"{self._config.id} was started (cmkms {__version__})")
-        replica, changes, calm_until = self._runner.replica, 0, 0.0
+        replica, calm_until = self._runner.replica, 0.0
+        recorded: object = None
         while True:
             for other in replica.others:
                 if other.node_info is not None:
                     history.maintain(other.node_info.maintenance)
-            if replica.changes != changes or not history.is_written or time.monotonic() >= calm_until:
-                status, changes = self.status(), replica.changes
+            changes = replica.changes, [chain.on_chain.penalties for chain in replica.chains.values()]
+            if changes != recorded or not history.is_written or time.monotonic() >= calm_until:
+                status, recorded = self.status(), changes
                 history.record_changes(status, self._recent.sync_seconds)
                 is_calm = all(chain.can_sign and status.served(chain) for chain in status.chains)
                 calm_until = time.monotonic() + CALM_HISTORY_SECONDS if is_calm else 0.0
@@ -449,7 +453,7 @@ class _Replica:
         while True:
             await asyncio.sleep(REMINDER_SECONDS)
             for served in self._chains.in_use:
-                verdict = served.verdict
+                verdict = served.evaluate(served.chain.on_chain.newest_report)
                 if why := verdict.waiting_for:
                     self._log.warning("still waiting", chain=served.name, code=verdict.code, waiting_for=why)
             if why := self._runner.network.trouble:

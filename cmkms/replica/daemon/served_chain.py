@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-import threading
 import time
 from base64 import b64encode
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Final
 
@@ -23,13 +20,14 @@ from cmkms.keys.guard_files import store_released
 from cmkms.monitoring.can_sign import Refused, Verdict, judge
 from cmkms.monitoring.events import SignEvent
 from cmkms.monitoring.logs import Log
+from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.recent_requests import RecentRequests
-from cmkms.monitoring.status import ChainStatus, LastSigned, PubKey, rfc3339
-from cmkms.nodes.rpc import NodeRpc
+from cmkms.monitoring.status import ChainStatus, LastSigned, PubKey
+from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.signer_endpoint import RequestObserver, SigningContext
-from cmkms.nodes.witness import Witness
 from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.replica.daemon.polled_node import PolledNode
 from cmkms.replica.membership.history import roster_status
 from cmkms.replica.rotation.retirement import Retirement
 from cmkms.replica.status_report import guard_status
@@ -120,11 +118,14 @@ class ServedChain:
         self._released = released
 
     @property
-    def verdict(self) -> Verdict:
-        """Whether the chain is signed: whether the replicas can sign, and its nodes ask for what they may sign."""
+    def rpc_problems(self) -> tuple[str, ...]:
+        return tuple(dict.fromkeys(filter(None, (node.problem for node in self._asked))))
+
+    def evaluate(self, on_chain: OnChain | None) -> Verdict:
+        """Return whether the replicas can sign, and whether the nodes ask for what they may sign."""
         refused = self._recent.refused(self.name)
         asked = None if refused is None else Refused(refused.chain_id, refused.height, refused.reason, refused.round)
-        chain, on_chain = self.chain, self.chain.on_chain.newest_report
+        chain = self.chain
         verdict = judge(
             replace(
                 chain.situation,
@@ -136,7 +137,8 @@ class ServedChain:
                 refused=asked,
                 in_vain=self._recent.in_vain(self.name),
                 nil_heights=self._recent.votes[self.name].nil_heights,
-                is_outside=on_chain is not None and on_chain.is_outside,
+                standing=on_chain or OnChain(),
+                is_active=chain.is_active,
                 quiet=self._recent.quiet(self.name),
             )
         )
@@ -151,13 +153,14 @@ class ServedChain:
         is_new = time.monotonic() < self._opened_at + _FIRST_BLOCK_SECONDS and chain.phase is GuardPhase.ARMED
         return is_new and bool(chain.config.rpc) and not chain.guard.doubts.is_over and chain.key_handover.is_served
 
-    def status(self) -> ChainStatus:
+    def status(self, on_chain: OnChain | None) -> ChainStatus:
         chain, released, last = self.chain, self.chain.signatures.last, None
         if released is not None and released.sign_bytes is not None and released.signature is not None:
             hrs = released.hrs
             signature = b64encode(released.signature).decode()
             last = LastSigned(hrs.height, hrs.round, int(hrs.step), signature, released.sign_bytes.hex().upper())
         votes, signed_at = self._recent.votes[self.name], self._recent.signed_at(self.name)
+        missed, counted = votes.tally(on_chain)
         return ChainStatus(
             chain_id=self.name,
             address=chain.key.address,
@@ -166,84 +169,14 @@ class ServedChain:
             last_signed=last,
             signed_at="" if signed_at is None else rfc3339(signed_at),
             refusals=dict(sorted(self._refusals.items())),
-            heights_missed=votes.missed,
-            heights_counted=votes.heights,
+            heights_missed=missed,
+            heights_counted=counted,
             nil_heights=votes.nil_heights,
-            on_chain=chain.on_chain.newest_report,
+            on_chain=on_chain,
+            rpc_problems=self.rpc_problems,
             awaits_block=self._awaits_block,
             key_notice=chain.key_notice,
             key_silent_since="" if chain.key_silent_since is None else rfc3339(chain.key_silent_since),
             roster=None if chain.roster is None else roster_status(chain.roster, chain.roster_change.proofs[-1:]),
-            **asdict(self.verdict),
+            **asdict(self.evaluate(on_chain)),
         )
-
-
-RPC_SECONDS: Final = 60.0
-"""How often a node is polled. Before the key's first vote it is ten times as often, since its height matters then."""
-_PAUSE_SECONDS: Final = 0.1
-"""The pause between two questions about a height that a vote waits for."""
-
-
-class PolledNode:
-    """A node of a chain whose RPC is polled in a thread of its own. Nothing waits for that thread, nor for its end.
-
-    The answers are handed to `chain` in the event loop.
-    """
-
-    def __init__(self, rpc: str, number: int, chain: ReplicaChain, addresses: Collection[str]) -> None:
-        """`number` tells two nodes on one host apart, since the rest of the URL is not shown."""
-        self._node = NodeRpc(rpc)
-        self.name: Final = f"rpc {number} ({self._node.name})"
-        self._chain = chain
-        self._witness = Witness(self._node, chain.key_id, chain.key.address, addresses)
-        self._loop = asyncio.get_running_loop()
-        self._height = 0
-        self._is_over = False
-        self._start()
-
-    def _start(self) -> None:
-        self._wanted = threading.Event()
-        self._thread = threading.Thread(target=self._poll, name="rpc", daemon=True)
-        self._thread.start()
-
-    def ask(self, height: int) -> None:
-        """Ask the node now about this height; 0 asks for its newest blocks."""
-        self._height = height
-        if not self._thread.is_alive() and not self._is_over:
-            self._start()  # The thread has ended by an error, and a vote may wait for the answer.
-        self._wanted.set()
-
-    def end(self) -> None:
-        """Stop polling: the chain is no longer served, or is opened again."""
-        self._is_over = True
-        self.ask(0)
-
-    def _poll(self) -> None:
-        is_surveyed = False
-        with suppress(RuntimeError):  # The loop is closed: the replica has stopped.
-            while not self._is_over:
-                if self._height:
-                    self._show(self._height)  # A vote waits for it.
-                reported = self._node.chain_status(self._chain.key_id, self._chain.key.address)
-                self._deliver(self._chain.on_chain.observe_node, self._node.name, reported, self._node.votes)
-                if not self._witness.backends.has_sentry or not is_surveyed:
-                    is_surveyed = self._survey()
-                until = time.monotonic() + (RPC_SECONDS if self._chain.is_active else RPC_SECONDS / 10)
-                while self._wanted.wait(max(0.0, until - time.monotonic())):
-                    self._wanted.clear()
-                    if not self._height:
-                        break
-                    self._show(self._height)
-                    time.sleep(_PAUSE_SECONDS)
-
-    def _survey(self) -> bool:
-        """Discover the backends before a vote depends on them. Returns False if a request interrupted that."""
-        return not any(self._wanted.wait(_PAUSE_SECONDS) for _ in self._witness.survey())
-
-    def _show(self, height: int) -> None:
-        for shown in self._witness.show(height):
-            self._deliver(self._chain.guard.doubts.nodes.__setitem__, self.name, shown)
-
-    def _deliver(self, hear: Callable[..., object], *reported: object) -> None:
-        if not self._is_over:
-            self._loop.call_soon_threadsafe(hear, *reported)

@@ -6,13 +6,17 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
-from cmkms.core.errors import UnavailableError
+from msgspec.structs import replace
+
 from cmkms.core.votes.hrs import MAX_HEIGHT
 from cmkms.core.votes.names import signs_for
-from cmkms.monitoring.can_sign import NO_VALIDATOR
+from cmkms.monitoring.can_sign import describe_exclusion
 from cmkms.monitoring.headline import headline, table
+from cmkms.monitoring.on_chain import combine
 from cmkms.monitoring.status import NodeStatus, PeerStatus
-from cmkms.nodes.rpc import NodeRpc
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.nodes.witness import Witness
 from cmkms.replica.chain_loading import LoadedChain
 from cmkms.replica.doctor import Finding
@@ -67,20 +71,20 @@ def diagnose_validators(rpc: str, chains: list[LoadedChain]) -> Iterator[Finding
     """Look for the key of the node's chain in its validator set."""
     node = NodeRpc(rpc)
     try:
-        status = node.ask("/status")
-        network = str(status["node_info"]["network"])
+        status = node.status()
+        network = status.node_info.network
         keys = [chain for chain in chains if signs_for(chain.config.id, network)]
         if not keys:
             ours = ", ".join(dict.fromkeys(key.config.chain_id for key in chains))
             ours = ours or "no chain, because no key is ready"
-            yield Finding("bad", "validator", f"{node.name} is a node of {network}; this replica signs for {ours}")
+            other = node.endpoint.quote(network)
+            yield Finding("bad", "validator", f"{node.name} is a node of {other}; this replica signs for {ours}")
             return
-        if status["sync_info"]["catching_up"]:
+        if status.sync_info.catching_up:
             yield Finding("doubt", "validator", f"{node.name} is still catching up, and needs no signatures until then")
-        yield _diagnose_validator_set(node, keys)
-    except (UnavailableError, KeyError, TypeError, ValueError) as error:
-        why = str(error) if isinstance(error, UnavailableError) else f"{node.name} is not the RPC of a node"
-        yield Finding("bad", "validator", why)
+        yield from _diagnose_validator_set(node, keys)
+    except RpcError as error:
+        yield Finding("bad", "validator", str(error))
 
 
 def diagnose_witnesses(chain: LoadedChain) -> Iterator[Finding]:
@@ -95,13 +99,13 @@ def diagnose_witnesses(chain: LoadedChain) -> Iterator[Finding]:
                 break
         match [*witness.show(MAX_HEIGHT)]:
             case []:
-                problems.append(f"{node.name} does not answer")
+                problems.append(witness.problem)
             case [observed, *_] if not signs_for(chain.config.id, observed.chain_id):
-                problems.append(f"{node.name} is a node of {observed.chain_id}")
+                problems.append(f"{node.name} is a node of {node.endpoint.quote(observed.chain_id)}")
             case [*_, observed] if observed.is_own:
                 pass
             case [_]:
-                problems.append(f"{node.name} does not show votes (/dump_consensus_state)")
+                problems.append(f"{node.name} does not show votes: {witness.problem.removeprefix(f'{node.name}: ')}")
             case _:
                 sentries.append(node.name)
         if (count := len(witness.backends.ids)) > 1:
@@ -117,7 +121,7 @@ def diagnose_witnesses(chain: LoadedChain) -> Iterator[Finding]:
 
 def _summarize_sentries(name: str, sentries: list[str], problems: list[str]) -> Finding:
     if problems:
-        text = f"{'; '.join(problems)}: after a restart votes of {name} may wait for it"
+        text = f"{'. '.join(problems)}. After a restart, votes of {name} may wait for it"
         return Finding("doubt", "rpc", f"{text}. Repair it, or remove it from rpc in config.toml")
     if sentries:
         shows = f"{' and '.join(sentries)} show{'s' * (len(sentries) == 1)}"
@@ -126,11 +130,15 @@ def _summarize_sentries(name: str, sentries: list[str], problems: list[str]) -> 
     return Finding("doubt", "rpc", f"{text}: after a restore it may sign twice. Add a sentry to rpc in config.toml")
 
 
-def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedChain]) -> Finding:
+def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedChain]) -> Iterator[Finding]:
     powers = node.powers()
     chain = next((chain for chain in keys if chain.key.address.upper() in powers), keys[0])
-    address, power = chain.key.address, powers.get(chain.key.address.upper())
-    name = chain.config.chain_id
-    if power is None:
-        return Finding("bad", "validator", f"{name}: {NO_VALIDATOR}")
-    return Finding("good", "validator", f"{address} is in the set of {name}, with voting power {power} at {node.name}")
+    name, address, power = chain.config.chain_id, chain.key.address, powers.get(chain.key.address.upper())
+    report = combine([ValidatorReader(node, key.config.id, key.key.address).read().report for key in keys])
+    if excluded := describe_exclusion(replace(report, is_outside=power is None)):
+        yield Finding("bad", "validator", f"{name}: {excluded}")
+    else:
+        text = f"{address} is in the set of {name}, with voting power {power} at {node.name}"
+        yield Finding("good", "validator", text)
+    if report.incomplete:
+        yield Finding("doubt", "validator", f"missed blocks and a jail cannot be shown: {report.incomplete}")

@@ -17,7 +17,7 @@ from typing import Final
 from cmkms.config.files import is_missing
 from cmkms.config.model import NodeConfig
 from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS
-from cmkms.monitoring.status import short_duration
+from cmkms.monitoring.times import short_duration
 from cmkms.replica.doctor import Finding
 
 _WRITES: Final = 25

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from itertools import combinations
+from shlex import quote
 
 from msgspec import Struct
 
@@ -27,6 +28,7 @@ from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, Waterm
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, Member, RosterId, activation_digest, first_roster
 from cmkms.core.guard.status import NO_NONCE, GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.votes.names import KeyId
+from cmkms.monitoring.can_sign import advise_activation
 
 
 class Wait(Struct, frozen=True):
@@ -234,8 +236,8 @@ class _Claims:
     def _unfinishable(self, because: str) -> str:
         return (
             f"the activation failed and cannot continue, because {because}. Nothing was signed. Stop "
-            f"{_and(self.at(GuardPhase.BOUND))}, run there: cmkms cluster birth --restart --home HOME {self._key_id}"
-            f", and start again"
+            f"{_and(self.at(GuardPhase.BOUND))}, run there: cmkms cluster birth --restart --home HOME "
+            f"{quote(self._key_id)}, and start again"
         )
 
     def explain_unusable(self, claim: GuardStatus) -> str:
@@ -245,7 +247,7 @@ class _Claims:
         joins = "" if _phase_reached(claim) is GuardPhase.FUSED else f". {_JOINS}"
         return (
             f"{claim.reason}. Repair its disk, stop the replica, run there: cmkms guard replace --home HOME "
-            f"{self._key_id}, and start it again{joins}"
+            f"{quote(self._key_id)}, and start it again{joins}"
         )
 
     # ----------------------------------------------------------------------------------------------------- availability
@@ -265,7 +267,7 @@ class _Claims:
         return "; ".join(parts)
 
     def _ask_for_operator(self) -> str:
-        return f"this cluster is not activated yet: run `cmkms cluster begin {self._key_id}` on one replica"
+        return f"this cluster is not activated yet: {advise_activation(self._key_id)}"
 
     def _absent(self) -> str:
         return _and([f"{member} ({why})" for member, why in self._missing.items()])

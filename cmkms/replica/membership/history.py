@@ -13,7 +13,8 @@ from msgspec import Struct
 from cmkms.core.guard.roster import Roster, can_sign
 from cmkms.core.membership.rules import RosterError, plan_of
 from cmkms.core.membership.signed_statements import Approval, Machine, MembershipProof, read_all
-from cmkms.monitoring.status import RosterStatus, rfc3339
+from cmkms.monitoring.status import RosterStatus
+from cmkms.monitoring.times import rfc3339
 
 
 class KeptRoster(Struct, frozen=True):

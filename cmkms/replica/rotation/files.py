@@ -21,7 +21,7 @@ from cmkms.keys.consensus import KeyInShares
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.types import WholeKey, address_of
-from cmkms.nodes.rpc import evidence_age
+from cmkms.nodes.rpc.client import evidence_age
 from cmkms.replica.guard_recovery import set_guard_aside
 from cmkms.replica.key_life import stored_key_in_use
 from cmkms.replica.rotation.keys import NewKeyMaterial

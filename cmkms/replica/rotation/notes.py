@@ -7,7 +7,8 @@ from collections.abc import Iterable, Iterator
 from cmkms.config.rotation import RotatedKey
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.types import address_of
-from cmkms.monitoring.status import KeyState, KeyStatus, rfc3339
+from cmkms.monitoring.status import KeyState, KeyStatus
+from cmkms.monitoring.times import rfc3339
 from cmkms.replica.chain.chain import ReplicaChain
 from cmkms.replica.rotation.keys import ValidatorKeys
 from cmkms.replica.rotation.rotation import KeyRotation

@@ -30,7 +30,7 @@ from cmkms.core.errors import CmkmsError, OperatorError, PeerError
 from cmkms.monitoring.http.page import load_template
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
-from cmkms.monitoring.status import duration
+from cmkms.monitoring.times import duration
 from cmkms.secrets.config import TRIAL_CHAIN
 from cmkms.secrets.encoding import SIGNATURE_HEADER, from_base64, signed_reply, to_base64
 from cmkms.secrets.publications import MAX_PUBLICATION_BYTES, Publication

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from cmkms.core.errors import CmkmsError
-from cmkms.monitoring.status import duration
+from cmkms.monitoring.times import duration
 from cmkms.replica.doctor import Finding
 from cmkms.secrets.answers import ServerStatus, needed_answers
 from cmkms.secrets.config import Service

@@ -17,6 +17,7 @@ Only `hand_to` changes the list, and only the control socket calls it. Any other
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from shlex import quote
 from typing import Final
 
 from msgspec import Struct
@@ -75,7 +76,7 @@ class Dealing:
     @property
     def joining(self) -> str:
         """The command that a new holder needs."""
-        return f"type it on {self._me}: cmkms init --shares --chain-id {self.chain_id} --public-key KEY"
+        return f"type it on {self._me}: cmkms init --shares --chain-id {quote(self.chain_id)} --public-key KEY"
 
     @property
     def key(self) -> bytes:

@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 
 from cmkms.keys.state_file import SignState, render_state
+from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from judge.signer_process import SignerProcessError
 from judge.values import MessageType
@@ -15,6 +16,7 @@ from tests.faults.node.process import CHAIN, KEY, PATIENCE, signs, vote
 from tests.ports import free_port
 from tests.unit.nodes.test_rpc import node as rpc_of_a_node
 from tests.unit.signing import messages
+from tests.web import web
 
 NEVER_LED = {"height": "0", "round": 0, "step": 0}
 """The state that a node with a remote signer writes for itself, as does every Go CometKMS replica that never led."""
@@ -222,3 +224,15 @@ async def test_homes_that_were_made_again_do_not_start_at_the_old_state(replica,
     assert await signs(node, precommit(321))
     assert "is active already" in await begin(replica, "--above", "now")
     assert oracle.violations == []
+
+
+async def test_rpc_that_refuses_is_named_by_status_doctor_and_begin(replica):
+    with web(lambda *_: (403, b"<html>")) as url:
+        configure_rpc(replica, NodeRpc(url))
+        await replica.start()
+        await on_chain(replica)
+        expected = f"{url}: /status failed with HTTP 403: access is denied; allow this machine"
+        assert expected in await replica.cmkms("status")
+        for command in (partial(replica.cmkms, "doctor"), partial(begin, replica)):
+            with pytest.raises(SignerProcessError, match=expected):
+                await command()

@@ -10,7 +10,7 @@ from cmkms.core.guard.doubts import GuardClocks
 from cmkms.core.guard.expected_guard import read_expected_guard
 from cmkms.core.votes.hrs import place_of
 from cmkms.keys.ed25519 import Ed25519Key
-from cmkms.monitoring.status import OnChain
+from cmkms.monitoring.on_chain import OnChain
 from cmkms.replica.chain_state import OpenedChain
 from cmkms.replica.guard_opening import open_guard
 from tests.unit.signing.messages import CHAIN, KEY

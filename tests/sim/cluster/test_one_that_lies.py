@@ -98,7 +98,7 @@ class TestTheView:
         """The last signature in /status."""
         journal, retirement = Journal(Log(), Metrics([CHAIN])), process.replica.key_rotation.retirement
         served = ServedChain(process.chain, journal, RecentRequests("here", [CHAIN]), retirement)
-        return served.status().last_signed
+        return served.status(None).last_signed
 
     @pytest.mark.parametrize("what", ["another place", "another key", "other bytes", "no vote", "no chain of ours"])
     def test_an_invalid_signature_is_not_shown_and_hides_no_valid_one(self, cluster, what):

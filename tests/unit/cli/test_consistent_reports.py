@@ -1,5 +1,6 @@
 """All commands and pages report the same troubles of a cluster."""
 
+import re
 from http.client import HTTPConnection
 
 import pytest
@@ -7,6 +8,7 @@ from msgspec.structs import replace
 
 from cmkms import alive
 from cmkms.monitoring.can_sign import NO_VALIDATOR, Code
+from cmkms.monitoring.on_chain import OnChain
 from tests.statuses import CHAIN, STATUS
 from tests.unit.cli.served import Served
 
@@ -20,7 +22,15 @@ TROUBLES = {
         {"can_sign": False, "waiting_for": TOO_FEW, "code": Code.TOO_FEW},
         {"check": 1, "wait": 1, "doctor": 1, "/readyz": 503},
     ),
-    "a validator that is jailed": ({"notice": NO_VALIDATOR, "code": Code.NO_VALIDATOR}, {"/readyz": 200}),
+    "a key outside the validator set": ({"notice": NO_VALIDATOR, "code": Code.NO_VALIDATOR}, {"/readyz": 200}),
+    "a jailed validator": (
+        {"notice": "this validator is jailed", "code": Code.JAILED, "on_chain": OnChain(is_jailed=True)},
+        {"check": 1, "doctor": 1, "/readyz": 200},
+    ),
+    "a tombstoned validator whose other signer still runs": (
+        {"alarm": OTHER_SIGNER, "code": Code.ANOTHER_SIGNER, "on_chain": OnChain(is_jailed=True, is_tombstoned=True)},
+        {"check": 3, "wait": 1, "doctor": 1, "/readyz": 503},
+    ),
 }
 COMMANDS = {
     "status": ("status",),
@@ -49,6 +59,18 @@ def test_all_commands_and_pages_report_the_same_trouble(ready, changed, codes):
         assert text in page(served, "/")[1]
         code, body = page(served, "/readyz")
         assert (code, text in body) == (codes["/readyz"], code == 503)
+
+
+def test_jail_on_one_chain_leaves_the_other_signing(ready):
+    report = OnChain(is_jailed=True)
+    jailed = replace(CHAIN, chain_id="testnet-2", notice="this validator is jailed", code=Code.JAILED, on_chain=report)
+    with Served(home=ready.home) as served:
+        served.status = replace(STATUS, chains=(CHAIN, jailed))
+        shown = ready.at_home("status").out
+        codes = [ready.at_home("status", "--check", *chain).code for chain in ((), ("testnet-1",), ("testnet-2",))]
+    assert shown.startswith("CAN SIGN 1 of 2 chains")
+    assert re.search(r"What to do for testnet-2: .*unjail.*\ntestnet-2 +JAILED ", shown, re.DOTALL)
+    assert codes == [1, 0, 1]
 
 
 def test_the_health_check_of_an_image_finds_each_kind_of_process(ready, tmp_path, monkeypatch):

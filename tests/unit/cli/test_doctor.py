@@ -2,7 +2,7 @@
 
 import json
 import socket
-from contextlib import closing
+from contextlib import closing, contextmanager
 from shlex import quote
 
 from msgspec.structs import replace
@@ -16,7 +16,7 @@ from tests.ports import free_port
 from tests.statuses import STATUS, peer
 from tests.unit.cli.conftest import CHAIN
 from tests.unit.cli.served import Served
-from tests.web import web
+from tests.unit.nodes.test_rpc import node as rpc_of_a_node
 
 
 def findings(operator, *words):
@@ -31,14 +31,10 @@ def findings_while_running(operator, status):
         return findings(operator)[1]
 
 
+@contextmanager
 def rpc(network, *validators):
-    """The RPC of a node, as far as it is asked."""
-    answers = {
-        "/status": {"node_info": {"network": network}, "sync_info": {"catching_up": False}},
-        "/validators": {"validators": [{"address": one, "voting_power": "7"} for one in validators], "total": "2"},
-    }
-
-    return web(lambda _method, path, _data: (200, json.dumps({"result": answers[path.partition("?")[0]]}).encode()))
+    with rpc_of_a_node(chain=network, validators=validators) as client:
+        yield client.name
 
 
 def test_before_a_start_it_names_a_used_port_and_a_missing_node(ready):

@@ -156,7 +156,7 @@ def test_an_outage_is_not_a_refusal(ready, infisical):
         infisical.trouble = [trouble]
         ran = ready.at_home("key", "show")
         assert (ran.code, f"at {infisical.url}: " in ran.err) == (1, True), ran.err
-    assert "the answer is too long" in ran.err
+    assert "the response is larger than" in ran.err
     infisical.identities.clear()
     assert "and whether it is locked" in ready.at_home("key", "show").failed
     infisical.close()

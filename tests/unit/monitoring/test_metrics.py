@@ -7,7 +7,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent, SignEvent
 from cmkms.monitoring.metrics import Metrics
-from cmkms.monitoring.status import NodeStatus, OnChain
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.status import NodeStatus
 from tests.statuses import CHAIN, peer
 from tests.statuses import STATUS as HEALTHY
 

@@ -1,7 +1,9 @@
 """How many heights went by without this validator."""
 
 from cmkms.monitoring.events import SignEvent
-from cmkms.monitoring.recent_requests import MissedVotes, RecentRequests
+from cmkms.monitoring.missed_votes import MissedVotes
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.recent_requests import RecentRequests
 
 
 def votes(*signed):
@@ -94,3 +96,42 @@ def test_a_late_report_of_another_replica_counts():
     observer.reports("b", 13)
     observer.reports("a", 15)
     assert observer.missed == 0
+
+
+def sign(found, *heights):
+    for height, kind, waited in in_time(*heights):
+        found.signed(SignEvent("c-1", kind, height, 0, 3, b"block", "node", "signed"), waited)
+
+
+def test_outage_without_requests_is_counted_from_the_chain():
+    found = MissedVotes()
+    sign(found, 10, 11, 12)
+    found.observe_chain(OnChain(height=26), last_signed=12)
+    assert found.missed == 13
+    sign(found, 20, 21, 27, 28)  # The node replays heights that the chain has passed.
+    assert found.missed == 14
+
+
+def test_heights_outside_the_validator_set_are_not_missed():
+    found = MissedVotes()
+    sign(found, 10, 11, 12)
+    found.observe_chain(OnChain(height=15, is_outside=True), last_signed=12)
+    found.observe_chain(OnChain(height=66), last_signed=12)
+    sign(found, 67, 68, 69)
+    found.observe_chain(OnChain(height=68, signed=68), last_signed=69)
+    assert found.missed == 0
+
+
+def test_signatures_that_this_replica_has_not_heard_of_are_not_missed():
+    found = MissedVotes()
+    found.observe_chain(OnChain(height=50, signed=50), last_signed=12)
+    found.observe_chain(OnChain(height=54), last_signed=12)
+    assert found.missed == 3
+
+
+def test_tally_never_exceeds_the_count_of_the_chain_which_restarts_at_a_jail():
+    found = MissedVotes()
+    sign(found, 10, 11, 31)
+    assert found.tally(None) == (19, 20)
+    assert found.tally(OnChain(window=10_000, missed=0)) == (0, 20)
+    assert found.tally(OnChain(window=30, missed=21)) == (21, 30)

@@ -4,6 +4,7 @@ import pytest
 from msgspec import structs
 
 from cmkms.monitoring.can_sign import NIL_HEIGHTS, ChainView, Code, NodeSeen, Place, Refused, ReplicaHealth, judge
+from cmkms.monitoring.on_chain import OnChain
 
 A, B, C = parts = (ReplicaHealth("a"), ReplicaHealth("b"), ReplicaHealth("c"))
 GONE, NO_SHARE = ReplicaHealth("c", "not connected", away=True), ReplicaHealth("c", key="it has no share of the key")
@@ -96,10 +97,24 @@ def test_disconnected_replicas_are_not_another_signer():
     assert "unless c serves it" in judge(ChainView((A, B, GONE), 2, nodes=waited)).alarm
 
 
-def test_a_jailed_validator_is_reported():
-    verdict = judge(ChainView(parts, 2, is_outside=True))
-    assert (verdict.can_sign, verdict.code) == (True, Code.NO_VALIDATOR)
-    assert "the validator is jailed" in verdict.notice
+@pytest.mark.parametrize(
+    ("standing", "code", "text"),
+    [
+        (OnChain(is_outside=True), Code.NO_VALIDATOR, "not among the validators"),
+        (OnChain(is_jailed=True, jailed_until="2026-12-26T11:00:03.000Z"), Code.JAILED, "from 2026-12-26 11:00:03 UTC"),
+        (OnChain(is_jailed=True, is_tombstoned=True), Code.TOMBSTONED, "can never return"),
+    ],
+)
+def test_validator_whose_votes_do_not_count_is_reported_although_the_replicas_can_sign(standing, code, text):
+    verdict = judge(ChainView(parts, 2, standing=standing))
+    assert (verdict.can_sign, verdict.code) == (True, code)
+    assert text in verdict.notice
+
+
+@pytest.mark.parametrize(("signed", "is_warned"), [(20, True), (0, False), (None, False)])
+def test_inactive_cluster_warns_while_the_old_signer_signs(signed, is_warned):
+    verdict = judge(ChainView(parts, 2, first="not activated", is_able=False, is_active=False, on_chain=signed))
+    assert (verdict.code, "Stop that signer first" in verdict.notice) == (Code.NOT_READY, is_warned)
 
 
 def test_before_the_first_signature_the_first_height_is_shown():

@@ -9,7 +9,7 @@ import urllib3
 
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.nodes.backends import SAMPLES
-from cmkms.nodes.rpc import NodeRpc
+from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.witness import Witness
 from tests.unit.nodes.test_witness import OURS, doctor, rpc
 from tests.web import web

@@ -1,102 +1,145 @@
-"""Reading a node's RPC: answers in the form of CometBFT 0.38 and the Cosmos SDK."""
+"""Reading a validator's standing from responses in the form of CometBFT 0.38 and the Cosmos SDK."""
 
 import json
+import time
 from base64 import b64encode
 from contextlib import contextmanager
-from socket import socket
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
+from msgspec.structs import replace
 
 from cmkms.core.votes.wire import message_field, varint_field
-from cmkms.monitoring.status import OnChain
-from cmkms.nodes.rpc import NodeRpc
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.times import unix
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.validator import ValidatorReader
 from tests.web import web
 
-OURS = "AB" * 20
-
-
+OURS, OPERATOR = "AB" * 20, b"o" * 20
 PARAMS = message_field(1, varint_field(1, 10_000) + message_field(2, b"50000000000000000"))
-"""A window of 10 000 blocks, of which a twentieth must be signed."""
+"""A window of 10,000 blocks, of which a twentieth must be signed."""
+PAST, FUTURE = 1_700_000_000, 4_000_000_000
+
+
+def signing_info(missed=12, until=0, *, tombstoned=False):
+    return message_field(4, varint_field(1, until)) + varint_field(5, tombstoned) + varint_field(6, missed)
 
 
 @contextmanager
-def node(*, chain="c-1", address=OURS, signed=(), slashing=True, sync=None, validators=(OURS,), **where):
-    """The RPC of a node at height 100; `signed`: the heights with a signature of the validator `address`."""
+def node(*, chain="c-1", address=OURS, signed=(), sync=None, validators=(OURS,), at=("127.0.0.1", 0), **application):
+    """Yield the RPC of a node at height 100.
 
-    def answer(path, query):
+    `application` may have the signing `info`, the flag `is_jailed`, or a status and result for every `abci` query. The
+    requests are appended to its `calls`.
+    """
+    info, abci, calls = application.get("info"), application.get("abci"), application.get("calls", [])
+    store = {
+        f"0x0114{address.lower()}": signing_info() if info is None else info,
+        f"0x2214{address.lower()}": OPERATOR,
+        f"0x2114{OPERATOR.hex()}": varint_field(3, application.get("is_jailed", False)),
+        "": PARAMS,
+    }
+
+    def result(path, query):
         if path == "/status":
             return {"node_info": {"network": chain}, "sync_info": {"latest_block_height": "100"} | (sync or {})}
         if path == "/commit":
-            flag = 2 if int(query["height"][0]) in signed else 1
-            ours = {"validator_address": address if flag == 2 else "", "block_id_flag": flag}
+            height = int(query["height"][0])
+            ours = {"validator_address": address, "block_id_flag": 2} if height in signed else {"block_id_flag": 1}
             theirs = {"validator_address": "CD" * 20, "block_id_flag": 2}
-            return {"signed_header": {"commit": {"signatures": [theirs, ours]}}}
+            return {"signed_header": {"commit": {"signatures": [theirs, ours]}}, "canonical": height < 100}
         if path == "/validators":
             page = validators[100 * (int(query["page"][0]) - 1) :][:100]
             return {"validators": [{"address": one, "voting_power": "7"} for one in page], "total": len(validators)}
-        assert path == "/abci_query"
-        if not slashing:
-            return {"response": {"code": 6, "log": "unknown query path"}}
-        info = query["path"] == ['"/store/slashing/key"'] and query["data"] == [f"0x0114{OURS.lower()}"]
-        return {"response": {"code": 0, "value": b64encode(varint_field(6, 12) if info else PARAMS).decode()}}
+        return {"response": {"code": 0, "value": b64encode(store.get(query.get("data", [""])[0], b"")).decode()}}
 
-    def result(_method, path, _data):
-        asked = urlsplit(path)
-        return 200, json.dumps({"result": answer(asked.path, parse_qs(asked.query))}).encode()
+    def answer(_method, target, _data):
+        url = urlsplit(target)
+        calls.append(target)
+        status, body = abci if abci and url.path == "/abci_query" else (200, result(url.path, parse_qs(url.query)))
+        return status, json.dumps({"result": body}).encode()
 
-    with web(result, **where) as url:
+    with web(answer, at=at) as url:
         yield NodeRpc(url)
 
 
-def test_it_returns_the_last_signature_and_the_missed_blocks():
-    with node(signed=(98, 99)) as rpc:
-        assert rpc.chain_status("c-1", OURS) == OnChain(height=100, signed=99, missed=12, window=10_000, may_miss=9_500)
+def read(**how):
+    with node(**how) as rpc:
+        return ValidatorReader(rpc, "c-1", OURS).read().report
+
+
+def test_report_has_the_last_signature_the_missed_blocks_and_its_time():
+    before = time.time()
+    report = read(signed=(98, 99))
+    assert replace(report, observed_at="") == OnChain(height=100, signed=99, missed=12, window=10_000, may_miss=9_500)
+    assert report.misses_left == 9_488
+    assert before - 0.001 <= unix(report.observed_at) <= time.time()
 
 
 @pytest.mark.parametrize(
-    ("sync", "why"),
+    ("how", "expected"),
     [
-        ({"catching_up": True}, "still catching up"),
-        ({"latest_block_time": "2023-11-14T22:13:20.123456789Z"}, "newest block is"),
+        pytest.param({"info": signing_info(until=FUTURE)}, (True, "2096-10-02", False), id="still in the set"),
+        pytest.param(
+            {"info": signing_info(until=PAST), "is_jailed": True, "validators": ()},
+            (True, "2023-11-14", False),
+            id="time served",
+        ),
+        pytest.param({"info": signing_info(until=PAST), "validators": ()}, (False, "", False), id="too little stake"),
+        pytest.param({"info": b"", "is_jailed": True, "validators": ()}, (True, "", False), id="never bonded"),
+        pytest.param({"info": signing_info(until=253402300799, tombstoned=True)}, (True, "", True), id="tombstoned"),
     ],
 )
-def test_a_node_that_is_behind_is_reported_as_that(sync, why):
-    with node(signed=(98, 99), sync=sync) as rpc:
-        reported = rpc.chain_status("c-1", OURS)
-    assert (why in reported.trouble, reported.signed) == (True, 0)
+def test_jail_is_read_from_the_slashing_and_staking_modules(how, expected):
+    report = read(**how)
+    assert (report.is_jailed, report.jailed_until[:10], report.is_tombstoned) == expected
+
+
+@pytest.mark.parametrize(
+    ("how", "reason"),
+    [
+        ({"sync": {"catching_up": True}}, "still catching up"),
+        ({"sync": {"latest_block_time": "2023-11-14T22:13:20.123456789Z"}}, "newest block is"),
+        ({"chain": "c-2"}, "is a node of c-2, not of c-1"),
+        ({"chain": "`rm`\x1b[2J\n" + "x" * 200}, "is a node of \"'rm' [2J xxx"),
+    ],
+)
+def test_node_that_is_behind_or_on_another_chain_shows_no_figures(how, reason):
+    report = read(signed=(98, 99), **how)
+    assert reason in report.trouble
+    assert (report.signed, report.window, len(report.trouble) < 200) == (0, 0, True)
 
 
 @pytest.mark.parametrize("validators", [(), ("CD" * 20,), tuple(f"{number:040X}" for number in range(250))])
-def test_a_key_without_signatures_is_searched_among_all_validators(validators):
-    for others, is_outside in ((validators, True), ((*validators, OURS), False)):
-        with node(validators=others) as rpc:
-            assert rpc.chain_status("c-1", OURS).is_outside is is_outside
+def test_key_without_signatures_is_searched_on_every_page_of_validators(validators):
+    assert (read(validators=validators).is_outside, read(validators=(*validators, OURS)).is_outside) == (True, False)
 
 
-def test_a_chain_without_slashing_has_no_missed_blocks():
-    with node(slashing=False) as rpc:
-        assert rpc.chain_status("c-1", OURS) == OnChain(height=100)
+def test_chain_without_slashing_has_no_record():
+    report = read(abci=(200, {"response": {"code": 6, "log": "unknown query path"}}))
+    assert replace(report, observed_at="") == OnChain(height=100)
 
 
-@pytest.mark.parametrize("answer", [[], {"response": []}, {"response": {"value": "/////w=="}}, "x" * 9000])
-def test_an_invalid_answer_is_reported(answer, monkeypatch):
-    with node() as rpc:
-        right = rpc.ask
-        monkeypatch.setattr(rpc, "ask", lambda path: answer if path.startswith("/abci") else right(path))
-        assert "is not a node's RPC" in rpc.chain_status("c-1", OURS).trouble
+@pytest.mark.parametrize(
+    ("abci", "reason"),
+    [
+        ((403, {}), "/abci_query failed with HTTP 403"),
+        ((200, {"response": []}), "unknown form"),
+        ((200, {"response": {"value": "/////w=="}}), "unknown form"),
+    ],
+)
+def test_blocks_are_reported_although_the_application_cannot_be_queried(abci, reason):
+    report = read(signed=(99,), abci=abci)
+    assert (report.trouble, report.signed, report.has_record) == ("", 99, False)
+    assert reason in report.incomplete
 
 
-@pytest.mark.parametrize(("chain", "why"), [("c-2", "is a node of c-1, not of c-2"), ("c-1", "no answer")])
-def test_an_error_is_returned_not_raised(chain, why):
-    with node() as rpc:
-        reported = rpc.chain_status(chain, OURS) if chain == "c-2" else None
-    assert why in (reported or rpc.chain_status(chain, OURS)).trouble
-
-
-def test_a_providers_key_in_the_url_is_never_shown():
-    with socket() as bound:
-        bound.bind(("127.0.0.1", 0))
-        host = f"127.0.0.1:{bound.getsockname()[1]}"
-        reported = NodeRpc(f"http://me:pass@{host}/v1/secret").chain_status("c-1", OURS).trouble
-    assert reported.startswith(f"http://{host}: no answer")
+def test_second_poll_repeats_neither_final_commits_nor_the_parameters():
+    calls = []
+    with node(signed=(99,), calls=calls) as rpc:
+        reader = ValidatorReader(rpc, "c-1", OURS)
+        first = reader.read().report
+        calls.clear()
+        assert replace(reader.read().report, observed_at=first.observed_at) == first
+    assert [call.partition("path")[0] for call in calls] == ["/status", "/commit?height=100", "/abci_query?"]

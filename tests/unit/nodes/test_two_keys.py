@@ -38,6 +38,7 @@ def rpc(newest, validators=lambda height: [NEW if height >= CHANGED else KEY]):
         height = int(path.partition("&height=")[2] or newest + 1)
         rows = [{"address": key.address, "voting_power": "1"} for key in validators(height)]
         result = {"validators": rows, "total": len(rows), "sync_info": {"latest_block_height": newest}}
+        result["node_info"] = {"network": CHAIN}
         return 200 if height <= newest + 1 else 500, json.dumps({"result": result}).encode()
 
     return web(answer)

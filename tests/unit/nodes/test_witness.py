@@ -12,7 +12,7 @@ import pytest
 from cmkms.config.home import Home
 from cmkms.core.guard.doubt_rules import ChainObservation
 from cmkms.core.votes.hrs import HRS, NEVER, Step
-from cmkms.nodes.rpc import NodeRpc
+from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.witness import Witness, pack, unpack
 from cmkms.replica.doctor.cluster import diagnose_witnesses
 from tests.web import web
@@ -44,6 +44,7 @@ def rpc(
     version="0.38.27",
     power=1,
     node_id="5e" * 20,
+    rewrite=lambda body: body,
 ):
     """The RPC of a node with a new block every second."""
 
@@ -86,7 +87,7 @@ def rpc(
     def result(_method, path, _data):
         asked = urlsplit(path)
         reported = answer(asked.path, parse_qs(asked.query))
-        return 200 if reported else 500, json.dumps({"result": reported}).encode()
+        return 200 if reported else 500, rewrite(json.dumps({"result": reported})).encode()
 
     with web(result) as url:
         yield url
@@ -120,6 +121,40 @@ def test_a_sentry_shows_the_last_vote_of_this_key(votes, voted):
         reported = settled(witness)
     assert (reported.round, reported.voted) == (1, voted)
     assert unpack(pack(reported)) == reported
+
+
+def as_sei(body):
+    """Sei has no envelope, and prints a vote with `index=` and the whole address."""
+    return json.dumps(json.loads(body)["result"]).replace(f"Vote{{1:{OURS[:12]} ", f"Vote{{index=1:{OURS} ")
+
+
+@pytest.mark.parametrize(("votes", "voted"), [([], NEVER), ([(0, 1), (0, 2)], HRS(100, 0, Step.PRECOMMIT))])
+def test_sei_sentry_shows_the_last_vote_of_this_key(votes, voted):
+    with node(votes=votes, rewrite=as_sei) as witness:
+        reported = settled(witness)
+    assert (reported.round, reported.voted) == (1, voted)
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (f"1:{OURS[:12]}", f"1:{OURS[:12].lower()}"),
+        (f"1:{OURS[:12]}", f"1:{OURS[:16]}"),
+        ("Vote{1:", "Vote{val=1 addr="),
+        ('"nil-Vote"]', '{"validator": 1}]'),
+        ('"prevotes"', '"pre_votes"'),
+        ('"proposal": null', '"proposal": null, "last_commit": {"votes": ["Vote[1]"]}'),
+    ],
+)
+def test_sentry_with_votes_of_an_unknown_form_counts_as_silent(old, new):
+    with node(votes=[(0, 1)], rewrite=lambda body: body.replace(old, new)) as witness:
+        assert settled(witness).round < 0
+        assert "unknown form" in witness.problem
+
+
+def test_vote_of_this_key_counts_even_beside_one_of_an_unknown_form():
+    with node(votes=[(0, 1)], rewrite=lambda body: body.replace("nil-Vote", "none")) as witness:
+        assert [*witness.show(100)][-1].voted == HRS(100, 0, Step.PREVOTE)
 
 
 def test_a_proposal_counts_too():

@@ -8,6 +8,7 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
+from shlex import quote
 from typing import Annotated, Final
 
 import typer
@@ -65,12 +66,10 @@ def add(
 
 def _show_key(replica: ReplicaClient, new: Collection[str], seconds: float) -> None:
     """Print the command that lets a new replica accept a share. It accepts only the key that its operator types."""
-    if wait_for(seconds, replica.served_keys, lambda _: "")[0].in_shares:
-        key = replica.ask("shares")["key"]
+    if (served := wait_for(seconds, replica.served_keys, lambda _: "")[0]).in_shares:
+        chain, key = replica.chain or served.chain_id, replica.ask("shares")["key"]
         typer.echo(f"{', '.join(new)}: accepts a share only of the key that was typed there. If none was, run there:")
-        typer.echo(
-            f"  {command_for_home(SERVICE_HOME, f'init --shares --chain-id {replica.chain} --public-key {key}')}"
-        )
+        typer.echo(f"  {command_for_home(SERVICE_HOME, f'init --shares --chain-id {quote(chain)} --public-key {key}')}")
 
 
 def renew_guard(
@@ -195,7 +194,9 @@ def _find_members(
     chains = [ReplicaClient(home, chain) for chain in dict.fromkeys(map(chain_of, cluster["signing"]))]
     keys = _current_keys(chains)
     if exported := next((key.chain_id for key in keys if key.is_exported), None):
-        raise OperatorError(f"another signer has the key: take it back first, with `cmkms cluster begin {exported}`")
+        raise OperatorError(
+            f"another signer has the key: take it back first, with `cmkms cluster begin {quote(exported)}`"
+        )
     if shared := next((key for key in keys if key.in_shares), None):
         replica.require_approved(shared, changing)
     return _with_current_keys(cluster, keys), chains

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from shlex import quote
 from typing import Annotated, Final, TypeVar
 
 import typer
@@ -49,7 +50,8 @@ from cmkms.core.votes.names import KeyId, chain_of, signs_for
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.keys.types import address_of
 from cmkms.monitoring.status import group_by_text, name_some, summarise_troubles
-from cmkms.nodes.rpc import NodeRpc
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.witness import Witness
 
 _ABSENT_HINT: Final = (
@@ -138,6 +140,7 @@ def begin(
     pending = partial(_why_no_request_yet, given, time.monotonic() + ASKING_SECONDS)
     chains.wait(pending)
     points = chains.each(partial(_starting_point, given))
+    _warn_about_rpc(chains.histories[chain] for chain in chains.ready)
     if chains.is_single:
         (history,) = chains.histories.values()
         _show(history, points[history.chain], given.without)
@@ -206,7 +209,7 @@ def _why_no_request_yet(given: _Options, deadline: float, history: KeyHistory) -
         return (
             f"the node has waited for over {UNATTENDED_SECONDS:.0f} s, and another signer may have signed more. "
             f"Restart the node now, and this command continues. If every other signer was stopped before, add "
-            f"--confirm {history.chain_id}"
+            f"--confirm {quote(history.chain_id)}"
         )
     is_late, is_there = time.monotonic() >= deadline, history.nodes or history.elsewhere
     # Replicas report once a second which nodes they serve, so `elsewhere` may be older than the request.
@@ -269,8 +272,8 @@ def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool:
     hosts = dict.fromkeys(addr.host or "localhost" for addr in chain.validator_addrs)
     usual = [f"http://{f'[{host}]' if ':' in host else host}:{_NODE_RPC_PORT}" for host in hosts]
     for node in map(NodeRpc, chain.rpc or usual):
-        with suppress(UnavailableError, KeyError, TypeError, ValueError):
-            if signs_for(history.chain, node.ask("/status", _NODE_RPC_SECONDS)["node_info"]["network"]):
+        with suppress(RpcError):
+            if signs_for(history.chain, node.status(_NODE_RPC_SECONDS).node_info.network):
                 powers = node.powers(_NODE_RPC_SECONDS)
                 return 3 * powers.get(address_of(bytes.fromhex(history.pub_key)), 0) >= sum(powers.values())
     return False
@@ -286,6 +289,13 @@ def _sentries_are_there(chain: ChainConfig, history: KeyHistory) -> bool:
 
 
 # -------------------------------------------------------------------------------------------- what the operator decides
+
+
+def _warn_about_rpc(histories: Iterable[KeyHistory]) -> None:
+    """Name the nodes in `rpc` that fail, because the first vote may wait for them."""
+    problems = ((history.chain_id, f"rpc: {problem}") for history in histories for problem in history.rpc_problems)
+    for line in summarise_troubles(problems):
+        typer.echo(printable(f"warning: {line}"), err=True)
 
 
 def _show(history: KeyHistory, point: StartingPoint, without: list[str]) -> None:
@@ -335,7 +345,7 @@ def _confirm_doubts(key_id: KeyId, point: StartingPoint, given: _Options) -> Non
         return
     why = ". ".join(point.doubts[doubt] for doubt in doubts)
     if given.is_unattended:
-        raise OperatorError(f"{why}. To begin all the same, give --confirm {chain_of(key_id)}, too")
+        raise OperatorError(f"{why}. To begin all the same, give --confirm {quote(chain_of(key_id))}, too")
     typer.echo(printable(why), err=True)
     confirm_by_chain_id(key_id, given.confirm, "begin all the same")
 
@@ -343,7 +353,8 @@ def _confirm_doubts(key_id: KeyId, point: StartingPoint, given: _Options) -> Non
 def _leave_out_doubtful(chains: PendingChains, points: Mapping[KeyId, StartingPoint], given: _Options) -> None:
     for key_id, point in points.items():
         if doubts := ", ".join(doubt.value for doubt in _open_doubts(point, given)):
-            chains.troubles[key_id] = f"{doubts}. `cmkms cluster begin {chain_of(key_id)}` shows more, and begins it"
+            command = f"`cmkms cluster begin {quote(chain_of(key_id))}`"
+            chains.troubles[key_id] = f"{doubts}. {command} shows more, and begins it"
 
 
 def _open_doubts(point: StartingPoint, given: _Options) -> list[Doubt]:
@@ -425,6 +436,7 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
         )
     if state is None or state.hrs <= last:
         if history.skipped and above is None:
+            _warn_about_rpc([history])
             typer.echo(f"chain {chain} is active already. Continue only if the chain waits for this key", err=True)
             open_skipped(replica, history.chain, history.skipped, given.confirm)
         else:
@@ -434,7 +446,7 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
     if state.signature is None:
         raise OperatorError(
             f"{since}. No signature in the file proves that. Start no node yet: on every replica, one after the "
-            f"other, stop it, run `cmkms state import {chain} {given.source[0]}`, and start it again"
+            f"other, stop it, run `cmkms state import {quote(chain)} {quote(given.source[0])}`, and start it again"
         )
     if history.asked > state.hrs.height + 1:
         raise OperatorError(

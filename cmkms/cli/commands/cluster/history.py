@@ -18,7 +18,7 @@ from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.membership.files import read_rosters, roster_of
 from cmkms.keys.guard_files import GuardFiles
-from cmkms.monitoring.status import rfc3339, to_second
+from cmkms.monitoring.times import rfc3339, to_second
 from cmkms.replica.membership.history import KeptRoster, check_history, roster_history
 from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.store import read_key_marker

@@ -41,7 +41,7 @@ def split_keys(home: str | None, chain: str | None, seconds: float, *, yes: bool
     if any(info.get("is_external") for info in before):
         raise OperatorError(
             f"the key of chain {chain} is in a store or device that has given this replica no copy to split. "
-            f"`cmkms key rotate {chain} --shares` generates a new key in shares"
+            f"`cmkms key rotate {quote(chain)} --shares` generates a new key in shares"
         )
     for key in whole:
         replica.require_approved(key)

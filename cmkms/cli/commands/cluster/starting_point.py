@@ -77,6 +77,10 @@ class KeyHistory(Struct, kw_only=True):
     """Why the peer lists cannot activate a further chain, with the remedy."""
     node_troubles: tuple[str, ...] = ()
     """Why this replica is not connected to the nodes of this chain, one text for each address."""
+    has_rpc: bool = False
+    """The setting `rpc` names a node, whether or not it answers."""
+    rpc_problems: tuple[str, ...] = ()
+    """The cause and remedy for each node in `rpc` that fails."""
 
     @property
     def chain_id(self) -> ChainId:
@@ -137,9 +141,9 @@ def find(
         initial = max((*history.states.values(), given), key=lambda state: state.hrs)
         if initial == UNKNOWN:
             raise OperatorError(
-                f"no replica can ask a node what the key of {history.chain} has signed: write a node's RPC into `rpc` "
-                f"of every config.toml, or give --from PATH with the old signer's state, --above now, or, for a "
-                f"new key, --never-signed"
+                f"no replica can ask a node what the key of {history.chain} has signed: {_why_no_rpc(history)}. "
+                f"Alternatively, give --from PATH with the old signer's state, --above now, or, for a new key, "
+                f"--never-signed"
             )
         is_by_chain = last is None and history.rpc
         is_proven = initial.sign_bytes is not None or (last is not None and last.is_proven and initial == given)
@@ -152,6 +156,12 @@ def find(
         # An operator who accepts that doubt confirms that the key is new there, so no height is skipped.
         initial = starting_at(history.asked)
     return StartingPoint(initial, doubts)
+
+
+def _why_no_rpc(history: KeyHistory) -> str:
+    if not history.has_rpc:
+        return "write a node's RPC into `rpc` of every config.toml"
+    return "; ".join(history.rpc_problems) or "no node in `rpc` has answered yet; try again in a few seconds"
 
 
 def _by_chain(history: KeyHistory) -> InitialWatermark:

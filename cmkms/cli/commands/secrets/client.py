@@ -23,7 +23,7 @@ from cmkms.config.files import read_text_file
 from cmkms.config.home import read_secret
 from cmkms.core.errors import CmkmsError, OperatorError, SecretFileError
 from cmkms.core.files import read_bounded, write_durably
-from cmkms.monitoring.status import rfc3339
+from cmkms.monitoring.times import rfc3339
 from cmkms.secrets.client import KMSClient, confidential_space
 from cmkms.secrets.encoding import from_base64, to_base64
 from cmkms.secrets.environment import read_environment

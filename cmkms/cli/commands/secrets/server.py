@@ -21,7 +21,7 @@ from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.core.errors import ConfigError, OperatorError
 from cmkms.keys.identity import load_identity
-from cmkms.monitoring.status import duration
+from cmkms.monitoring.times import duration
 from cmkms.replica.doctor import Finding
 from cmkms.secrets import KMSClient
 from cmkms.secrets.answers import ServerStatus

@@ -1,0 +1,80 @@
+"""What the HTTP clients for key stores and node RPC have in common: bounded reads, and connection errors with remedies.
+
+No message contains any part of a request or response, because either may carry a secret.
+"""
+
+from __future__ import annotations
+
+import logging
+import ssl
+import time
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+import urllib3
+
+from cmkms.core.errors import UnavailableError
+
+_CHUNK_BYTES: Final = 64 * 1024
+_CLIENT_CERTIFICATE_ERRORS: Final = ("CERTIFICATE_REQUIRED", "HANDSHAKE_FAILURE", "BAD_CERTIFICATE", "UNKNOWN_CA")
+"""OpenSSL's names for the alerts of a server that requires a client certificate."""
+_PLAINTEXT_ERRORS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+"""OpenSSL's names for a plaintext response to a TLS handshake."""
+
+# urllib3 warns about a response with malformed headers by quoting the full URL.
+logging.getLogger("urllib3").setLevel(logging.ERROR)
+
+
+class LimitError(UnavailableError):
+    """A response exceeded its size limit or its deadline."""
+
+
+class TlsRemedies(NamedTuple):
+    """How the operator makes one client trust a certificate authority, or present a certificate of its own."""
+
+    untrusted: str
+    client_certificate: str
+
+
+def stream(response: urllib3.BaseHTTPResponse, deadline: float) -> Iterator[bytes]:
+    """Yield the body as it arrives. Raises LimitError after `deadline`, which is a monotonic time."""
+    while True:
+        # Decompression would let a small response exhaust the memory.
+        chunk = response.read1(_CHUNK_BYTES, decode_content=False)
+        if time.monotonic() > deadline:
+            raise LimitError("the response is too slow")
+        if not chunk:
+            return
+        yield chunk
+
+
+def collect(chunks: Iterable[bytes], max_bytes: int) -> bytearray:
+    """Join the chunks of a body. Raises LimitError as soon as they exceed `max_bytes`."""
+    body = bytearray()
+    for chunk in chunks:
+        if len(body) + len(chunk) > max_bytes:
+            raise LimitError(f"the response is larger than {max_bytes // 1024:,} KiB")
+        body += chunk
+    return body
+
+
+def cause_of(error: Exception) -> Exception:
+    """Return the socket or TLS error that urllib3 has wrapped, if there is one."""
+    return next((cause for cause in (error.__cause__, *error.args) if isinstance(cause, OSError)), error)
+
+
+def explain_tls(cause: Exception, remedies: TlsRemedies) -> str:
+    """Return the reason and remedy for a TLS error, or an empty string for any other error."""
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        return f"its certificate is not trusted ({cause.verify_message}); {remedies.untrusted}"
+    reason = str(getattr(cause, "reason", "")) if isinstance(cause, ssl.SSLError) else ""
+    if any(name in reason for name in _CLIENT_CERTIFICATE_ERRORS):
+        return f"it needs a client certificate that it trusts; {remedies.client_certificate}"
+    if any(name in reason for name in _PLAINTEXT_ERRORS):
+        return "it does not speak TLS; check the port, or whether the address should begin with http://"
+    return ""
+
+
+def describe(cause: Exception) -> str:
+    """Return the system's text for a socket error. Other errors may quote the URL, so only their type is named."""
+    return str(cause.strerror or cause) if isinstance(cause, OSError) else type(cause).__name__

@@ -1,0 +1,102 @@
+"""Decide when to poll the nodes for a validator's on-chain figures.
+
+A healthy validator's figures hardly change, and a replica may serve a hundred chains, so once a minute is enough.
+While the figures are likely to change, they are polled for every block.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from statistics import median
+from typing import Final, NamedTuple
+
+from cmkms.monitoring.missed_votes import HEIGHTS
+from cmkms.monitoring.on_chain import OnChain
+
+TICK_SECONDS: Final = 0.25
+"""How often the schedule is consulted."""
+_MIN_SECONDS: Final = 0.5
+"""The shortest interval between two polls, however fast the chain is."""
+IDLE_SECONDS: Final = 60.0
+INACTIVE_SECONDS: Final = 6.0
+"""The longest interval before activation, which depends on the chain's height."""
+_MAX_RETRY_SECONDS: Final = 15.0
+_DEFAULT_BLOCK_SECONDS: Final = 1.0
+_BLOCK_TIMES: Final = 5
+"""The block time is the median of this many measurements, which ignores a halt."""
+_SETTLING_BLOCKS: Final = 4
+"""An event takes up to three blocks to reach the validator set and the slashing module."""
+_STALLED_BLOCKS: Final = 1.25
+"""A tombstoned validator votes for one more block, so this must be short. A late block only costs one poll."""
+
+
+class Activity(NamedTuple):
+    """What a replica knows about a validator without asking the chain.
+
+    Attributes:
+        address: The key in use.
+        is_active: Whether the cluster has been activated for that key.
+        is_served: Whether a node is connected to any replica.
+        height: The height of the last signature.
+        missed: How many recent heights lack a precommit.
+    """
+
+    address: str
+    is_active: bool
+    is_served: bool
+    height: int
+    missed: int
+
+
+class RefreshSchedule:
+    """The schedule of one chain. All times are monotonic seconds."""
+
+    def __init__(self) -> None:
+        self._polled_at = self._changed_at = self._voted_at = -math.inf
+        self._failing_since = math.inf
+        self._state: object = None
+        self._voted = 0
+        self._newest = (0, 0.0)
+        """The highest known height, and when it was first seen."""
+        self._block_times: deque[float] = deque(maxlen=_BLOCK_TIMES)
+
+    def take_turn(self, now: float, activity: Activity, report: OnChain) -> bool:
+        """Record the current state, and return whether to poll now."""
+        self._measure(now, max(activity.height, report.height + 1))
+        block_seconds = median(self._block_times or [_DEFAULT_BLOCK_SECONDS])
+        if activity.height != self._voted:
+            self._voted, self._voted_at = activity.height, now
+        is_voting = now <= self._voted_at + _STALLED_BLOCKS * block_seconds + TICK_SECONDS
+        has_returned = is_voting and not report.signed
+        state = activity._replace(height=0), has_returned, report.missed, report.is_outside, report.is_jailed
+        if state != self._state:
+            self._state, self._changed_at = state, now
+        self._failing_since = min(self._failing_since, now) if report.trouble else math.inf
+        intervals = [IDLE_SECONDS if activity.is_active else INACTIVE_SECONDS]
+        if now <= self._changed_at + _SETTLING_BLOCKS * block_seconds:
+            intervals.append(block_seconds)
+        if report.trouble:
+            # Waiting as long as the failure has lasted doubles the interval each time.
+            intervals.append(min(max(self._polled_at - self._failing_since, 1.0), _MAX_RETRY_SECONDS))
+        elif _may_change(report, has_stalled=activity.is_active and not is_voting):
+            intervals.append(block_seconds)
+        if is_due := now + TICK_SECONDS / 2 >= self._polled_at + max(min(intervals), _MIN_SECONDS):
+            self._polled_at = now
+        return is_due
+
+    def _measure(self, now: float, height: int) -> None:
+        before, seen_at = self._newest
+        if height > before > 1:
+            self._block_times.append((now - seen_at) / (height - before))
+        if height != before:
+            self._newest = height, now
+
+
+def _may_change(report: OnChain, *, has_stalled: bool) -> bool:
+    """Return whether the next block may change the figures, without any event that the replica would see."""
+    if report.is_tombstoned or (report.is_outside and not report.is_jailed):
+        return False
+    # In a short window, misses expire while the operator is still watching.
+    is_recovering = report.missed > 0 and report.window <= HEIGHTS
+    return report.is_jailed or has_stalled or not report.signed or is_recovering

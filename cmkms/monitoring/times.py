@@ -1,0 +1,47 @@
+"""Format and parse the times and durations that the status shows."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import UTC, datetime
+
+_EARLIEST = -62_135_596_800.0
+_LATEST = 253_402_300_799.0
+"""The years 1 to 9999, in Unix seconds. A damaged file may contain any other number."""
+
+
+def rfc3339(unix: float) -> str:
+    within = min(max(unix, _EARLIEST), _LATEST)
+    return datetime.fromtimestamp(within, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def to_minute(rfc3339: str) -> str:
+    """Shorten a time for people: `2026-12-21 07:00`."""
+    return rfc3339[:16].replace("T", " ")
+
+
+def to_second(rfc3339: str) -> str:
+    return f"{rfc3339[:10]} {rfc3339[11:19]}"
+
+
+def unix(rfc3339: str) -> float | None:
+    """Parse a time of `rfc3339`; None for any other text."""
+    with suppress(ValueError):
+        return datetime.fromisoformat(rfc3339).timestamp()
+    return None
+
+
+def duration(seconds: float) -> str:
+    """Format a duration with its two largest units."""
+    minutes, hours, days = (int(seconds // size) for size in (60, 3600, 86400))
+    if not minutes:
+        return f"{seconds:.1f} s"
+    if not hours:
+        return f"{minutes} min {int(seconds % 60)} s"
+    return f"{hours} h {minutes % 60} min" if not days else f"{days} d {hours % 24} h"
+
+
+def short_duration(seconds: float) -> str:
+    value, unit = (seconds, "s") if seconds >= 1 else (seconds * 1000, "ms")
+    digits = 0 if value >= 10 else 1 if value >= 1 else 2  # noqa: PLR2004 - 12, 1.2, 0.12
+    return f"{value:.{digits}f} {unit}"

@@ -1,0 +1,270 @@
+"""HTTP requests to one RPC endpoint, which may be slow, rate-limited, misconfigured or hostile.
+
+Each request uses a new connection, so that sampling reaches every backend of a load balancer. Proxies from the
+environment and redirects are not followed: the URL often contains a provider's API key, which also never appears in an
+error.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import threading
+import time
+from collections.abc import Callable, Generator, Iterable
+from contextlib import closing, contextmanager, suppress
+from functools import cache, lru_cache
+from http import HTTPStatus
+from http.client import HTTPException
+from string import punctuation
+from typing import Final, NamedTuple
+from urllib.parse import parse_qsl, quote, unquote, urlsplit
+
+import urllib3
+from urllib3.connection import HTTPConnection, HTTPSConnection
+from urllib3.exceptions import HTTPError, InvalidHeader
+
+from cmkms import __version__
+from cmkms.common import http
+from cmkms.common.binary import quoted
+from cmkms.core.errors import UnavailableError
+
+MAX_PAUSE_SECONDS: Final = 60.0
+"""The longest `Retry-After` that is honoured. An endpoint must not be able to silence itself for a day."""
+_FIRST_PAUSE_SECONDS: Final = 0.25
+"""The backoff after a 429. It doubles with each further one."""
+_RETRY_PAUSES: Final = (0.1, 0.2)
+"""Seconds before each retry of a request that a proxy could not forward."""
+_GATEWAY_ERRORS: Final = frozenset({HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT})
+_MAX_ERROR_BYTES: Final = 16 * 1024
+_MAX_QUOTED_CHARS: Final = 120
+_MIN_SECRET_CHARS: Final = 6
+"""Shorter parts of a URL, such as `rpc` or `v1`, are not redacted from a node's text."""
+
+CHECK_ADDRESS: Final = "check that this is the RPC of a running CometBFT node, usually on port 26657"
+_TLS_REMEDIES: Final = http.TlsRemedies(
+    untrusted="check the host name, and add the issuer to the system's trust store or name it in SSL_CERT_FILE",
+    client_certificate="cmkms presents none to a node, so use a password in the URL or a tunnel instead",
+)
+
+
+class RpcError(UnavailableError):
+    """A call failed. The message names the endpoint, the cause and the remedy."""
+
+
+class _TransientError(RpcError):
+    """The same request may succeed a moment later."""
+
+
+class _ThrottledError(RpcError):
+    """The endpoint asked us to pause."""
+
+
+class Limits(NamedTuple):
+    """The bounds of one call.
+
+    Attributes:
+        max_bytes: How much of the body is kept in memory, after `shrink`.
+        seconds: The deadline for one attempt, from connecting to the last byte.
+        idle_seconds: How long the endpoint may send nothing, if that is shorter than the deadline.
+        shrink: Drops the parts of a body that are not needed while it arrives.
+    """
+
+    max_bytes: int
+    seconds: float
+    idle_seconds: float | None = None
+    shrink: Callable[[Iterable[bytes]], Iterable[bytes]] = iter
+
+
+class Response(NamedTuple):
+    """A response that came from the node itself, rather than from a proxy in front of it."""
+
+    status: int
+    body: bytearray
+
+
+class _Throttle:
+    """The pause that an endpoint has asked for."""
+
+    def __init__(self) -> None:
+        self.until = -MAX_PAUSE_SECONDS
+        self.reason = ""
+        """Empty once a request has succeeded again."""
+        self._backoff = _FIRST_PAUSE_SECONDS
+
+    def pause(self, reason: str, retry_after: float) -> None:
+        self.until = time.monotonic() + min(max(retry_after, self._backoff), MAX_PAUSE_SECONDS)
+        self.reason, self._backoff = reason, min(2 * self._backoff, MAX_PAUSE_SECONDS)
+
+    def lift(self) -> None:
+        self.reason, self._backoff = "", _FIRST_PAUSE_SECONDS
+
+
+@lru_cache(maxsize=1024)
+def _throttle_of(_url: str) -> _Throttle:
+    """A rate limit applies to the whole process, so all clients of a URL share one pause."""
+    return _Throttle()
+
+
+@cache
+def _tls_context() -> ssl.SSLContext:
+    """Loading the trust store takes about 20 ms, so all endpoints share it."""
+    return ssl.create_default_context()
+
+
+class Endpoint:
+    """One URL from the `rpc` setting, as `parse_rpc` returns it.
+
+    Args:
+        url: May contain a user, a password, a path and a query.
+        patience: How long one call may wait for a rate limit to pass, in seconds. With 0, no call is retried.
+    """
+
+    def __init__(self, url: str, patience: float) -> None:
+        self._url = parts = urlsplit(url)
+        self.name: Final = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
+        self._patience = patience
+        self._throttle = _throttle_of(url)
+        self._headers = {"User-Agent": f"cmkms/{__version__}", "Accept": "application/json"}
+        password = unquote(parts.password or "")
+        if parts.username is not None:
+            login = f"{unquote(parts.username)}:{password}"
+            self._headers |= urllib3.make_headers(basic_auth=login.encode().decode("latin-1"))
+        private = [password, parts.query, *parts.path.split("/"), *(value for _, value in parse_qsl(parts.query))]
+        self._secrets = [text for text in private if len(text) >= _MIN_SECRET_CHARS]
+
+    @property
+    def throttled(self) -> str:
+        """Why requests are being held back, or an empty string."""
+        return self._throttle.reason
+
+    @property
+    def was_throttled(self) -> bool:
+        """Whether the endpoint has asked for a pause within the last minute."""
+        return time.monotonic() < self._throttle.until + MAX_PAUSE_SECONDS
+
+    def quote(self, text: str) -> str:
+        """Make a text from the node safe to show: short, on one line, in quotes, and without parts of the URL."""
+        text = text[: _MAX_QUOTED_CHARS + len(self._url.geturl())]
+        for secret in self._secrets:
+            text = text.replace(secret, "...")
+        return quoted(text if len(text) <= _MAX_QUOTED_CHARS else f"{text[:_MAX_QUOTED_CHARS]}...") or '""'
+
+    def get(self, target: str, limits: Limits, *, retry: bool = True) -> Response:
+        """Send a request, and repeat it after a rate limit or a gateway error. Raises RpcError.
+
+        Retrying here, rather than in the caller, lets a sequence of calls resume at the one that failed.
+        """
+        give_up_at = time.monotonic() + self._patience
+        pauses = iter(_RETRY_PAUSES if self._patience else ())
+        while True:
+            while (pause := self._throttle.until - time.monotonic()) > 0:
+                if self._throttle.until > give_up_at:
+                    raise RpcError(self._throttle.reason or f"{self.name}: it has asked for a pause")
+                time.sleep(pause)
+            try:
+                response = self._attempt(target, limits)
+            except _ThrottledError:
+                if not retry:
+                    raise
+            except _TransientError:
+                if not retry or not (pause := next(pauses, 0)):
+                    raise
+                time.sleep(pause)
+            else:
+                self._throttle.lift()
+                return response
+
+    def _attempt(self, target: str, limits: Limits) -> Response:
+        call, deadline = target.partition("?")[0], time.monotonic() + limits.seconds
+        try:
+            with closing(self._connection(limits.idle_seconds or limits.seconds)) as connection:
+                connection.connect()
+                with _cut_off_at(deadline, connection.sock):
+                    connection.request("GET", self._full_target(target), headers=self._headers, preload_content=False)
+                    with closing(connection.getresponse()) as response:
+                        self._check_status(call, response)
+                        max_bytes = limits.max_bytes if response.status == HTTPStatus.OK else _MAX_ERROR_BYTES
+                        chunks = limits.shrink(http.stream(response, deadline))
+                        return Response(response.status, http.collect(chunks, max_bytes))
+        except http.LimitError as error:
+            raise RpcError(f"{self.name}: {call}: {error}; check the node's load, and {CHECK_ADDRESS}") from None
+        except (HTTPError, HTTPException, OSError, ValueError) as error:
+            raise self._connection_error(call, http.cause_of(error), deadline) from None
+
+    def _connection(self, timeout: float) -> HTTPConnection:
+        host, port = self._url.hostname or "", self._url.port
+        if self._url.scheme == "https":
+            return HTTPSConnection(host, port or 443, timeout=timeout, ssl_context=_tls_context())
+        return HTTPConnection(host, port or 80, timeout=timeout)
+
+    def _full_target(self, target: str) -> str:
+        full = self._url.path.rstrip("/") + target
+        if self._url.query:
+            full += f"{'&' if '?' in target else '?'}{self._url.query}"
+        return quote(full, safe=punctuation)
+
+    def _connection_error(self, call: str, cause: Exception, deadline: float) -> RpcError:
+        if reason := http.explain_tls(cause, _TLS_REMEDIES):
+            _tls_context.cache_clear()  # The operator may be about to add the issuer.
+            return RpcError(f"{self.name}: {reason}")
+        if isinstance(cause, TimeoutError) or time.monotonic() >= deadline:
+            remedy = "check the node's load, and that a firewall lets this machine reach it"
+            return RpcError(f"{self.name}: no answer to {call} in time; {remedy}")
+        kind = _TransientError if isinstance(cause, ConnectionResetError) else RpcError
+        return kind(f"{self.name}: no answer: {http.describe(cause)}; {CHECK_ADDRESS}")
+
+    def _check_status(self, call: str, response: urllib3.BaseHTTPResponse) -> None:
+        """Raise unless the node itself has answered, with a result or with an error of its own."""
+        status, retry_after = response.status, response.headers.get("Retry-After")
+        if status in {HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR}:
+            return
+        failed = f"{self.name}: {call} failed with HTTP {status}"
+        if status == HTTPStatus.TOO_MANY_REQUESTS or (status == HTTPStatus.SERVICE_UNAVAILABLE and retry_after):
+            reason = f"{failed}: it limits the rate of requests; exempt the replicas, or use a sentry of your own"
+            self._throttle.pause(reason, _seconds_in(retry_after))
+            raise _ThrottledError(reason)
+        if status in _GATEWAY_ERRORS:
+            raise _TransientError(f"{failed}: a proxy cannot reach the node; check that the node runs")
+        raise RpcError(f"{failed}: {self._remedy(status, response.headers.get('Location', ''))}")
+
+    def _remedy(self, status: int, location: str) -> str:
+        if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
+            scheme, is_absolute, rest = location.partition("://")
+            origin = f"{scheme}://{rest.partition('/')[0].partition('?')[0].rpartition('@')[2]}"
+            return f"it redirects to {self.quote(origin) if is_absolute else 'another path'}; use the final URL instead"
+        match status:
+            case HTTPStatus.UNAUTHORIZED:
+                return "it needs a valid login; write it into the URL, as in https://USER:PASSWORD@HOST"
+            case HTTPStatus.FORBIDDEN:
+                return "access is denied; allow this machine and this path in the proxy, or check the provider's key"
+            case HTTPStatus.EXPECTATION_FAILED:  # Sei
+                return "the node is lagging; wait until it has caught up"
+        return f"check the URL's scheme and path, that a proxy allows this call, and {CHECK_ADDRESS}"
+
+
+def _seconds_in(retry_after: str | None) -> float:
+    """Parse a `Retry-After` header, which has seconds or a date; 0 if it is missing or malformed."""
+    with suppress(InvalidHeader, ValueError, OverflowError):
+        return urllib3.Retry().parse_retry_after(retry_after or "0")
+    return 0.0
+
+
+@contextmanager
+def _cut_off_at(deadline: float, connected: socket.socket) -> Generator[None]:
+    """Shut a connection down at a monotonic time. A socket timeout restarts with each byte, even within the headers."""
+    # A duplicate stays ours after the library has closed its descriptor, whose number another thread may then reuse.
+    with socket.fromfd(connected.fileno(), connected.family, connected.type) as duplicate:
+
+        def shut_down() -> None:
+            with suppress(OSError):
+                duplicate.shutdown(socket.SHUT_RDWR)
+
+        timer = threading.Timer(deadline - time.monotonic(), shut_down)
+        timer.daemon = True
+        timer.start()
+        try:
+            yield
+        finally:
+            timer.cancel()
+            timer.join()

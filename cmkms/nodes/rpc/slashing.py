@@ -1,0 +1,91 @@
+"""Read a validator's records from the Cosmos SDK's `slashing` and `staking` modules.
+
+The records are read from the stores, because the gRPC queries need the chain's bech32 prefix. Keys are from
+x/slashing/types/keys.go and x/staking/types/keys.go, and field numbers from slashing.proto and staking.proto.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from fractions import Fraction
+from typing import Final, NamedTuple
+
+from cmkms.core.votes.errors import WireFormatError
+from cmkms.core.votes.values import MAX_SECONDS
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.privval.framing import read_fields
+
+_SIGNING_INFO_PREFIX: Final = b"\x01"
+_JAILED_UNTIL, _TOMBSTONED, _MISSED = 4, 5, 6
+_PARAMS: Final = "/cosmos.slashing.v1beta1.Query/Params"
+_WINDOW, _MIN_SIGNED = 1, 2
+_VALIDATOR_PREFIX, _OPERATOR_PREFIX = b"\x21", b"\x22"
+_JAILED: Final = 3
+_DECIMAL_PLACES: Final = 18
+"""The SDK encodes a decimal as the digits of an integer with this scale."""
+
+_Fields = Mapping[int, int | bytes]
+
+
+class SigningInfo(NamedTuple):
+    """`jailed_until` is in Unix seconds. It keeps its value after an unjail, and is 0 before the first jail."""
+
+    missed: int
+    jailed_until: int
+    is_tombstoned: bool
+
+
+class Params(NamedTuple):
+    """A validator is jailed when it has missed more than `may_miss` of the last `window` blocks."""
+
+    window: int
+    may_miss: int
+
+
+def read_signing_info(node: NodeRpc, address: bytes) -> SigningInfo | None:
+    """Return None on a chain without slashing, and for a key that has never been in the validator set."""
+    if not (info := _decode(node, node.query("/store/slashing/key", _key(_SIGNING_INFO_PREFIX, address)))):
+        return None
+    timestamp = _decode(node, _bytes(info, _JAILED_UNTIL))
+    # Rounded up, so that the time shown is never too early. A negative time decodes as a huge number.
+    until = _number(timestamp, 1) + bool(_number(timestamp, 2))
+    return SigningInfo(_number(info, _MISSED), until if until <= MAX_SECONDS else 0, bool(_number(info, _TOMBSTONED)))
+
+
+def read_params(node: NodeRpc) -> Params:
+    params = _decode(node, _bytes(_decode(node, node.query(_PARAMS)), 1))
+    window, min_signed = _number(params, _WINDOW), _bytes(params, _MIN_SIGNED) or b"0"
+    if not min_signed.isdigit() or len(min_signed) > _DECIMAL_PLACES + 1:
+        raise node.malformed("/abci_query")
+    # Like the SDK, `round` takes a half to the even neighbour.
+    required = round(Fraction(window * int(min_signed), 10**_DECIMAL_PLACES))
+    return Params(window, max(window - required, 0))
+
+
+def is_jailed(node: NodeRpc, address: bytes) -> bool:
+    """Return the staking module's flag, which stays set until the operator sends `unjail`."""
+    operator = node.query("/store/staking/key", _key(_OPERATOR_PREFIX, address))
+    if not 0 < len(operator) < 2**8:
+        return False
+    return bool(_number(_decode(node, node.query("/store/staking/key", _key(_VALIDATOR_PREFIX, operator))), _JAILED))
+
+
+def _key(prefix: bytes, address: bytes) -> bytes:
+    return prefix + bytes([len(address)]) + address
+
+
+def _decode(node: NodeRpc, message: bytes) -> _Fields:
+    try:
+        return read_fields(message)
+    except WireFormatError:
+        raise node.malformed("/abci_query") from None
+
+
+def _number(fields: _Fields, number: int) -> int:
+    value = fields.get(number)
+    return value if isinstance(value, int) else 0
+
+
+def _bytes(fields: _Fields, number: int) -> bytes:
+    value = fields.get(number)
+    return value if isinstance(value, bytes) else b""

@@ -1,0 +1,157 @@
+"""Read how a validator stands on its chain: its signatures in the last blocks, its missed blocks, and any jail."""
+
+from __future__ import annotations
+
+import math
+import time
+from base64 import b64decode
+from datetime import UTC, datetime
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from cmkms.core.votes.names import KeyId, chain_of, signs_for
+from cmkms.core.votes.signbytes import CanonicalMessage, encode_sign_bytes
+from cmkms.core.votes.values import NIL_BLOCK, BlockID, PartSetHeader, SignedMsgType, Timestamp
+from cmkms.monitoring.on_chain import SEARCHED_COMMITS, OnChain
+from cmkms.monitoring.times import duration, rfc3339, unix
+from cmkms.nodes.rpc import slashing
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.replies import Commit, CommitSignature, SyncInfo
+
+_BEHIND_SECONDS: Final = 120.0
+"""Most chains have a block every few seconds. Behind an older one, newer signatures are unknown."""
+_PARAMS_SECONDS: Final = 60.0
+"""How long the slashing parameters are cached. Only a governance proposal changes them."""
+
+
+class Precommit(NamedTuple):
+    """A precommit from a block, not yet verified."""
+
+    sign_bytes: bytes
+    signature: bytes
+
+
+class Reading(NamedTuple):
+    """The result of one poll. `precommits` are those of the validator in the last blocks, the newest first."""
+
+    report: OnChain
+    precommits: tuple[Precommit, ...] = ()
+
+
+class _Presence(NamedTuple):
+    """The validator's part in one commit. `precommit` is None if it is absent or has an unknown form."""
+
+    is_present: bool
+    is_final: bool
+    precommit: Precommit | None = None
+
+
+class ValidatorReader:
+    """Polls one node about one key. It caches what cannot change, so a poll for every block stays cheap."""
+
+    def __init__(self, node: NodeRpc, key_id: KeyId, address: str) -> None:
+        self._node = node
+        self._key_id = key_id
+        self._address = address.upper()
+        self._commits: dict[int, _Presence] = {}
+        self._params = slashing.Params(0, 0)
+        self._params_expire_at = -math.inf
+
+    def read(self) -> Reading:
+        """Return what the node shows now. A failure is reported in `OnChain.trouble`, never raised."""
+        try:
+            return self._read()
+        except RpcError as error:
+            return Reading(OnChain(trouble=str(error)))
+
+    def _read(self) -> Reading:
+        node, status = self._node, self._node.status()
+        network, sync, observed_at = status.node_info.network, status.sync_info, rfc3339(time.time())
+        if not signs_for(self._key_id, network):
+            other = node.endpoint.quote(network)
+            raise RpcError(f"{node.name} is a node of {other}, not of {chain_of(self._key_id)}; correct `rpc`")
+        height = sync.latest_block_height
+        if (height or sync.catching_up) and (reason := _why_behind(sync)):
+            return Reading(OnChain(height, trouble=f"{node.name} shows nothing current: {reason}", is_behind=True))
+        searched = range(height, max(height - SEARCHED_COMMITS, 0), -1)
+        self._commits = {block: self._presence(network, block) for block in searched}
+        signed = next((block for block in searched if self._commits[block].is_present), 0)
+        report = OnChain(height, signed, observed_at=observed_at)
+        # A proxy may let only some calls through. The blocks are worth reporting without them.
+        try:
+            report = replace(report, is_outside=not signed and self._address not in node.powers())
+        except RpcError as error:
+            report = replace(report, incomplete=str(error))
+        try:
+            report = self._with_slashing(report, unix(sync.latest_block_time) or time.time())
+        except RpcError as error:
+            report = replace(report, incomplete=str(error))
+        return Reading(report, tuple(found.precommit for found in self._commits.values() if found.precommit))
+
+    def _presence(self, chain_id: str, height: int) -> _Presence:
+        if (known := self._commits.get(height)) and known.is_final:
+            return known
+        result = self._node.commit(height)
+        commit = result.signed_header.commit
+        for signature in commit.signatures:
+            if signature.validator_address == self._address and not signature.is_absent:
+                precommit = _precommit(chain_id, commit, signature)
+                return _Presence(is_present=True, is_final=result.canonical, precommit=precommit)
+        return _Presence(is_present=False, is_final=result.canonical)
+
+    def _with_slashing(self, report: OnChain, block_time: float) -> OnChain:
+        address = bytes.fromhex(self._address)
+        info = slashing.read_signing_info(self._node, address)
+        if info is not None and time.monotonic() >= self._params_expire_at:
+            self._params = slashing.read_params(self._node)
+            self._params_expire_at = time.monotonic() + _PARAMS_SECONDS
+        # The validator set changes two blocks after the jail, so the signing info shows it first.
+        is_serving_time = info is not None and (info.is_tombstoned or info.jailed_until > block_time)
+        is_jailed = is_serving_time or (report.is_outside and slashing.is_jailed(self._node, address))
+        if info is None:
+            return replace(report, is_jailed=is_jailed)
+        can_unjail = is_jailed and info.jailed_until and not info.is_tombstoned
+        return replace(
+            report,
+            missed=info.missed,
+            window=self._params.window,
+            may_miss=self._params.may_miss,
+            is_jailed=is_jailed,
+            jailed_until=rfc3339(info.jailed_until) if can_unjail else "",
+            is_tombstoned=info.is_tombstoned,
+        )
+
+
+def _precommit(chain_id: str, commit: Commit, signature: CommitSignature) -> Precommit | None:
+    if commit.block_id is None or signature.signature is None:
+        return None
+    block, parts = commit.block_id, commit.block_id.parts
+    try:
+        block_id = BlockID(bytes.fromhex(block.hash), PartSetHeader(parts.total, bytes.fromhex(parts.hash)))
+        second, _, fraction = signature.timestamp.removesuffix("Z").partition(".")
+        seconds = int(datetime.fromisoformat(second).replace(tzinfo=UTC).timestamp())
+        vote = CanonicalMessage(
+            SignedMsgType.PRECOMMIT,
+            commit.height,
+            commit.round,
+            0,
+            block_id if signature.is_for_block else NIL_BLOCK,
+            Timestamp(seconds, int(fraction.ljust(9, "0"))),
+            chain_id,
+        )
+        return Precommit(encode_sign_bytes(vote), b64decode(signature.signature))
+    except ValueError:
+        return None
+
+
+def _why_behind(sync: SyncInfo) -> str:
+    """Return why a node does not know the newest blocks; empty if it does, by this machine's clock."""
+    if sync.catching_up:
+        return "the node is still catching up"
+    newest = unix(sync.latest_block_time)
+    age = 0.0 if newest is None else time.time() - newest
+    if age > _BEHIND_SECONDS:
+        return f"its newest block is {duration(age)} old. The chain is halted, or that node has no peers"
+    return ""

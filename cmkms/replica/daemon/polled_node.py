@@ -1,0 +1,138 @@
+"""Query one node from the `rpc` setting in the background, and hand its answers to the event loop.
+
+Two threads share the node, so that a vote never waits behind the poll for the status. Nothing waits for either thread,
+nor for its end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from typing import Final
+
+from cmkms.core.guard.doubt_rules import ChainObservation
+from cmkms.monitoring.refresh import IDLE_SECONDS, INACTIVE_SECONDS
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.endpoint import MAX_PAUSE_SECONDS
+from cmkms.nodes.rpc.validator import ValidatorReader
+from cmkms.nodes.witness import Witness
+from cmkms.replica.chain.chain import ReplicaChain
+
+_PAUSE_SECONDS: Final = 0.1
+"""The shortest pause between two rounds of requests."""
+_MAX_BACKOFF_SECONDS: Final = 0.8
+"""The pause doubles up to this while the node fails. A vote waits only 3 s for a sentry, unless the chain is halted."""
+_THROTTLED_POLL_SECONDS: Final = 10.0
+"""The pause between two polls of a rate-limited node, which leaves its quota to the votes."""
+
+
+class _Worker:
+    """A daemon thread that runs `job` repeatedly until it is stopped. The job waits for `wanted` itself."""
+
+    def __init__(self, job: Callable[[], None]) -> None:
+        self.wanted: Final = threading.Event()
+        self._job = job
+        self._thread: threading.Thread | None = None
+        self._is_stopped = False
+
+    def start(self) -> None:
+        """Start the thread, also if an unexpected error has ended it."""
+        if not self._is_stopped and not (self._thread and self._thread.is_alive()):
+            self._thread = threading.Thread(target=self._run, name="rpc", daemon=True)
+            self._thread.start()
+
+    def wake(self) -> None:
+        self.wanted.set()
+        self.start()
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        self.wanted.set()
+
+    def _run(self) -> None:
+        with suppress(RuntimeError):  # The loop is closed: the replica has stopped.
+            while not self._is_stopped:
+                self._job()
+
+
+class PolledNode:
+    """One node, queried about one key.
+
+    Args:
+        url: Its RPC endpoint.
+        number: Its position in `rpc`, which tells two nodes on one host apart, since the URL's path is never shown.
+        chain: Receives the answers.
+        addresses: Those of all the validator's keys.
+    """
+
+    def __init__(self, url: str, number: int, chain: ReplicaChain, addresses: Collection[str]) -> None:
+        self._node = NodeRpc(url, patience=2 * MAX_PAUSE_SECONDS)
+        self.name: Final = f"rpc {number} ({self._node.name})"
+        self._chain = chain
+        self._reader = ValidatorReader(self._node, chain.key_id, chain.key.address)
+        self._witness = Witness(self._node, chain.key_id, chain.key.address, addresses)
+        self._loop = asyncio.get_running_loop()
+        self._height = 0
+        self._trouble = ""
+        self._backoff = _PAUSE_SECONDS
+        self._survey_at = 0.0
+        self._is_surveyed = False
+        self._is_over = False
+        self._poller, self._observer = _Worker(self._poll), _Worker(self._observe)
+        self._poller.wake()
+        self._observer.start()
+
+    @property
+    def problem(self) -> str:
+        """Why the node is of no use at the moment, with the remedy; empty if it works."""
+        doubts = self._chain.guard.doubts
+        is_awaited = bool(doubts.waits_at or doubts.refused_at)
+        return self._node.endpoint.throttled or self._trouble or (self._witness.problem if is_awaited else "")
+
+    def ask(self, height: int) -> None:
+        """Ask the node now about the votes at this height or, for 0, about its newest blocks."""
+        if height:
+            self._height = height
+        (self._observer if height else self._poller).wake()
+
+    def end(self) -> None:
+        """Stop querying: the key is no longer served, or is being reopened."""
+        self._is_over = True
+        self._poller.stop()
+        self._observer.stop()
+
+    def _poll(self) -> None:
+        self._poller.wanted.wait()
+        self._poller.wanted.clear()
+        if self._is_over:
+            return
+        reading = self._reader.read()
+        self._trouble = reading.report.trouble
+        self._deliver(self._chain.on_chain.observe_node, self.name, *reading)
+        time.sleep(_THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _PAUSE_SECONDS)
+
+    def _observe(self) -> None:
+        if not self._observer.wanted.wait(max(0.0, self._survey_at - time.monotonic())):
+            self._survey()
+        elif not self._is_over:
+            self._observer.wanted.clear()
+            for shown in self._witness.show(self._height):
+                self._deliver(self._record_observation, shown)
+            self._backoff = min(2 * self._backoff, _MAX_BACKOFF_SECONDS) if self._witness.problem else _PAUSE_SECONDS
+            time.sleep(self._backoff)
+
+    def _survey(self) -> None:
+        """Discover the node's backends before a vote depends on them. A vote interrupts that."""
+        self._survey_at = time.monotonic() + (IDLE_SECONDS if self._chain.is_active else INACTIVE_SECONDS)
+        if not self._is_surveyed or not self._witness.backends.has_sentry:
+            self._is_surveyed = not any(self._observer.wanted.wait(_PAUSE_SECONDS) for _ in self._witness.survey())
+
+    def _record_observation(self, shown: ChainObservation) -> None:
+        self._chain.guard.doubts.nodes[self.name] = shown
+
+    def _deliver(self, receive: Callable[..., object], *answer: object) -> None:
+        if not self._is_over:
+            self._loop.call_soon_threadsafe(receive, *answer)

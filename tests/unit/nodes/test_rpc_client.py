@@ -1,0 +1,232 @@
+"""The RPC client against endpoints that are slow, huge, rate-limited, misconfigured or of another dialect."""
+
+import json
+import re
+import socket
+import socketserver
+import ssl
+import threading
+import time
+import tracemalloc
+from base64 import b64encode
+from contextlib import contextmanager, suppress
+from email.utils import formatdate
+from itertools import count
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from cmkms.nodes.rpc.client import NodeRpc
+from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.replies import without_transactions
+from tests.certificates import certify
+from tests.web import web
+
+STATUS = {"node_info": {"network": "c-1"}, "sync_info": {"latest_block_height": "7"}}
+GOOD = (200, json.dumps({"jsonrpc": "2.0", "id": -1, "result": STATUS}).encode())
+OK = b"HTTP/1.1 200 OK\r\n\r\n"
+MIB = 1024 * 1024
+_UNIQUE = count()
+
+
+@contextmanager
+def raw(chunks, requests=None, pause=0.0):
+    """Yield the URL of a server that sends these bytes after each request."""
+
+    class Handler(socketserver.BaseRequestHandler):
+        def handle(self):
+            request = self.request.recv(65536)
+            if requests is not None:
+                requests.append(request)
+            with suppress(OSError):
+                for chunk in chunks:
+                    self.request.sendall(chunk)
+                    time.sleep(pause)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_address[1]}"
+        finally:
+            server.shutdown()
+
+
+@contextmanager
+def scripted(*responses, times=None):
+    """Yield a URL that gives these responses in turn. Its path is unique, because clients of a URL share a pause."""
+    remaining = iter(responses)
+
+    def answer(*_):
+        if times is not None:
+            times.append(time.monotonic())
+        return next(remaining)
+
+    with web(answer) as url:
+        yield f"{url}/{next(_UNIQUE)}"
+
+
+def failure(url, **how):
+    with pytest.raises(RpcError) as raised:
+        NodeRpc(url, **how).status()
+    return str(raised.value)
+
+
+def test_request_has_a_user_agent_and_the_login_path_and_query_of_the_url():
+    requests = []
+    with raw([OK, GOOD[1]], requests) as url:
+        NodeRpc(url.replace("//", "//me:p%C3%A4ss@") + "/v1/a b/?key=1").status()
+    (request,) = requests
+    assert request.startswith(b"GET /v1/a%20b/status?key=1 HTTP/1.1\r\n")
+    assert b"\r\nUser-Agent: cmkms/" in request
+    assert b"Basic " + b64encode("me:päss".encode()) in request
+
+
+@pytest.mark.parametrize("head", [b"", b"HTTP/1.1 200 OK\r\nX: ", OK], ids=["status line", "header", "body"])
+def test_deadline_covers_a_response_that_arrives_byte_by_byte(head):
+    with raw([head, *[b" "] * 3000], pause=0.02) as url, pytest.raises(RpcError, match=r"in time|too slow"):
+        NodeRpc(url).status(0.2)
+
+
+def peak_memory(call):
+    tracemalloc.start()
+    try:
+        return call(), tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+def test_endless_response_is_abandoned_at_the_limit():
+    with raw([OK, *[b" " * MIB] * 400]) as url:
+        message, peak = peak_memory(lambda: failure(url))
+    assert "/status: the response is larger than 256 KiB" in message
+    assert peak < MIB
+
+
+@pytest.mark.parametrize("transactions", [b'"' + b"A" * MIB + b'",', b'"QUFBQQ==",' * 95_000], ids=["large", "small"])
+def test_consensus_state_with_three_blocks_of_21_mib_needs_little_memory(transactions):
+    state = [OK, b'{"result":{"round_state":{"height":"8","round":0,']
+    for name in (b"proposal", b"locked", b"valid"):
+        state += [b'"%s_block":{"data":{"txs": [' % name, *[transactions] * 28, b'""]}},']
+    state.append(b'"votes":[]},"peers":[{"peer_state":{"round_state":{"height":"9"}}}]}}')
+    with raw(state) as url:
+        result, peak = peak_memory(NodeRpc(url).consensus_state)
+    assert (result.round_state.height, result.peers[0].peer_state.round_state.height) == (8, 9)
+    assert peak < 2 * MIB
+
+
+def test_response_with_too_many_objects_is_not_decoded():
+    rounds = b'{"round":0,"prevotes":[],"precommits":[]},' * 150_000
+    body = b'{"round_state":{"height":1,"round":0,"votes":[%s]},"peers":[]}' % rounds[:-1]
+    with raw([OK, body]) as url, pytest.raises(RpcError, match="unknown form"):
+        NodeRpc(url).consensus_state()
+
+
+@given(
+    st.lists(st.tuples(st.lists(st.binary().map(b64encode).map(bytes.decode)), st.sampled_from(['"txs":[', "]", ""]))),
+    st.integers(1, 40),
+    st.sampled_from([None, 2]),
+)
+def test_only_transactions_are_dropped_however_the_stream_is_cut(blocks, size, indent):
+    text = json.dumps([{"memo": memo, "txs": txs, "votes": [memo]} for txs, memo in blocks], indent=indent).encode()
+    kept = b"".join(without_transactions(text[start : start + size] for start in range(0, len(text), size)))
+    assert json.loads(kept) == [{"memo": memo, "txs": [], "votes": [memo]} for _, memo in blocks]
+
+
+@pytest.mark.parametrize("status", [429, 503])
+def test_call_is_repeated_after_the_pause_that_the_endpoint_asks_for(status):
+    times = []
+    with scripted((status, b"", ("Retry-After", "1")), GOOD, times=times) as url:
+        assert NodeRpc(url, patience=30).status().sync_info.latest_block_height == 7
+    assert times[1] - times[0] >= 1
+
+
+def test_backoff_doubles_without_a_usable_retry_after():
+    times = []
+    with scripted((429, b""), (429, b"", ("Retry-After", "soon")), GOOD, times=times) as url:
+        NodeRpc(url, patience=30).status()
+    assert (times[1] - times[0] >= 0.25, times[2] - times[1] >= 0.5) == (True, True)
+
+
+@pytest.mark.parametrize(
+    "retry_after", ["86400", formatdate(time.time() + 86400, usegmt=True)], ids=["seconds", "date"]
+)
+def test_no_client_sends_a_request_during_a_long_pause(retry_after):
+    times = []
+    with scripted((429, b"", ("Retry-After", retry_after)), GOOD, times=times) as url:
+        messages = {failure(url), failure(url)}
+    (message,) = messages
+    assert ("HTTP 429: it limits the rate" in message, len(times)) == (True, 1)
+
+
+def test_gateway_error_is_retried_twice():
+    with scripted((502, b""), (504, b""), GOOD, *[(502, b"")] * 3, GOOD) as url:
+        assert NodeRpc(url).status().node_info.network == "c-1"
+        assert "HTTP 502: a proxy cannot reach the node" in failure(url)
+
+
+SEI_ERROR = json.dumps({"code": -32603, "message": "Internal error", "data": "height 9 is not available"}).encode()
+
+
+@pytest.mark.parametrize(
+    ("response", "expected"),
+    [
+        ((401, b""), "HTTP 401: it needs a valid login"),
+        ((403, b"<html>"), "HTTP 403: access is denied"),
+        ((404, b""), "HTTP 404: check the URL"),
+        ((417, b""), "the node is lagging"),
+        ((308, b"", ("Location", "https://me:pw@rpc.example/key/status")), "redirects to https://rpc.example; use"),
+        ((200, b"<html>"), "unknown form; check that this is the RPC"),
+        ((200, b"[" * 100_000), "unknown form"),
+        ((200, GOOD[1].replace(b'"7"', b'"-7"')), "unknown form"),
+        ((500, b"<html>"), "/status failed with HTTP 500"),
+        ((500, b'{"error":%s}' % SEI_ERROR), 'failed with "height 9 is not available"'),
+        ((200, SEI_ERROR), 'failed with "height 9 is not available"'),
+        ((200, json.dumps({"error": "run `cmkms x`\n" + "y" * 9000}).encode()), "failed with \"run 'cmkms x' yyy"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_failure_names_its_cause_briefly(response, expected):
+    with scripted(response) as url:
+        message = failure(url)
+    assert expected in message
+    assert len(message) < 300
+
+
+def test_result_without_an_envelope_is_read():
+    with scripted((200, json.dumps(STATUS).encode())) as url:
+        assert NodeRpc(url).status().sync_info.latest_block_height == 7
+
+
+def test_credentials_in_the_url_appear_in_no_error_and_no_log(caplog):
+    echo = json.dumps({"error": "bad key path-secret or query-secret for login-secret"}).encode()
+    with raw([b"HTTP/1.1 200 OK\r\nno header\r\n\r\n", echo]) as url:
+        secret_url = url.replace("//", "//me:login-secret@") + "/v1/path-secret?key=query-secret"
+        messages = [failure(secret_url)]
+    messages.append(failure(secret_url))
+    assert ("bad key" in messages[0], "Connection refused" in messages[1]) == (True, True)
+    assert "secret" not in f"{messages}{caplog.text}"
+
+
+def test_untrusted_certificate_is_accepted_after_following_the_remedy(tmp_path, monkeypatch):
+    authority, certificate = certify(tmp_path, "127.0.0.1")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate)
+    with web(lambda *_: GOOD, tls=context) as url:
+        assert re.search("its certificate is not trusted .* SSL_CERT_FILE", failure(url))
+        monkeypatch.setenv("SSL_CERT_FILE", str(authority))
+        assert NodeRpc(url).status().node_info.network == "c-1"
+
+
+def test_tls_at_a_plain_port_is_explained():
+    with raw([b"HTTP/1.1 400 Bad Request\r\n\r\n"]) as url:
+        assert "does not speak TLS" in failure(url.replace("http", "https"))
+
+
+def test_ipv6_address_is_reached():
+    with socket.socket(socket.AF_INET6) as bound:
+        try:
+            bound.bind(("::1", 0))
+        except OSError:
+            pytest.skip("needs IPv6 on loopback")
+        assert "Connection refused" in failure(f"http://[::1]:{bound.getsockname()[1]}")
