@@ -77,6 +77,11 @@ sim: $(DEV) ## the cluster under virtual time: SEED=7 tells one story, SEEDS=1-3
 realnode: $(DEV) ## tests against real CometBFT nodes (needs Go or ready-made binaries)
 	$(PYTEST) $(AT_ONCE) -m "realnode and not proof"
 
+.PHONY: chains
+chains: $(DEV) ## build a Cosmos SDK node and a gno.land node, and run their tests (needs Go; 1.5 GB of downloads)
+	$(BIN)/python -m tests.realnode.binaries
+	$(PYTEST) -m realnode tests/realnode/test_cosmos_sdk.py tests/realnode/test_gno.py
+
 .PHONY: bench
 bench: $(DEV) ## latency of a signature, beside the reference signer where Go is present; time from start to ready
 	$(BIN)/python benchmarks/sign_latency.py $(BENCH_ARGS)

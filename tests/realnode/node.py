@@ -8,7 +8,6 @@ import re
 import subprocess
 import tempfile
 import time
-import tomllib
 from datetime import UTC, datetime
 from enum import StrEnum
 from pathlib import Path
@@ -263,10 +262,7 @@ class Node:
                     self._set(table, key, value)
 
     def _set(self, table, key, value):
-        config_file = self._home / "config" / "config.toml"
-        text = _with_value(config_file.read_text(), table, key, value)
-        tomllib.loads(text)
-        config_file.write_text(text)
+        set_value(self._home / "config" / "config.toml", table, key, value)
 
     @property
     def _genesis_file(self):
@@ -285,12 +281,13 @@ def _unix_seconds(rfc3339):
     return datetime.fromisoformat(whole).replace(tzinfo=UTC).timestamp() + float(f"0.{fraction or 0}")
 
 
-def _with_value(text, table, key, value):
-    """Return the TOML `text` with another value of one existing setting, and everything else unchanged."""
+def set_value(file, table, key, value):
+    """Change one existing setting of a node's TOML file, and leave everything else as it is."""
+    text = re.sub(r"(?m)^ +", "", file.read_text())
     start = 0 if not table else text.index(f"\n[{table}]\n") + 1
     following = re.compile(r"^\[", re.MULTILINE).search(text, start + 1)
     end = following.start() if following else len(text)
-    literal = value if value in {"true", "false"} else json.dumps(value)
+    literal = value if value in ("true", "false") else json.dumps(value)
     section, count = re.subn(rf"^{key} = .*$", lambda _: f"{key} = {literal}", text[start:end], flags=re.MULTILINE)
-    assert count == 1, f"[{table}] {key} stands {count} times in the node's config.toml"
-    return text[:start] + section + text[end:]
+    assert count == 1, f"[{table}] {key} occurs {count} times in {file}"
+    file.write_text(text[:start] + section + text[end:])

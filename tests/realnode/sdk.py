@@ -1,0 +1,207 @@
+"""A real Cosmos SDK chain (`minid/`) with two validators: one with 80 % of the stake that signs by itself, and ours.
+
+The chain goes on without ours. The other validator's node waits for no signer, so it also serves as the sentry.
+"""
+
+import base64
+import json
+import subprocess
+from datetime import UTC, datetime
+from functools import cache
+from typing import NamedTuple
+
+import httpx
+from nacl.signing import SigningKey
+
+from judge.chain import block_id
+from judge.signbytes import vote_sign_bytes
+from judge.values import MessageType, Time, Vote
+from tests.patience import wait_until
+from tests.ports import free_port
+from tests.realnode.binaries import MINID, binary
+from tests.realnode.node import set_value
+from tests.realnode.process import Child
+
+CHAIN_ID = "sdk-1"
+BLOCKS_SECONDS = 90.0
+_STAKE = 10**8
+
+
+class Record(NamedTuple):
+    """What the chain says about a validator."""
+
+    missed: int
+    is_jailed: bool
+    is_tombstoned: bool
+
+
+class SdkNode:
+    """A node of `minid` with an operator's account. It signs by itself until `use_remote_signer`."""
+
+    def __init__(self, directory):
+        self.directory, self.chain_id = directory, CHAIN_ID
+        self.home = directory / "node"
+        self.key_file = self.home / "config" / "priv_validator_key.json"
+        self.laddr, self.rpc = f"tcp://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}"
+        self.p2p = f"127.0.0.1:{free_port()}"
+        self._child = Child([str(binary(MINID)), "start", "--home", str(self.home)], directory / "node.log")
+        self.run("init", directory.name, "--chain-id", CHAIN_ID)
+        self.account = json.loads(self.run("keys", "add", "operator", "--keyring-backend=test", "--output=json"))
+        self.configure("rpc", laddr=self.rpc.replace("http", "tcp"), pprof_laddr="")
+        self.configure("p2p", laddr=f"tcp://{self.p2p}", pex="false", allow_duplicate_ip="true")
+        self.configure("consensus", timeout_commit="1s", timeout_propose="1s", peer_gossip_sleep_duration="10ms")
+
+    def run(self, *words):
+        done = subprocess.run(
+            [binary(MINID), *map(str, words), "--home", self.home], capture_output=True, text=True, check=False
+        )
+        assert done.returncode == 0, f"minid {words}: {done.stderr}"
+        return done.stdout
+
+    def configure(self, table, file="config.toml", **settings):
+        for key, value in settings.items():
+            set_value(self.home / "config" / file, table, key, value)
+
+    def use_remote_signer(self):
+        """Move the key out of the node's home, as the cut-over does."""
+        self.key_file = self.key_file.rename(self.directory / "priv_validator_key.json")
+        self.configure("", priv_validator_laddr=self.laddr)
+
+    def start(self):
+        self._child.start()
+
+    def stop(self):
+        self._child.stop()
+
+    def close(self):
+        self._child.kill_9()
+
+    def logs(self):
+        return self._child.tail()
+
+    def ask(self, method, **parameters):
+        answer = httpx.post(self.rpc, json={"jsonrpc": "2.0", "id": 1, "method": method, "params": parameters}).json()
+        assert "result" in answer, f"RPC {method}: {answer.get('error')}"
+        return answer["result"]
+
+    def height(self):
+        """Return the newest height that the application has committed; 0 while the node does not answer."""
+        try:
+            return int(self.ask("abci_info")["response"].get("last_block_height", 0))
+        except httpx.TransportError:
+            return 0
+
+
+class SdkChain:
+    """The two nodes, not yet started. `ours` is the one whose key cmkms gets."""
+
+    def __init__(self, directory, ended):
+        self.other, self.ours = nodes = SdkNode(directory / "other"), SdkNode(directory / "ours")
+        for node, peer in (nodes, nodes[::-1]):
+            ended.callback(node.close)
+            node.configure("p2p", persistent_peers=f"{peer.run('comet', 'show-node-id').strip()}@{peer.p2p}")
+        self.record = cache(self._record)
+
+    def create_genesis(self, *gentx_flags, window=30, is_validator=True):
+        """Collect the gentxs. The chain jails a validator that misses over half of `window` blocks, for 15 s."""
+        other, ours = self.other, self.ours
+        genesis, gentxs = other.home / "config" / "genesis.json", other.home / "config" / "gentx"
+        for node in (other, ours):
+            other.run("genesis", "add-genesis-account", node.account["address"], f"{100 * _STAKE}stake")
+        (ours.home / "config" / "genesis.json").write_text(genesis.read_text())
+        flags = "--chain-id", CHAIN_ID, "--keyring-backend=test", "--ip=127.0.0.1"
+        other.run("genesis", "gentx", "operator", f"{4 * _STAKE}stake", *flags)
+        if is_validator:
+            output = f"--output-document={gentxs / 'ours.json'}"
+            ours.run("genesis", "gentx", "operator", f"{_STAKE}stake", *flags, output, *gentx_flags)
+        config = other.home / "config" / "config.toml"
+        settings = config.read_text()
+        other.run("genesis", "collect-gentxs")
+        config.write_text(settings)  # That command replaces the peers with those of the gentxs.
+        document = json.loads(genesis.read_text())
+        # `gentx` would have refused a jail of under a minute.
+        document["app_state"]["slashing"]["params"] |= {
+            "signed_blocks_window": str(window),
+            "downtime_jail_duration": "15s",
+        }
+        for node in (other, ours):
+            (node.home / "config" / "genesis.json").write_text(json.dumps(document))
+
+    def start(self):
+        self.other.start()
+        self.ours.start()
+
+    def height(self):
+        return self.other.height()
+
+    def grow(self, blocks):
+        height = self.height() + blocks
+        wait_until(lambda: self.height() >= height, BLOCKS_SECONDS, f"height {height}", self.other.logs)
+
+    def send(self, *words):
+        """Send a transaction from our operator's account, and wait until it has succeeded in a block."""
+        flags = "--node", self.other.rpc, "--output=json"
+        signer = "--from=operator", "--keyring-backend=test", "--chain-id", CHAIN_ID, "--gas=500000", "--yes"
+        sent = json.loads(self.ours.run("tx", *words, *signer, *flags))
+        assert sent["code"] == 0, sent["raw_log"]
+        result = json.loads(self.ours.run("query", "wait-tx", sent["txhash"], *flags))
+        assert result["code"] == 0, result["raw_log"]
+
+    def create_validator(self, pub_key):
+        file = self.ours.directory / "validator.json"
+        rates = dict.fromkeys(("commission-rate", "commission-max-rate", "commission-max-change-rate"), "0.1")
+        fields = {"pubkey": pub_key, "amount": f"{_STAKE}stake", "moniker": "ours", "min-self-delegation": "1"}
+        file.write_text(json.dumps(fields | rates))
+        self.send("staking", "create-validator", file)
+
+    def has_signed(self, address, height):
+        signatures = self.other.ask("commit", height=str(height))["signed_header"]["commit"]["signatures"]
+        return any(signature["validator_address"] == address for signature in signatures)
+
+    def is_signing(self, address):
+        """Return whether the last final commit has a precommit by this key."""
+        return (height := self.height()) > 1 and self.has_signed(address, height - 1)
+
+    def signing_info(self, height):
+        """Return `query slashing signing-info` for our validator's key at that height, and its staking record."""
+        at = "--height", height, "--node", self.other.rpc, "--output=json"
+        validators = json.loads(self.ours.run("query", "grpc", "cosmos.staking.v1beta1", "Validators", *at))
+        ours = min(validators["validators"], key=lambda validator: int(validator["tokens"]))
+        info = self.ours.run("query", "slashing", "signing-info", json.dumps(ours["consensus_pubkey"]), *at)
+        return json.loads(info)["val_signing_info"], ours
+
+    def _record(self, height):
+        info, validator = self.signing_info(height)
+        return Record(int(info["missed_blocks_counter"]), validator["jailed"], info["tombstoned"])
+
+    def report_double_sign(self, height):
+        """Submit evidence of two prevotes by our validator's first key, as a second signer would have made them."""
+        document = json.loads(self.ours.key_file.read_text())
+        key = SigningKey(base64.b64decode(document["priv_key"]["value"])[:32])
+        validators = self.other.ask("validators", height=str(height))["validators"]
+        index = [validator["address"] for validator in validators].index(document["address"])
+        blocks = sorted((block_id(height, 0, number) for number in (0, 1)), key=lambda block: block.hash)
+        votes = [_prevote(key, document["address"], index, height, block) for block in blocks]
+        evidence = {
+            "vote_a": votes[0],
+            "vote_b": votes[1],
+            "TotalVotingPower": str(sum(int(validator["voting_power"]) for validator in validators)),
+            "ValidatorPower": validators[index]["voting_power"],
+            "Timestamp": self.other.ask("header", height=str(height))["header"]["time"],
+        }
+        self.other.ask("broadcast_evidence", evidence={"type": "tendermint/DuplicateVoteEvidence", "value": evidence})
+
+
+def _prevote(key, address, index, height, block):
+    time = Time(1_700_000_000)
+    signature = key.sign(vote_sign_bytes(CHAIN_ID, Vote(MessageType.PREVOTE, height, 0, block, time))).signature
+    return {
+        "type": MessageType.PREVOTE,
+        "height": str(height),
+        "round": 0,
+        "block_id": {"hash": block.hash.hex(), "parts": {"total": block.parts_total, "hash": block.parts_hash.hex()}},
+        "timestamp": f"{datetime.fromtimestamp(time.seconds, UTC):%Y-%m-%dT%H:%M:%SZ}",
+        "validator_address": address,
+        "validator_index": index,
+        "signature": base64.b64encode(signature).decode(),
+    }
