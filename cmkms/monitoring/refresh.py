@@ -55,6 +55,8 @@ class RefreshSchedule:
     def __init__(self) -> None:
         self._polled_at = self._changed_at = self._voted_at = -math.inf
         self._failing_since = math.inf
+        self.quiet_until = -math.inf
+        """Until then `take_turn` need not be called, unless there is a new signature or report."""
         self._state: object = None
         self._voted = 0
         self._newest = (0, 0.0)
@@ -67,7 +69,8 @@ class RefreshSchedule:
         block_seconds = median(self._block_times or [_DEFAULT_BLOCK_SECONDS])
         if activity.height != self._voted:
             self._voted, self._voted_at = activity.height, now
-        is_voting = now <= self._voted_at + _STALLED_BLOCKS * block_seconds + TICK_SECONDS
+        stalls_at = self._voted_at + _STALLED_BLOCKS * block_seconds + TICK_SECONDS
+        is_voting = now <= stalls_at
         has_returned = is_voting and not report.signed
         state = activity._replace(height=0), has_returned, report.missed, report.is_outside, report.is_jailed
         if state != self._state:
@@ -81,8 +84,10 @@ class RefreshSchedule:
             intervals.append(min(max(self._polled_at - self._failing_since, 1.0), _MAX_RETRY_SECONDS))
         elif _may_change(report, has_stalled=activity.is_active and not is_voting):
             intervals.append(block_seconds)
-        if is_due := now + TICK_SECONDS / 2 >= self._polled_at + max(min(intervals), _MIN_SECONDS):
+        interval = max(min(intervals), _MIN_SECONDS) - TICK_SECONDS / 2
+        if is_due := now >= self._polled_at + interval:
             self._polled_at = now
+        self.quiet_until = min(stalls_at, self._polled_at + interval)
         return is_due
 
     def _measure(self, now: float, height: int) -> None:

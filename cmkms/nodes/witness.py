@@ -36,6 +36,7 @@ _VOTE: Final = rb'"(?:nil-Vote|Vote\{(?:index=)?\d+:(?:[0-9A-F]{12}|[0-9A-F]{40}
 _KNOWN_VOTES: Final = re.compile(rb"\[(?:\s*+" + _VOTE + rb"\s*+,?)*+\s*\]")
 """A JSON array of votes as CometBFT prints them, `Vote{3:` and 12 digits of the address, or as Sei does, with `index=`
 and the whole address (types/vote.go, String). Any other text could be a vote of this key that goes unnoticed."""
+_ADDRESS: Final = re.compile(rb'"([0-9A-F]{40})"')
 _SHORT_ADDRESS: Final = 12
 _HANGING: Final = {"0.34.28", "0.37.1"}
 """Releases of CometBFT that stop sending to a peer after this call (PeerState.MarshalJSON)."""
@@ -89,16 +90,17 @@ class Witness:
         """Request the votes once for each backend, since each request may reach another. Raises if all fail."""
         if hanging := self.backends.versions & _HANGING:
             raise RpcError(f"{self._node.name}: CometBFT {min(hanging)} hangs when asked for its votes; upgrade it")
-        backends, errors = self.backends.ids[:SAMPLES], list[RpcError]()
+        # Only the texts are kept, because an exception's traceback holds on to the response.
+        backends, problems = self.backends.ids[:SAMPLES], list[str]()
         for _ in backends:
             try:
                 yield self._add_votes(observed)
             except RpcError as error:
-                errors.append(error)
+                problems.append(str(error))
                 if self._voted != observed.voted:  # A vote of this key counts even beside an unknown one.
                     yield replace(observed, voted=self._voted)
-        if len(errors) == len(backends):
-            raise errors[0]
+        if len(problems) == len(backends):
+            raise RpcError(problems[0])
 
     def show_own_node(self, height: int) -> ChainObservation | None:
         """Return the blocks of a node that is known to be the validator's, such as a relay's; None if it is silent."""
@@ -162,9 +164,11 @@ class Witness:
             yield HRS(state.height, max(state.proposal.round, 0), Step.PROPOSE)
 
 
-def _proposer(state: RoundState) -> str | None:
+def _proposer(state: RoundState) -> str:
+    """Return the address of the round's proposer; empty if it is missing or has an unknown form."""
     proposer = state.validators.proposer if state.validators else None
-    return proposer.address if proposer else None
+    found = proposer and _ADDRESS.fullmatch(memoryview(proposer.address))
+    return found[1].decode() if found else ""
 
 
 def _is_understood(state: RoundState) -> bool:

@@ -35,18 +35,22 @@ _NANOSECONDS: Final = 10**9
 _Result = TypeVar("_Result")
 
 
-class _Failure(Struct):
+class _Envelope(Struct):
+    """A JSON-RPC response. Sei answers a GET without one, with the bare result or the bare error.
+
+    The parts stay undecoded, because a string can take four times its size in the response.
+    """
+
+    result: Raw = Raw()
+    error: Raw = Raw()
+    message: Raw = Raw()
+
+
+class _Error(Struct):
     """A JSON-RPC error."""
 
     message: str = ""
     data: str | None = None
-
-
-class _Envelope(_Failure):
-    """A JSON-RPC response. Sei answers a GET without one, with the bare result or the bare error."""
-
-    result: Raw = Raw()
-    error: _Failure | str | None = None
 
 
 class NodeRpc:
@@ -102,18 +106,25 @@ class NodeRpc:
     def _call(self, target: str, result: type[_Result], limits: Limits, *, retry: bool = True) -> _Result:
         call = target.partition("?")[0]
         status, body = self.endpoint.get(target, limits, retry=retry)
-        failure: _Failure | str = ""
         if body.count(b"{") <= _MAX_OBJECTS:
             with suppress(ValueError, RecursionError):
                 envelope = decode(body, type=_Envelope)
-                failure = envelope.error or (envelope if envelope.message else "")
-                if status == HTTPStatus.OK and not failure:
+                if envelope.message or envelope.error not in (Raw(), Raw(b"null")):
+                    reason = self.endpoint.quote(_error_text(envelope.error or Raw(body)))
+                    raise RpcError(f"{self.name}: {call} failed with {reason}; see the node's log")
+                if status == HTTPStatus.OK:
                     return decode(envelope.result or body, type=result, strict=False)
-        if status == HTTPStatus.OK and not failure:
-            raise self.malformed(call)
-        text = failure if isinstance(failure, str) else failure.data or failure.message
-        reason = self.endpoint.quote(text) if text else f"HTTP {status}"
-        raise RpcError(f"{self.name}: {call} failed with {reason}; see the node's log")
+        if status != HTTPStatus.OK:
+            raise RpcError(f"{self.name}: {call} failed with HTTP {status}; see the node's log")
+        raise self.malformed(call)
+
+
+def _error_text(error: Raw) -> str:
+    """Raises ValueError if it has an unknown form."""
+    if len(error) > _SMALL_BYTES:
+        raise ValueError("too long for an error")
+    decoded: _Error | str = decode(error, type=_Error | str)
+    return decoded if isinstance(decoded, str) else decoded.data or decoded.message
 
 
 def evidence_age(rpcs: Iterable[str]) -> tuple[int, float]:

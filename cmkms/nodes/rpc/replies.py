@@ -41,7 +41,7 @@ class SyncInfo(Struct):
 
 
 class ValidatorInfo(Struct):
-    """The key that a node started with, or the proposer of a round."""
+    """The key that a node started with."""
 
     address: _Short | None = None
 
@@ -182,10 +182,16 @@ class Proposal(Struct):
     round: _Round
 
 
+class Proposer(Struct):
+    """`address` is a JSON string. Like the votes it stays undecoded, so that its size does not matter."""
+
+    address: Raw
+
+
 class ValidatorSet(Struct):
     """The validators of the node's round."""
 
-    proposer: ValidatorInfo | None = None
+    proposer: Proposer | None = None
 
 
 class RoundState(Struct):

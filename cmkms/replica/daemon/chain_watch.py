@@ -24,18 +24,19 @@ class ChainWatch:
     def __init__(self, votes: MissedVotes) -> None:
         self._votes = votes
         self._schedule = RefreshSchedule()
-        self._counted_at: tuple[OnChain, int] | None = None
-        self._missed = 0
+        self._seen: tuple[OnChain, int] | None = None
 
     def tick(self, now: float, in_use: ServedChain, keys: Sequence[ServedChain]) -> None:
         if (report := validator_report(in_use, keys)) is None:
             return
         chain = in_use.chain
         height = max((last.hrs.height for key in keys if (last := key.chain.signatures.last)), default=0)
-        if self._counted_at != (report, height):  # Most ticks bring no news, and there may be a hundred chains.
-            self._votes.observe_chain(report, height)
-            self._counted_at, self._missed = (report, height), self._votes.missed
-        activity = Activity(chain.key.address, chain.is_active, chain.key_handover.is_served, height, self._missed)
+        if self._seen == (report, height) and now < self._schedule.quiet_until:
+            return  # Most ticks bring no news, and there may be a hundred chains.
+        self._seen = report, height
+        self._votes.observe_chain(report, height)
+        is_served = chain.key_handover.is_served
+        activity = Activity(chain.key.address, chain.is_active, is_served, height, self._votes.missed)
         if self._schedule.take_turn(now, activity, report):
             for key in keys:
                 key.chain.on_chain.ask_nodes(0)

@@ -17,9 +17,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from cmkms.core.votes.hrs import MAX_HEIGHT
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.replies import without_transactions
+from cmkms.nodes.witness import Witness
 from tests.certificates import certify
 from tests.web import web
 
@@ -113,6 +115,20 @@ def test_consensus_state_with_three_blocks_of_21_mib_needs_little_memory(transac
         result, peak = peak_memory(NodeRpc(url).consensus_state)
     assert (result.round_state.height, result.peers[0].peer_state.round_state.height) == (8, 9)
     assert peak < 2 * MIB
+
+
+@pytest.mark.parametrize("field", ['"error":%s', '"round_state":{"validators":{"proposer":{"address":%s}}}'])
+def test_huge_string_is_never_decoded_and_no_failed_response_is_retained(field):
+    text = json.dumps("\N{LOCK}" + "x" * 7 * MIB, ensure_ascii=False)
+    dump = f"{{{field % text}}}".encode()
+
+    def answer(_method, path, _data):
+        return (200, dump) if path == "/dump_consensus_state" else GOOD
+
+    with web(answer) as url:
+        witness = Witness(NodeRpc(url), "c-1", "AB" * 20)
+        _, peak = peak_memory(lambda: [[*witness.show(MAX_HEIGHT)] for _ in range(3)])
+    assert ("unknown form" in witness.problem, peak < 12 * MIB) == (True, True)
 
 
 def test_response_with_too_many_objects_is_not_decoded():
