@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from cmkms.monitoring.can_sign import STOP_OTHER_SIGNERS, Code, ReplicaHealth
+from cmkms.monitoring.can_sign import STOP_OLD_SIGNER, Code, ReplicaHealth
 from cmkms.monitoring.headline import Headline
 from cmkms.monitoring.status import ChainStatus, NodeStatus
 from cmkms.monitoring.troubleshooting import what_to_run
@@ -61,8 +61,8 @@ def _from_manual(code: str, chains: Sequence[ChainStatus]) -> str:
     )
     if not in_message or code != Code.NOT_READY:
         return what_to_run(code).replace(_IN_MESSAGE, in_message or _IN_MESSAGE)
-    is_cut_over = any(STOP_OTHER_SIGNERS in chain.waiting_for for chain in chains)
-    return f"{STOP_OTHER_SIGNERS}, then {in_message}" if is_cut_over else in_message
+    is_cut_over = any(STOP_OLD_SIGNER in chain.waiting_for for chain in chains)
+    return f"{STOP_OLD_SIGNER}, then {in_message}" if is_cut_over else in_message
 
 
 def _on_replica(status: NodeStatus, replica: str) -> str:

@@ -71,7 +71,7 @@ NO_VALIDATOR: Final = (
     "has too little stake, or has another key (`cmkms key show`)"
 )
 _TOMBSTONED: Final = "this validator is tombstoned for a double-sign, and can never return to the validator set"
-STOP_OTHER_SIGNERS: Final = "permanently stop every other signer of this key"
+STOP_OLD_SIGNER: Final = "permanently stop the old signer, if there is one"
 _STOP_IT_FIRST: Final = "Stop that signer first, and make sure that it cannot restart"
 _REACHES_NONE: Final = "it reaches no node, so it cannot replace another replica: run `cmkms doctor` there"
 
@@ -173,8 +173,8 @@ class ChainView(Struct, frozen=True):
     """How many of the last heights in a row the node has voted nil."""
     standing: OnChain = OnChain()
     """Whether the validator is in the validator set, or jailed."""
-    is_active: bool = True
-    """Whether the cluster has been activated."""
+    awaits_cut_over: bool = False
+    """Whether all replicas are connected and none is activated, so that whoever signs is not one of them."""
     quiet: float = 0.0
     """How long ago a node sent the last request (s)."""
 
@@ -343,7 +343,7 @@ def _notice(view: ChainView) -> _Trouble | None:
     """Return what is wrong outside cmkms."""
     if (excluded := _why_excluded(view.standing)) is not None:
         return excluded
-    if not view.is_active:
+    if view.awaits_cut_over:
         return _old_signer(view)
     if view.nil_heights >= NIL_HEIGHTS:
         return _Trouble(
@@ -362,7 +362,7 @@ def _notice(view: ChainView) -> _Trouble | None:
 
 
 def advise_activation(chain_id: str) -> str:
-    return f"{STOP_OTHER_SIGNERS}, then run `cmkms cluster begin {quote(chain_id)}` on one replica"
+    return f"{STOP_OLD_SIGNER}, then run `cmkms cluster begin {quote(chain_id)}` on one replica"
 
 
 def describe_exclusion(report: OnChain) -> str:

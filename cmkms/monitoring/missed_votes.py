@@ -80,7 +80,7 @@ class MissedVotes:
         first = report.signed + 1 if report.signed else min(since + 1, searched_from)
         most = min(report.missed, HEIGHTS) if report.window else HEIGHTS
         first = int(min(max(first, self._in_set_from, report.height - most), report.height))
-        self._absent = {height for height in self._absent if height >= report.height - HEIGHTS}
+        self._absent = {height for height in self._absent if abs(height - report.height) <= HEIGHTS}
         self._absent.update(range(first, report.height))
 
     def skip_unseen(self) -> None:

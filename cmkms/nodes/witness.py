@@ -177,7 +177,7 @@ def _is_understood(state: RoundState) -> bool:
     The last commit is checked too, so that an unknown form is noticed even while the current height has no votes.
     """
     arrays: list[Raw] = [texts for votes in state.votes for texts in (votes.prevotes, votes.precommits)]
-    if state.last_commit is not None:
+    if state.last_commit is not None and state.last_commit.votes != Raw(b"null"):
         arrays.append(state.last_commit.votes)
     has_proposer = state.proposal is None or bool(_proposer(state))
     return has_proposer and all(_KNOWN_VOTES.fullmatch(memoryview(texts)) for texts in arrays)

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 import threading
@@ -166,7 +167,7 @@ def test_cut_over_is_advised_only_after_the_old_signer_has_stopped(chain, ended,
     validator.wait_until_signing()
     validator.cluster.start_all(never_signed=())
     validator.wait_for("the warning", lambda: "old signer is still signing" in validator.run("status").stdout)
-    assert "What to do: permanently stop every other signer of this key, then" in validator.run("status").stdout
+    assert "What to do: permanently stop the old signer, if there is one, then" in validator.run("status").stdout
 
     stopped_at = chain.height()
     chain.ours.stop()
@@ -228,6 +229,24 @@ def test_heights_missed_follows_the_chain_through_an_outage_in_a_long_window(cha
     counted = [validator.status(member)["heights_missed"] for member in validator.cluster.members]
     figure(f"the chain counts {missed}, the replicas {counted}")
     assert all(abs(count - missed) <= _TOLERANCE for count in counted)
+
+
+def test_replica_restored_without_its_guard_does_not_take_its_cluster_for_the_old_signer(chain, ended):
+    validator = signing_validator(chain, ended)
+    validator.cluster.terminate("node-0")
+    home = validator.cluster.homes["node-0"]
+    for lost in ("data", "priv/born"):
+        shutil.rmtree(home / lost)
+    validator.cluster.replica("node-0").start(never_signed=False)
+    validator.cluster.replica("node-0").wait_healthy(READY_SECONDS)
+    validator.wait_for("a signature on the chain", lambda: (validator.status()["on_chain"] or {}).get("signed"))
+    chain.grow(2)
+    assert "old signer" not in validator.run("status").stdout
+
+    renewed = validator.run("cluster", "renew-guard", "node-0", "--yes")
+    assert renewed.returncode == 0, renewed.stderr
+    validator.wait_for("a healthy status", lambda: validator.status()["code"] == "")
+    assert validator.status()["on_chain"]["window"] == 30
 
 
 @pytest.mark.parametrize("homes_by", [HomesBy.CLUSTER_INIT, HomesBy.SHARES], ids=["whole-key", "shares"])

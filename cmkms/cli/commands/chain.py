@@ -121,6 +121,8 @@ def list_chains(home: HomeDir = None, output: Output = OutputFormat.TEXT) -> Non
 
 
 def _state(chain: ChainStatus) -> str:
+    if chain.jail:
+        return chain.notice
     return "can sign" if chain.can_sign else chain.waiting_for
 
 

@@ -59,7 +59,8 @@ class Relay:
         )
         self._listener = ReplicaListener(identity.seed, config.replicas, self._dispatcher, self.monitor, fatal)
         self._dispatcher.on_slow = self._request_chain_state
-        self._witness = Witness(NodeRpc(config.node_rpc), KeyId(""), address_of(pub_key)) if config.node_rpc else None
+        node = NodeRpc(config.node_rpc, patience=0) if config.node_rpc else None
+        self._witness = None if node is None else Witness(node, KeyId(""), address_of(pub_key))
         self._height = 0
         """The height whose state a replica may need before it signs."""
         self._chain_state_wanted = asyncio.Event()

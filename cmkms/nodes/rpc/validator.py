@@ -109,7 +109,8 @@ class ValidatorReader:
             self._params_expire_at = time.monotonic() + _PARAMS_SECONDS
         # The validator set changes two blocks after the jail, so the signing info shows it first.
         is_serving_time = info is not None and (info.is_tombstoned or info.jailed_until > block_time)
-        is_jailed = is_serving_time or (report.is_outside and slashing.is_jailed(self._node, address))
+        may_be_outside = report.is_outside or bool(report.incomplete)
+        is_jailed = is_serving_time or (may_be_outside and slashing.is_jailed(self._node, address))
         if info is None:
             return replace(report, is_jailed=is_jailed)
         can_unjail = is_jailed and info.jailed_until and not info.is_tombstoned

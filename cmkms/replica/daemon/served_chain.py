@@ -138,13 +138,22 @@ class ServedChain:
                 in_vain=self._recent.in_vain(self.name),
                 nil_heights=self._recent.votes[self.name].nil_heights,
                 standing=on_chain or OnChain(),
-                is_active=chain.is_active,
+                awaits_cut_over=self._awaits_cut_over,
                 quiet=self._recent.quiet(self.name),
             )
         )
         if verdict.can_sign != self._can_sign:
             self._can_sign, self._since = verdict.can_sign, time.time()
         return replace(verdict, since=rfc3339(self._since))
+
+    @property
+    def _awaits_cut_over(self) -> bool:
+        """False on a new machine that has yet to join: the signer that it sees on the chain may be its own cluster."""
+        chain = self.chain
+        if chain.is_active or chain.guard.joins:
+            return False
+        unused = [guard for guard in chain.all_guards.values() if guard.claim.phase is GuardPhase.UNBOUND]
+        return len(unused) >= len(chain.others.members)
 
     @property
     def _awaits_block(self) -> bool:

@@ -53,7 +53,7 @@ def test_a_script_gets_the_missing_option(begun):
 def test_without_restart_it_only_shows_the_guard(begun):
     ran = begun.at_home("cluster", "birth")
     assert ran.code == 0
-    assert ran.out.startswith(f"{CHAIN}: unbound\n{CHAIN}: not activated yet: permanently stop every other signer")
+    assert ran.out.startswith(f"{CHAIN}: unbound\n{CHAIN}: not activated yet: permanently stop the old signer")
     assert guard_file(begun).exists()
 
 

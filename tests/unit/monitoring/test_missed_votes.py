@@ -135,3 +135,10 @@ def test_tally_never_exceeds_the_count_of_the_chain_which_restarts_at_a_jail():
     assert found.tally(None) == (19, 20)
     assert found.tally(OnChain(window=10_000, missed=0)) == (0, 20)
     assert found.tally(OnChain(window=30, missed=21)) == (21, 30)
+
+
+def test_absurd_height_from_a_node_is_forgotten_with_the_next_report():
+    found = MissedVotes()
+    found.observe_chain(OnChain(height=10**15), last_signed=12)
+    found.observe_chain(OnChain(height=12, signed=12), last_signed=12)
+    assert found.missed == 0

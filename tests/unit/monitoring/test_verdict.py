@@ -113,7 +113,7 @@ def test_validator_whose_votes_do_not_count_is_reported_although_the_replicas_ca
 
 @pytest.mark.parametrize(("signed", "is_warned"), [(20, True), (0, False), (None, False)])
 def test_inactive_cluster_warns_while_the_old_signer_signs(signed, is_warned):
-    verdict = judge(ChainView(parts, 2, first="not activated", is_able=False, is_active=False, on_chain=signed))
+    verdict = judge(ChainView(parts, 2, first="not activated", is_able=False, awaits_cut_over=True, on_chain=signed))
     assert (verdict.code, "Stop that signer first" in verdict.notice) == (Code.NOT_READY, is_warned)
 
 
