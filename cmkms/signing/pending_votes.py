@@ -130,14 +130,17 @@ class PendingVote:
         """Return whether guards that do not answer are needed to outvote those that have accepted something else.
 
         Then this vote must not be written, because it would block the other one, which may win with the guards that
-        answer.
+        answer. But if none of those could accept it, asking them writes nothing, and lets the node have its refusal.
         """
         others = {
             member
             for member, held in reported.items()
             if held.hrs == self.hrs and not self.is_answered_by(held.sign_bytes)
         }
-        return 0 < len(others) <= spare and len(reported.keys() - others - set(missing)) < quorum
+        rest = reported.keys() - others - set(missing)
+        if len(others) + len(rest) > spare and all(reported[member].hrs > self.hrs for member in rest):
+            return False
+        return 0 < len(others) <= spare and len(rest) < quorum
 
     def winnable_variant(self, members: int, quorum: int) -> bytes | None:
         """Return the accepted variant that can still get a majority, by the order of `preferred`."""

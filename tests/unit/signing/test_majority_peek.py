@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from cmkms.core.guard.decide import Conflict
 from cmkms.core.guard.rpc import Peeked
 from tests.unit.core.guard.world import hrs, precommit
 from tests.unit.signing.board import ME, Board, granted
@@ -119,6 +120,16 @@ class TestBlocked:
         board.quorum.peer_up("node-2")
         board.run()
         assert granted(blocked) == [OURS]
+
+    def test_vote_is_refused_once_every_connected_guard_has_another_one_or_has_moved_on(self, board):
+        board.quorum.peer_down("node-2")
+        board.unreachable.add("node-2")
+        board.guards["node-1"].hold(self.BLOCK)
+        board.guards[ME].hold(precommit(6))
+        board.quorum.lead(1)
+        outcomes = board.propose(OURS)
+        board.run()
+        assert outcomes == [Conflict(self.BLOCK)]
 
 
 def test_a_leader_keeps_its_variant_while_it_can_win():
