@@ -30,7 +30,7 @@ from cmkms.replica.chain_state import ChainState
 WARNING_SECONDS: Final = 600.0
 """How long the warning about another signer lasts after its last signature. The RPC is polled every minute or less."""
 SETTLED_SECONDS: Final = 1.0
-"""Within this time the others report the watermarks of their guards."""
+"""Within this time the others report the watermarks of their guards, or their silent connections are closed."""
 CONFIRMING_SECONDS: Final = 10
 """After a first such height votes wait for this time, and the next blocks are checked."""
 _AGAIN_SECONDS: Final = 2
@@ -139,11 +139,8 @@ class OnChainSignatures:
         settled = [sighting for sighting in self._unchecked if now >= sighting.seen_at + SETTLED_SECONDS]
         if not settled or roster is None:
             return
-        hrs, sign_bytes, seen_at, seen_under = settled[-1]
-        # A replica that has gone silent may have signed since its last report.
-        silent = {other.member for other in self._others if other.heard < seen_at + SETTLED_SECONDS / 2}
-        guards = (guard for member, guard in chain.all_guards.items() if member not in silent)
-        claims = [guard.claim for guard in guards if guard.claim.answers_for(roster.id)]
+        hrs, sign_bytes, _, seen_under = settled[-1]
+        claims = [guard.claim for guard in chain.all_guards.values() if guard.claim.answers_for(roster.id)]
         sure, needed = [claim for claim in claims if claim.is_sure], majority(len(roster.members))
         # If so many guards have not accepted it, the others are too few. With key shares one of them may lie.
         denying = len(roster.members) - roster.needed + (2 if chain.sharing is not None else 1)

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from cmkms.monitoring.events import Maintenance, SignEvent
 from cmkms.monitoring.history import MAX_FILE_BYTES, History, read_history
+from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests, Request
 from cmkms.monitoring.status import LeaseStatus
 from tests.statuses import CHAIN, STATUS, peer
@@ -30,6 +31,19 @@ def test_it_shows_new_leaders_and_lost_votes(tmp_path):
         "c is the leader (term 8), because b is offline: the connection broke",
         "b is offline: the connection broke",
         "No signature: prevote 21/0 of testnet-1 in 5.0 s: 2 of 3 guards are needed",
+    ]
+
+
+def test_jail_release_and_tombstone_are_each_recorded_once(tmp_path):
+    history = History(tmp_path / "history")
+    jailed = replace(CHAIN, notice="until noon", on_chain=OnChain(is_jailed=True))
+    tombstoned = replace(CHAIN, notice="for good", on_chain=OnChain(is_jailed=True, is_tombstoned=True))
+    for chain in (jailed, jailed, replace(CHAIN, on_chain=OnChain()), tombstoned, tombstoned):
+        history.record_changes(replace(STATUS, chains=(chain,)), {})
+    assert [event.text for event in history.latest][::-1] == [
+        "JAILED on testnet-1: until noon",
+        "No longer jailed on testnet-1",
+        "TOMBSTONED on testnet-1: for good",
     ]
 
 

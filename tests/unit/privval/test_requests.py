@@ -5,7 +5,7 @@ import pytest
 from cmkms.core.votes.values import GO_ZERO_TIME, SignedMsgType, Timestamp, Vote
 from cmkms.privval.errors import RequestKind, UndecodableRequestError
 from cmkms.privval.framing import MAX_REQUEST_BYTES
-from cmkms.privval.messages import SignVoteRequest, decode_request
+from cmkms.privval.messages import SignVoteRequest, decode_request, encode_request
 from cmkms.privval.pb import privval_pb2 as pb
 from cmkms.privval.pb import types_pb2
 from tests.unit.privval.vectors import BLOCK, MESSAGES, TIME
@@ -47,6 +47,11 @@ def test_a_vote_request_of_v038_is_decoded():
         validator=bytes.fromhex("6AF1F4111082EFB388211BC72C55BCD61E9AC3D5"),
         validator_index=56789,
     )
+
+
+def test_forwarded_vote_keeps_the_validators_address_and_index():
+    request = decode_request(MESSAGES["vote_request"])
+    assert decode_request(encode_request(request)) == request
 
 
 def test_v1_can_skip_the_extension_signature():
