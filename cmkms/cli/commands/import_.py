@@ -5,6 +5,7 @@ It never changes the other signer's files, and never copies its state, because t
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterable, Sequence
 from functools import partial, reduce
@@ -37,7 +38,7 @@ from cmkms.common.hardening import harden_process
 from cmkms.config.ids import key_named
 from cmkms.config.model import CELESTIA, HostPort, Peer, Scheme
 from cmkms.config.syntax import parse_listen_addr, parse_validator_addr
-from cmkms.config.value_sources import Flags
+from cmkms.config.value_sources import Flags, split_list
 from cmkms.config.writing import check_flags
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.hrs import HRS, NEVER
@@ -119,10 +120,12 @@ def import_(
     wanted = [chain_id for chain_id in ids if flags.chain_id in {None, chain_id}]
     _check_named_keys([chain for chain in found if chain.id in {None, *wanted}])
     chains = [_read_chain(chain_id, [chain for chain in found if chain.id in {None, chain_id}]) for chain_id in wanted]
+    given_nodes = _per_chain("--validator-addr", flags.validator_addr, wanted)
+    chains = [replace(chain, nodes=given_nodes[chain.id] or chain.nodes) for chain in chains]
     if len(chains) > 1:
         _show_all(chains)
     else:
-        _show(chains[0], _per_chain("--validator-addr", flags.validator_addr, wanted)[wanted[0]])
+        _show(chains[0])
     if out is None:
         typer.echo("\nNothing was written. To make the replicas' homes: --out DIR, with --node ID=HOST:PORT for each.")
         return
@@ -199,8 +202,8 @@ def _read_chain(chain_id: str | None, found: list[ForeignChain]) -> _Imported:
     return _Imported(chain_id, key, why, tuple(nodes), tuple(found), last, where, tuple(left_out), device)
 
 
-def _show(chain: _Imported, given_nodes: Sequence[str]) -> None:
-    """Print what was found of a single chain. `given_nodes`: the addresses from the command line, if any."""
+def _show(chain: _Imported) -> None:
+    """Print what was found of a single chain."""
     last = f"{chain.last.words} ({chain.where})"
     if chain.last == NEVER:
         last = f"not known: {chain.where}" if chain.where else "not known"
@@ -210,7 +213,7 @@ def _show(chain: _Imported, given_nodes: Sequence[str]) -> None:
     lines += [("key from", chain.origin)] if chain.origin else []
     lines += [("public key", genesis_pub_key(chain.key.pub_key)["value"])] if chain.key else []
     lines += [("signed last", last)]
-    lines += [("node", ", ".join(given_nodes or chain.nodes) or "not known: add --validator-addr")]
+    lines += [("node", ", ".join(chain.nodes) or "not known: add --validator-addr")]
     typer.echo()
     _print([*lines, *_differences([chain])])
 
@@ -264,10 +267,9 @@ def _print(lines: Iterable[tuple[str, str]]) -> None:
 def _home_set(flags: Flags, node: list[str], out: Path, chains: list[_Imported], *, in_shares: bool) -> HomeSet:
     """Return the homes to make. Raises OperatorError if the operator has to add something."""
     nodes = parse_nodes(node)
-    ids = [chain.id for chain in chains]
-    addrs, rpcs = _per_chain("--validator-addr", flags.validator_addr, ids), _per_chain("--rpc", flags.rpc, ids)
+    rpcs = _per_chain("--rpc", flags.rpc, [chain.id for chain in chains])
     usable = [
-        HomeChain(chain.id, addrs[chain.id] or chain.nodes, chain.key, chain.place, rpcs[chain.id])
+        HomeChain(chain.id, chain.nodes, chain.key, chain.place, rpcs[chain.id])
         for chain in chains
         if chain.id and (chain.key or chain.place)
     ]
@@ -298,7 +300,8 @@ def _home_set(flags: Flags, node: list[str], out: Path, chains: list[_Imported],
 def _per_chain(option: str, values: Sequence[str], ids: Sequence[str | None]) -> dict[str | None, tuple[str, ...]]:
     """Assign the values of an option to chains. With several chains, each value begins with `CHAIN=`."""
     assigned: dict[str | None, tuple[str, ...]] = dict.fromkeys(ids, ())
-    for value in filter(None, values):
+    next_chain = re.compile(rf",\s*(?=(?:{'|'.join(re.escape(name or '') for name in ids)})=)")
+    for value in (part for text in values for part in next_chain.split(text) if part):
         chain = max((name for name in ids if name and value.startswith(f"{name}=")), key=len, default=None)
         if chain is None and len(ids) > 1:
             example = shlex.quote(f"{ids[0]}=ADDRESS")
@@ -306,7 +309,7 @@ def _per_chain(option: str, values: Sequence[str], ids: Sequence[str | None]) ->
                 f"{option}: there are several chains, so name the chain before each address, as in {option} {example}. "
                 f"The chains are {', '.join(map(str, ids))}"
             )
-        assigned[chain or ids[0]] += (value.removeprefix(f"{chain}="),)
+        assigned[chain or ids[0]] += split_list([value.removeprefix(f"{chain}=")])
     return assigned
 
 

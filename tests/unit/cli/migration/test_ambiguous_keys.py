@@ -164,7 +164,7 @@ def test_named_key_is_not_given_to_every_chain(operator, two_chains, tmp_path):
 def test_each_chain_gets_its_rpc_by_the_advice_of_the_refusal(operator, two_chains, tmp_path):
     words = "import", two_chains, *NODES, f"--out={tmp_path}/homes"
     assert "as in --rpc a-1=ADDRESS" in operator.run(*words, "--rpc", "http://127.0.0.1:1").refused
-    rpcs = shlex.split("--rpc a-1=http://127.0.0.1:1/?key=x --rpc 'b 1=127.0.0.1:2' --rpc a-1=127.0.0.1:3")
+    rpcs = shlex.split("--rpc a-1=http://127.0.0.1:1/?key=x --rpc 'b 1=127.0.0.1:2,a-1=127.0.0.1:3'")
     shown = operator.run(*words, *rpcs).out
     assert {one.id: one.rpc for one in config_of(tmp_path / "homes" / "kms-0").chains} == {
         "a-1": ("http://127.0.0.1:1/?key=x", "http://127.0.0.1:3"),
