@@ -69,7 +69,8 @@ class RefreshSchedule:
         block_seconds = median(self._block_times or [_DEFAULT_BLOCK_SECONDS])
         if activity.height != self._voted:
             self._voted, self._voted_at = activity.height, now
-        stalls_at = self._voted_at + _STALLED_BLOCKS * block_seconds + TICK_SECONDS
+        # A punctual vote may be seen one tick late.
+        stalls_at = self._voted_at + max(_STALLED_BLOCKS * block_seconds, block_seconds + TICK_SECONDS)
         is_voting = now <= stalls_at
         has_returned = is_voting and not report.signed
         state = activity._replace(height=0), has_returned, report.missed, report.is_outside, report.is_jailed

@@ -49,7 +49,7 @@ class SdkNode:
         self.account = json.loads(self.run("keys", "add", "operator", "--keyring-backend=test", "--output=json"))
         self.configure("rpc", laddr=self.rpc.replace("http", "tcp"), pprof_laddr="")
         self.configure("p2p", laddr=f"tcp://{self.p2p}", pex="false", allow_duplicate_ip="true")
-        self.configure("consensus", timeout_commit="1s", timeout_propose="1s", peer_gossip_sleep_duration="10ms")
+        self.configure("consensus", timeout_commit="1.3s", timeout_propose="1s", peer_gossip_sleep_duration="10ms")
 
     def run(self, *words):
         done = subprocess.run(
