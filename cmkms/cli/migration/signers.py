@@ -220,10 +220,9 @@ def _why_unusable(key: Document) -> str:
     kind, backend = (key.get("algorithm") or "ed25519").lower(), key.get("backend") or "file"
     if kind != "ed25519":
         return f"its key is a {kind} key, which cmkms cannot use"
-    is_supported = backend in {"file", "pkcs11"}
-    return (
-        "" if is_supported else f"its key is in {backend}, which does not release it, and which cmkms does not support"
-    )
+    if backend not in {"file", "pkcs11"}:
+        return f"its key is in {backend}, which does not release it, and which cmkms does not support"
+    return ""
 
 
 def _cosmos_device(key: Document) -> Device:

@@ -98,19 +98,23 @@ class OnChainSignatures:
         self._reports[node] = reported
         if reported.has_record:
             self._last_record = reported
-        for precommit in precommits:
-            if self._chain.verify(*precommit):
-                self.observe(*precommit)
+        for sign_bytes, signature in precommits:
+            if self._chain.verify(sign_bytes, signature):
+                self._observe_verified(sign_bytes)
                 for other in self._others:
-                    self._environment.send(other.member, ObservedPrecommit(self._chain.key_id, *precommit))
+                    self._environment.send(other.member, ObservedPrecommit(self._chain.key_id, sign_bytes, signature))
 
     def observe(self, sign_bytes: bytes, signature: bytes) -> None:
-        """Handle such a precommit, from a node or another replica."""
+        """Handle such a precommit, from another replica."""
+        if self._chain.verify(sign_bytes, signature):
+            self._observe_verified(sign_bytes)
+
+    def _observe_verified(self, sign_bytes: bytes) -> None:
         try:
             chain_id, hrs = place_of(sign_bytes)
         except SignBytesError:
             return
-        if not signs_for(self._chain.key_id, chain_id) or not self._chain.verify(sign_bytes, signature):
+        if not signs_for(self._chain.key_id, chain_id):
             return
         ours = self._chain.signatures.precommits.get(hrs)
         if self._is_from_before(hrs) or self._was_reset(sign_bytes):

@@ -36,11 +36,11 @@ class _Worker:
         self.wanted: Final = threading.Event()
         self._job = job
         self._thread: threading.Thread | None = None
-        self._is_stopped = False
+        self.is_stopped = False
 
     def start(self) -> None:
         """Start the thread, also if an unexpected error has ended it."""
-        if not self._is_stopped and not (self._thread and self._thread.is_alive()):
+        if not self.is_stopped and not (self._thread and self._thread.is_alive()):
             self._thread = threading.Thread(target=self._run, name="rpc", daemon=True)
             self._thread.start()
 
@@ -49,12 +49,12 @@ class _Worker:
         self.start()
 
     def stop(self) -> None:
-        self._is_stopped = True
+        self.is_stopped = True
         self.wanted.set()
 
     def _run(self) -> None:
         with suppress(RuntimeError):  # The loop is closed: the replica has stopped.
-            while not self._is_stopped:
+            while not self.is_stopped:
                 self._job()
 
 
@@ -80,7 +80,6 @@ class PolledNode:
         self._backoff = _PAUSE_SECONDS
         self._survey_at = 0.0
         self._is_surveyed = False
-        self._is_over = False
         self._poller, self._observer = _Worker(self._poll), _Worker(self._observe)
         self._poller.wake()
         self._observer.start()
@@ -100,14 +99,13 @@ class PolledNode:
 
     def end(self) -> None:
         """Stop querying: the key is no longer served, or is being reopened."""
-        self._is_over = True
         self._poller.stop()
         self._observer.stop()
 
     def _poll(self) -> None:
         self._poller.wanted.wait()
         self._poller.wanted.clear()
-        if self._is_over:
+        if self._poller.is_stopped:
             return
         reading = self._reader.read()
         self._trouble = reading.report.trouble
@@ -117,7 +115,7 @@ class PolledNode:
     def _observe(self) -> None:
         if not self._observer.wanted.wait(max(0.0, self._survey_at - time.monotonic())):
             self._survey()
-        elif not self._is_over:
+        elif not self._observer.is_stopped:
             self._observer.wanted.clear()
             for shown in self._witness.show(self._height):
                 self._deliver(self._record_observation, shown)
@@ -134,5 +132,5 @@ class PolledNode:
         self._chain.guard.doubts.nodes[self.name] = shown
 
     def _deliver(self, receive: Callable[..., object], *answer: object) -> None:
-        if not self._is_over:
+        if not self._poller.is_stopped:  # Both workers stop together.
             self._loop.call_soon_threadsafe(receive, *answer)
