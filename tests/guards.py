@@ -10,7 +10,7 @@ from cmkms.core.membership.rules import Choice
 from cmkms.core.membership.signed_statements import LastVote, PromiseRecord
 from cmkms.core.votes.hrs import NEVER
 from cmkms.keys.guard_files import last_known_signature, set_state_file_aside
-from cmkms.replica.guard_opening import SYSTEM_CLOCKS, open_guard
+from cmkms.replica.home.guard_opening import SYSTEM_CLOCKS, open_guard
 from cmkms.replica.membership.activation_rules import Announce, Arm, Bind, next_step
 
 ACTIVATED, UNBORN, JOINS = "activated", "unborn", "joins"

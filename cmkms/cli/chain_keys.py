@@ -19,8 +19,8 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.guard_files import home_state
 from cmkms.keys.state_file import StateFileError
-from cmkms.replica.chain_loading import KeyToComeError, LoadedChain, load_chain
-from cmkms.replica.key_life import stored_key_in_use
+from cmkms.replica.home.key_life import stored_key_in_use
+from cmkms.replica.home.key_loading import KeyToComeError, LoadedKey, load_key
 
 
 def select_keys(config: NodeConfig, name: str | None) -> list[ChainConfig]:
@@ -38,7 +38,7 @@ def select_keys(config: NodeConfig, name: str | None) -> list[ChainConfig]:
     raise OperatorError(f"no chain {name!r} in the configuration; it has {', '.join(chains)}")
 
 
-def load_keys(home: str | None, name: str | None, *, all_keys: bool = False) -> list[LoadedChain]:
+def load_keys(home: str | None, name: str | None, *, all_keys: bool = False) -> list[LoadedKey]:
     """Load the keys of one chain, the one in use first. Raises OperatorError.
 
     With `all_keys`, a key id stands for its chain.
@@ -48,14 +48,14 @@ def load_keys(home: str | None, name: str | None, *, all_keys: bool = False) -> 
     return _load(config, select_keys(config, keys[0].chain_id) if all_keys else keys)
 
 
-def load_chains(home: str | None, name: str | None) -> list[LoadedChain]:
+def load_chains(home: str | None, name: str | None) -> list[LoadedKey]:
     """Load the keys of one chain, or of every chain for None. Raises OperatorError."""
     config = _load_config(home)
     names = config.chain_ids if name is None else (name,)
     return [key for chain in names for key in _load(config, select_keys(config, chain))]
 
 
-def signer_of(state_file: Path, keys: Sequence[LoadedChain]) -> LoadedChain:
+def signer_of(state_file: Path, keys: Sequence[LoadedKey]) -> LoadedKey:
     """Return the key that signed a state file. A file without a valid signature goes to the first key."""
     for key in keys:
         with suppress(StateFileError):
@@ -69,10 +69,10 @@ def _load_config(home: str | None) -> NodeConfig:
     return load_config(Flags(home=str(home_at(home).path)), os.environ)
 
 
-def _load(config: NodeConfig, keys: Iterable[ChainConfig]) -> list[LoadedChain]:
+def _load(config: NodeConfig, keys: Iterable[ChainConfig]) -> list[LoadedKey]:
     first, *others = keys
-    loaded = [load_chain(config, first, ask=False)]
+    loaded = [load_key(config, first, ask=False)]
     for key in others:
         with suppress(KeyToComeError):  # The replicas are still generating it, so it has no guard.
-            loaded.append(load_chain(config, key, ask=False))
+            loaded.append(load_key(config, key, ask=False))
     return loaded

@@ -38,8 +38,8 @@ from cmkms.keys.file import load_key_file, write_key_file
 from cmkms.keys.identity import Identity, create_identity, load_identity, write_identity
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.replica.doctor.network import distance
-from cmkms.replica.key_life import stored_key_in_use
-from cmkms.replica.stored_members import stored_members
+from cmkms.replica.home.key_life import stored_key_in_use
+from cmkms.replica.home.stored_members import stored_members
 from cmkms.signing.shares.epoch import Epoch, split_key
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import usual_threshold

@@ -23,9 +23,9 @@ from cmkms.core.errors import UnavailableError
 from cmkms.core.json_text import read_json_as
 from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.monitoring.status import NodeStatus
+from cmkms.replica.commands.served_keys import ServedKey
 from cmkms.replica.control import Fields
 from cmkms.replica.control.client import MAX_ANSWER_BYTES, UnknownRequestError, control
-from cmkms.replica.served_keys import ServedKey
 
 STEP_SECONDS: Final = 0.1
 """How often `wait_for` asks. An answer takes a millisecond."""

@@ -15,10 +15,10 @@ from msgspec.structs import replace
 from cmkms.cluster.leadership import Leadership
 from cmkms.cluster.peers.messages import Hello, KeyTable, NodeInfo, RelayedStatus, Status
 from cmkms.common.binary import quoted
+from cmkms.common.reports import NodeSeen
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
-from cmkms.monitoring.can_sign import NodeSeen
 from cmkms.signing.routing import LocalLeader, NoLeader, Route, ViaPeer
 
 _COUNTED: Final = {GuardPhase.BOUND, GuardPhase.ARMED}

@@ -1,7 +1,7 @@
 """`priv/keys.json`: the keys that rotations have created, where each one is, and which have ended.
 
 config.toml names a chain's first key. Later keys inherit that chain's settings, so a rotation never has to edit
-config.toml, which may be read-only. `replica/key_life.py` derives the state of each key from this file.
+config.toml, which may be read-only. `replica/home/key_life.py` derives the state of each key from this file.
 """
 
 from __future__ import annotations

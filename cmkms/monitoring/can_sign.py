@@ -11,11 +11,13 @@ from enum import StrEnum
 from functools import lru_cache
 from itertools import combinations
 from shlex import quote
-from typing import Final, Literal
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from cmkms.common.reports import NodeSeen
+from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, NEVER, Step
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import to_second
 
@@ -75,17 +77,6 @@ STOP_OLD_SIGNER: Final = "permanently stop the old signer, if there is one"
 _STOP_IT_FIRST: Final = "Stop that signer first, and make sure that it cannot restart"
 _REACHES_NONE: Final = "it reaches no node, so it cannot replace another replica: run `cmkms doctor` there"
 
-NodeState = Literal["away", "waits", "served"]
-"""`waits`: the node accepts connections, and sends nothing."""
-
-
-class Place(Struct, frozen=True, order=True):
-    """A height, round and step, as in `core/votes/hrs.py`."""
-
-    height: int
-    round: int
-    step: int
-
 
 class Refused(Struct, frozen=True):
     """A refused request of a node, with the label of the reason."""
@@ -94,15 +85,6 @@ class Refused(Struct, frozen=True):
     height: int
     reason: str
     round: int = 0
-
-
-class NodeSeen(Struct, frozen=True):
-    """The state of a node as one replica sees it, and for how many seconds."""
-
-    chain_id: str
-    address: str
-    state: NodeState
-    seconds: int
 
 
 class ReplicaHealth(Struct, frozen=True):
@@ -123,12 +105,6 @@ class ReplicaHealth(Struct, frozen=True):
     def trouble(self) -> str:
         """Why it does not take part in a signature."""
         return self.guard or self.key
-
-
-NOWHERE: Final = Place(0, 0, 0)
-_PRECOMMIT: Final = 3
-_LAST_ROUND: Final = 2**31 - 1
-"""A guard at this round is blocked up to this height."""
 
 
 class ChainView(Struct, frozen=True):
@@ -155,7 +131,7 @@ class ChainView(Struct, frozen=True):
     """The replicas that each replica reaches, by its own report."""
     nodes: Mapping[str, tuple[NodeSeen, ...]] = {}
     """The nodes of the chain as each replica sees them."""
-    passed: Place = NOWHERE
+    passed: HRS = NEVER
     """Enough guards have passed this vote, so nothing new is signed there or below."""
     on_chain: int | None = None
     """The newest height with a signature of this key on the chain; None if no RPC is asked."""
@@ -199,7 +175,7 @@ class Verdict(Struct, frozen=True, kw_only=True):
     """What is wrong outside cmkms, though the cluster can sign."""
     code: str = ""
     """The `Code` of the worst trouble; empty if there is none."""
-    next: Place = NOWHERE
+    next: HRS = NEVER
     """The lowest height, round and step that can still be signed."""
     since: str = ""
     """Since when the cluster can sign, or cannot."""
@@ -213,7 +189,7 @@ class Verdict(Struct, frozen=True, kw_only=True):
     @property
     def prospects(self) -> str:
         """How many replicas can still fail, and before the first signature, where signing starts."""
-        is_unused = self.next.height > 0 and (self.next.round, self.next.step) == (0, 1)
+        is_unused = self.next.height > 0 and (self.next.round, self.next.step) == (0, Step.PROPOSE)
         starts = f"from height {self.next.height} on, " if is_unused else ""
         if self.spare is None:
             return f"{starts}as this replica sees it"
@@ -258,7 +234,7 @@ def judge(view: ChainView) -> Verdict:
         spare=0 if why else max(spare, 0),
         needed=view.needed,
         parts=parts,
-        next=_next_place(view.passed),
+        next=_next_hrs(view.passed),
         elsewhere=address,
         alarm="" if alarm is None else alarm.text,
         notice="" if notice is None else notice.text,
@@ -424,10 +400,12 @@ def _why_unable(view: ChainView, count: int) -> _Trouble | None:
     return _Trouble(Code.LEADER_CUT_OFF, f"{view.holder} is the leader, and does not reach enough replicas")
 
 
-def _next_place(place: Place) -> Place:
-    if place.round == _LAST_ROUND:
-        return Place(place.height + 1, 0, 1)
-    return Place(place.height, place.round + 1, 1) if place.step == _PRECOMMIT else replace(place, step=place.step + 1)
+def _next_hrs(passed: HRS) -> HRS:
+    if passed.round == MAX_ROUND:
+        return HRS(min(passed.height + 1, MAX_HEIGHT), 0, Step.PROPOSE)
+    if passed.step is Step.PRECOMMIT:
+        return HRS(passed.height, passed.round + 1, Step.PROPOSE)
+    return replace(passed, step=Step(passed.step + 1))
 
 
 def _why_height_refused(view: ChainView) -> _Trouble | None:
@@ -449,7 +427,7 @@ def _why_height_refused(view: ChainView) -> _Trouble | None:
             f"the chain is really there, stop each replica in turn and run `cmkms chain allow-height "
             f"{quote(asked.chain_id)} {asked.height}`",
         )
-    if passed.round == _LAST_ROUND and asked.height <= passed.height:
+    if passed.round == MAX_ROUND and asked.height <= passed.height:
         text = f"signing starts at height {passed.height + 1}, as you set with `--above`; the node is at {asked.height}"
         return _Trouble(Code.STARTS_LATER, text)
     if asked.reason != "regression" or (asked.height, asked.round) >= (passed.height, passed.round):

@@ -13,7 +13,8 @@ from typing import Final, Literal, get_args
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.monitoring.can_sign import NOWHERE, Code
+from cmkms.core.votes.hrs import NEVER
+from cmkms.monitoring.can_sign import Code
 from cmkms.monitoring.status import (
     ChainStatus,
     NodeStatus,
@@ -111,7 +112,7 @@ def _many_chains_headline(status: NodeStatus) -> Headline:
         weakest = min(able, key=lambda chain: chain.spare or 0)
         alike = [chain.chain_id for chain in able if chain.spare == weakest.spare]
         whose = f" for {name_some(alike)}" if not weakest.spare and len(alike) < len(able) else ""
-        prospects = replace(weakest, next=NOWHERE).prospects + whose
+        prospects = replace(weakest, next=NEVER).prospects + whose
     return Headline(
         worst.tone,
         verdict,

@@ -15,10 +15,10 @@ from typing import Final, Literal
 from msgspec import Struct, json
 from msgspec.structs import replace
 
+from cmkms.common.reports import Maintenance
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import PRIVATE_FILE_MODE, read_bounded
 from cmkms.core.json_text import read_json_as
-from cmkms.monitoring.events import Maintenance
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS, Request
 from cmkms.monitoring.status import (

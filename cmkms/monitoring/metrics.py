@@ -22,8 +22,9 @@ from prometheus_client import (
 )
 from prometheus_client.registry import Collector
 
+from cmkms.common.reports import SignEvent, SignKind, SignResult
 from cmkms.core.votes.names import ChainId
-from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent, SignEvent, SignKind, SignResult
+from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.times import unix

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from cmkms.monitoring.events import SignEvent
+from cmkms.common.reports import SignEvent
 from cmkms.monitoring.on_chain import SEARCHED_COMMITS, OnChain
 
 HEIGHTS: Final = 100

@@ -10,8 +10,8 @@ from typing import Final
 
 from msgspec import Struct
 
+from cmkms.common.reports import MAX_REPORTED, SignEvent
 from cmkms.core.votes.names import ChainId
-from cmkms.monitoring.events import MAX_REPORTED, SignEvent
 from cmkms.monitoring.missed_votes import MissedVotes
 
 SLOW_SYNC_SECONDS: Final = 0.05

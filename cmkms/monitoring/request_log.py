@@ -10,7 +10,8 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Final
 
-from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent, SignEvent
+from cmkms.common.reports import SignEvent
+from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.rate_limit import RepeatFilter

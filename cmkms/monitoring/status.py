@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from enum import StrEnum
 from typing import Final, Literal
 
 from msgspec import Struct, field, json, to_builtins
 from msgspec.structs import replace
 
+from cmkms.common.reports import KeyState
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.roster_id import majority
@@ -161,16 +161,6 @@ class RosterStatus(Struct, frozen=True):
         return ", ".join(
             filter(None, (f"{', '.join(self.members)}; {together}member list {self.number}", since, approved))
         )
-
-
-class KeyState(StrEnum):
-    """A stage in the life of a consensus key (`replica/key_life.py`). Peer messages number them in this order."""
-
-    PENDING = "pending"
-    SIGNING = "signing"
-    RETIRED = "retired"
-    DELETED = "deleted"
-    DISCARDED = "discarded"
 
 
 class KeyStatus(Struct, frozen=True):

@@ -14,9 +14,9 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
+from cmkms.common.reports import NodeSeen, NodeState
 from cmkms.common.tcp import Host, connect
 from cmkms.config.model import ValidatorAddress
-from cmkms.monitoring.can_sign import NodeSeen, NodeState
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.status import ConnectionStatus
 from cmkms.monitoring.times import rfc3339

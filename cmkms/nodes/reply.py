@@ -6,10 +6,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cmkms.common.reports import SignEvent, SignKind, SignResult
 from cmkms.core.votes.names import ChainId
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.core.votes.values import Proposal, SignedMsgType, Vote
-from cmkms.monitoring.events import SignEvent, SignKind, SignResult
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.messages import (
     SignProposalRequest,

@@ -8,13 +8,14 @@ from typing import Protocol
 
 from msgspec import Struct
 
+from cmkms.common.reports import SignEvent
 from cmkms.config.model import ValidatorAddress
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.doubt_rules import ChainObservation
 from cmkms.core.key import Unsignable
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.consensus import ConsensusKey
-from cmkms.monitoring.events import RawBytesEvent, RawBytesResult, SignEvent
+from cmkms.monitoring.events import RawBytesEvent, RawBytesResult
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.unhandled import begin_job
 from cmkms.nodes.connection import Caller, NodeConnection

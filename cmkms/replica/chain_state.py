@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from cmkms.cluster.environment import ReplicaInfo
 from cmkms.cluster.other_replicas import OtherReplicas
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import ExpectedGuard
@@ -12,14 +11,15 @@ from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.keys.state_file import SignState
-from cmkms.replica.chain_loading import LoadedChain
+from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.ports import ReplicaInfo
 from cmkms.signing.quorum import MajorityQuorum
 from cmkms.signing.released_signatures import Signatures
 from cmkms.signing.shares.sharing import Sharing
 from cmkms.signing.signer import Signer
 
 
-class OpenedChain(LoadedChain, frozen=True, kw_only=True):
+class OpenedChain(LoadedKey, frozen=True, kw_only=True):
     """A chain as it was opened: its guard, which may be refused, and the content of its marker.
 
     `never_signed`: the operator's statement for this start.

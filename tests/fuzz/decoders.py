@@ -97,7 +97,7 @@ from cmkms.privval.messages import (
 from cmkms.privval.secret_connection import SecretConnection
 from cmkms.privval.session import ValidatorSession
 from cmkms.replica.control import encode_line, parse_line
-from cmkms.replica.guard_opening import inspect_guard
+from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.membership import messages as roster_messages
 from cmkms.secrets.config import Operator
 from cmkms.secrets.registry import read_listing

@@ -6,7 +6,7 @@ import shutil
 import pytest
 from msgspec.structs import replace
 
-from cmkms.monitoring.events import SignEvent
+from cmkms.common.reports import SignEvent
 from cmkms.monitoring.on_chain import OnChain
 from tests.patience import within
 from tests.statuses import peer

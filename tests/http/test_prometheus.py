@@ -14,7 +14,7 @@ import pytest_asyncio
 import yaml
 from msgspec.structs import replace
 
-from cmkms.monitoring.events import SignEvent
+from cmkms.common.reports import SignEvent
 from tests.patience import within
 from tests.ports import free_port
 

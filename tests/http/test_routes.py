@@ -6,7 +6,7 @@ import nacl.signing
 import pytest
 from msgspec.structs import replace
 
-from cmkms.monitoring.events import SignEvent
+from cmkms.common.reports import SignEvent
 from cmkms.monitoring.status import ChainStatus, FuseStatus, LastSigned, OwnGuardStatus, PeerGuardStatus, PubKey
 from tests.statuses import peer
 

@@ -22,14 +22,14 @@ from cmkms.config.settings import CHAIN_TABLE, RPC
 from cmkms.config.syntax import parse_rpc
 from cmkms.config.value_sources import EffectiveValue, Flags
 from cmkms.core.errors import CmkmsError, OperatorError
-from cmkms.replica.chain_loading import LoadedChain
 from cmkms.replica.doctor import Finding
 from cmkms.replica.doctor.cluster import diagnose_cluster, diagnose_guard, diagnose_validators, diagnose_witnesses
 from cmkms.replica.doctor.home import diagnose_chains, diagnose_home, why_not_started
 from cmkms.replica.doctor.machine import diagnose_machine
 from cmkms.replica.doctor.network import diagnose_network
-from cmkms.replica.key_life import stored_key_in_use
-from cmkms.replica.stored_members import stored_members
+from cmkms.replica.home.key_life import stored_key_in_use
+from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.home.stored_members import stored_members
 
 app = typer.Typer()
 
@@ -41,7 +41,7 @@ _CHAIN_KEY: Final = re.compile(rf"{CHAIN_TABLE} (.+) (\w+)")
 def check(flags: Flags) -> None:
     """Check flags, variables, config.toml and the home. Exit code 0 if `cmkms start` can use them, else 2."""
     config = load_config(flags, os.environ)
-    chains: list[LoadedChain] = []
+    chains: list[LoadedKey] = []
     findings = [*diagnose_home(config), *diagnose_chains(config, chains)]
     faults = dict.fromkeys(finding.text for finding in findings if finding.kind == "bad")
     if faults := faults | dict.fromkeys(filter(None, (why_not_started(chain.files) for chain in chains))):
@@ -104,7 +104,7 @@ def doctor(
 
 
 def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:
-    chains: list[LoadedChain] = []
+    chains: list[LoadedKey] = []
     yield from (Finding("bad", chain, why) for chain, why in config.faulty.items())
     yield from diagnose_home(config)
     yield from diagnose_chains(config, chains)

@@ -36,7 +36,7 @@ from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.files import create_durably
 from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.record_format import GuardRecord
+from cmkms.core.guard.record_format import GuardRecord, stored_allowed_height
 from cmkms.core.membership.signed_statements import signs
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.keys.guard_files import GuardFiles
@@ -46,10 +46,10 @@ from cmkms.monitoring.status import describe_guard
 from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.validator import ValidatorReader
-from cmkms.replica import guard_recovery
-from cmkms.replica.chain_loading import LoadedChain
 from cmkms.replica.control import Fields
-from cmkms.replica.guard_opening import GuardReport, inspect_guard, member_ids, others_that_sign
+from cmkms.replica.home import guard_recovery
+from cmkms.replica.home.guard_opening import GuardReport, inspect_guard, member_ids, others_that_sign
+from cmkms.replica.home.key_loading import LoadedKey
 
 _BLOCKED: Final = ", blocked: nothing is signed at or below it"
 _LEAVING_SECONDS: Final = 10.0
@@ -82,7 +82,7 @@ def _fields(report: GuardReport) -> dict[str, Any]:
         "sequence": record.sequence if record else None,
         "accepted_at": record.accepted_at if record else None,
         "max_height": None,
-        "allowed_height": record.allowed_height if record else None,
+        "allowed_height": (stored_allowed_height(record) or None) if record else None,
         "fuse": {"reason": disabled.reason, "since": rfc3339(disabled.since)} if disabled else None,
         "damage": list(report.damage),
         "problems": list(report.problems),
@@ -106,6 +106,7 @@ def _text_fields(report: GuardReport) -> Iterator[tuple[str, object]]:
         yield "at", rfc3339(record.accepted_at) if record.accepted_at else ""
         yield "members", f"{', '.join(report.members)}; member list {record.roster_id.number}"
         yield "may go to", record.allowed_height or ""
+        yield "key", "exported to another signer" if record.is_exported else ""
     yield "disabled", f"since {rfc3339(disabled.since)}: {disabled.reason}" if disabled else ""
     yield from (("damage", damage) for damage in report.damage)
     yield from (("problem", problem) for problem in report.problems)
@@ -235,7 +236,7 @@ def _is_broken(files: GuardFiles) -> bool:
 
 
 def _plan_replacements(
-    keys: Sequence[LoadedChain], broken: Sequence[LoadedChain], source: Path | int, *, lowers: bool
+    keys: Sequence[LoadedKey], broken: Sequence[LoadedKey], source: Path | int, *, lowers: bool
 ) -> list[tuple[GuardFiles, guard_recovery.Replacement]]:
     """Plan a new guard for each broken one, and in a reset for each one above it. Otherwise for the key in use."""
     signer = signer_of(source, keys) if isinstance(source, Path) else keys[0]
@@ -249,7 +250,7 @@ def _plan_replacements(
     ]
 
 
-def _newest_block(loaded: LoadedChain) -> int:
+def _newest_block(loaded: LoadedKey) -> int:
     readers = (ValidatorReader(NodeRpc(url), loaded.config.id, loaded.key.address) for url in loaded.config.rpc)
     return max((reader.read().report.height for reader in readers), default=0)
 
@@ -434,7 +435,7 @@ def export(
     )
 
 
-def _stop_signing_here(keys: Sequence[LoadedChain]) -> SignState:
+def _stop_signing_here(keys: Sequence[LoadedKey]) -> SignState:
     """Stop the guards of a stopped replica, and return the highest of their states. Raises HomeLockedError."""
     states = [guard_recovery.export_state(key.files, key.key) for key in keys]
     for key in keys:

@@ -21,6 +21,7 @@ from cmkms.cli.commands.key_rotation import rotate
 from cmkms.cli.options import HomeDir, Output, OutputFormat, flag, parse_given
 from cmkms.cli.terminal import print_json, printable
 from cmkms.common.hardening import harden_process
+from cmkms.common.reports import KeyState
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.ids import chain_named, key_named
@@ -39,12 +40,11 @@ from cmkms.keys.derived_identities import identity_for_nodes
 from cmkms.keys.file import generate_key, genesis_pub_key, sdk_pub_key
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.types import ED25519, KEY_TYPES, WholeKey
-from cmkms.monitoring.status import KeyState
 from cmkms.privval.noise import peer_id
-from cmkms.replica.chain_loading import load_chain
-from cmkms.replica.guard_opening import inspect_guard
-from cmkms.replica.key_deletion import delete_key, is_key_file_in_use, spare_copies
-from cmkms.replica.key_life import key_states, stored_heights, stored_key_in_use
+from cmkms.replica.home.guard_opening import inspect_guard
+from cmkms.replica.home.key_deletion import delete_key, is_key_file_in_use, spare_copies
+from cmkms.replica.home.key_life import key_states, stored_heights, stored_key_in_use
+from cmkms.replica.home.key_loading import load_key
 from cmkms.replica.rotation.files import place_beside
 from cmkms.signing.shares.store import read_key_marker
 
@@ -156,7 +156,7 @@ def check(home: HomeDir = None) -> None:
     for chain in config.chains:
         name = chain.chain_id
         try:
-            loaded = load_chain(config, chain)
+            loaded = load_key(config, chain)
         except (OperatorError, UnavailableError) as error:
             faults.append(f"{name}: {error}")
             temporary += not needs_operator(error)

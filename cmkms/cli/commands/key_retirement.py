@@ -14,6 +14,7 @@ from cmkms.cli.options import HomeDir, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import confirm, printable
 from cmkms.common.hardening import harden_process
+from cmkms.common.reports import KeyState
 from cmkms.config.load import load_config
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.config.rotation import RotatedKey, read_rotated_keys, update_rotated_key
@@ -21,10 +22,9 @@ from cmkms.config.value_sources import Flags
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.keys.types import address_of
-from cmkms.monitoring.status import KeyState
-from cmkms.replica.chain_loading import KeyToComeError, load_chain
 from cmkms.replica.control.client import NotRunningError
-from cmkms.replica.key_deletion import KeyInUseError, delete_key
+from cmkms.replica.home.key_deletion import KeyInUseError, delete_key
+from cmkms.replica.home.key_loading import KeyToComeError, load_key
 from cmkms.replica.rotation.notes import danger_of
 
 
@@ -93,7 +93,7 @@ def _discarded_keys(home: str | None) -> set[tuple[str, str]]:
 
 def _pub_key(config: NodeConfig, key: ChainConfig) -> str:
     try:
-        return load_chain(config, key, ask=False).key.pub_key.hex()
+        return load_key(config, key, ask=False).key.pub_key.hex()
     except KeyToComeError:
         return ""
 

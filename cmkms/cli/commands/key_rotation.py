@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient, ask_status, wait_for
 from cmkms.cli.terminal import confirm, print_json, printable
+from cmkms.common.reports import KeyState
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import chain_of
@@ -23,7 +24,7 @@ from cmkms.keys.file import sdk_pub_key
 from cmkms.keys.types import address_of
 from cmkms.monitoring.can_sign import describe_exclusion
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import ChainStatus, KeyState
+from cmkms.monitoring.status import ChainStatus
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.validator import ValidatorReader

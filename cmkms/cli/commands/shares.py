@@ -37,9 +37,9 @@ from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.file import write_key_file
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.sealed import EitherSealer, OwnSealer
+from cmkms.replica.commands.served_keys import ServedKey
 from cmkms.replica.control import Fields
-from cmkms.replica.key_life import key_in_use, key_states, stored_heights
-from cmkms.replica.served_keys import ServedKey
+from cmkms.replica.home.key_life import key_in_use, key_states, stored_heights
 from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import interpolate, usual_threshold

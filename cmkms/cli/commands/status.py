@@ -17,20 +17,13 @@ from cmkms.cli.options import HomeDir, Output, OutputFormat, StatusAddr, argumen
 from cmkms.cli.replica_client import ask_status, fetch_status, home_at
 from cmkms.cli.tables import aligned
 from cmkms.cli.terminal import EXIT_FAILED, print_json, printable
+from cmkms.common.reports import KeyState
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.monitoring.advice import advice
 from cmkms.monitoring.headline import chain_rows, headline, table
 from cmkms.monitoring.history import read_history
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import (
-    ChainStatus,
-    KeyState,
-    NodeStatus,
-    describe_guard,
-    name_some,
-    status_json,
-    summarise_troubles,
-)
+from cmkms.monitoring.status import ChainStatus, NodeStatus, describe_guard, name_some, status_json, summarise_troubles
 from cmkms.monitoring.times import duration, to_second, unix
 from cmkms.monitoring.troubleshooting import rows as manual_rows
 

@@ -36,6 +36,16 @@ from cmkms.common.binary import (
     sentence,
     within,
 )
+from cmkms.common.reports import (
+    MAX_REPORTED,
+    KeyState,
+    Maintenance,
+    NodeSeen,
+    NodeState,
+    SignEvent,
+    SignKind,
+    SignResult,
+)
 from cmkms.core.guard.decide import Accepted, Conflict, Decision, Held, Refused, RefusedBecause, Regression, Sealed
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.guard.record_format import MAX_CHAIN_ID_BYTES, MAX_MEMBER_ID_BYTES, MAX_SIGN_BYTES
@@ -44,9 +54,6 @@ from cmkms.core.guard.rpc import Accept, Answered, Outranked, Peek, Peeked
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.core.votes.hrs import HRS, MAX_ROUND, NEVER, Step
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
-from cmkms.monitoring.can_sign import NodeSeen, NodeState
-from cmkms.monitoring.events import MAX_REPORTED, Maintenance, SignEvent, SignKind, SignResult
-from cmkms.monitoring.status import KeyState
 from cmkms.privval.framing import MAX_REQUEST_BYTES
 from cmkms.privval.messages import MAX_UNIQUE_ID_BYTES, SignRawBytesRequest
 from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed
@@ -218,7 +225,7 @@ class RaftMessage(OwnMessage, frozen=True):
 
 
 class SignedSequence(OwnMessage, frozen=True):
-    """A guard's sequence number, signed by its own replica (`replica/own_rollback.py`). Optional."""
+    """A guard's sequence number, signed by its own replica (`replica/peers/own_rollback.py`). Optional."""
 
     chain_id: KeyName
     body: Annotated[bytes, Sized[bytes]("B", 255)]

@@ -23,7 +23,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from cmkms.core.guard.record_format import GONE, UNPROVEN, GuardRecord
+from cmkms.core.guard.record_format import Custody, GuardRecord
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.votes.hrs import HRS, end_of, place_of
 from cmkms.core.votes.names import number_of, signs_for
@@ -116,8 +116,7 @@ def highest_allowed(record: GuardRecord) -> int | None:
     """Return the highest height that may be requested next; None: any, as the first one."""
     if not record.hrs.height:
         return None
-    allowed = record.allowed_height or 0
-    return max(record.hrs.height + MAX_HEIGHT_JUMP, allowed if allowed < UNPROVEN else 0)
+    return max(record.hrs.height + MAX_HEIGHT_JUMP, record.allowed_height or 0)
 
 
 def decide(state: GuardRecord, request: AcceptRequest) -> Decision:
@@ -125,7 +124,7 @@ def decide(state: GuardRecord, request: AcceptRequest) -> Decision:
     if (refused := refusal(state, request)) is not None:
         return refused
     if request.hrs > state.hrs:
-        return Sealed(end_of(request.hrs.height)) if state.allowed_height == GONE else _ADVANCES
+        return Sealed(end_of(request.hrs.height)) if state.custody is Custody.EXPORTED else _ADVANCES
     if request.hrs < state.hrs:
         return Regression(state.hrs)
     if state.sign_bytes is None:

@@ -33,7 +33,7 @@ from cmkms.core.guard.expected_guard import (
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind, joined, possible, unusable
 from cmkms.core.guard.liveness import LivenessMarker
 from cmkms.core.guard.record_file import GuardCorruptError, GuardFile, LowersWatermarkError, readable_record
-from cmkms.core.guard.record_format import GONE, UNPROVEN, GuardRecord
+from cmkms.core.guard.record_format import MAX_ALLOWED_HEIGHT, Custody, GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark, can_sign
 from cmkms.core.guard.roster_id import (
     FIRST_ROSTER,
@@ -137,8 +137,8 @@ class Guard:
         if not (isinstance(verdict, Accepted) and verdict.advances):
             return verdict
         after = record.advanced(request.hrs, request.sign_bytes, int(self._clocks.wall()))
-        if record.allowed_height is not None and record.is_unproven:
-            after = replace(after, allowed_height=None)
+        if record.custody is Custody.UNPROVEN:
+            after = after.in_custody(Custody.HELD)
         try:
             self._write(after)
         except DiskError as error:
@@ -155,12 +155,13 @@ class Guard:
         record = self._usable_record()
         if hrs < record.hrs:
             raise LowersWatermarkError(f"the guard stands at {record.hrs}, above {hrs}: this would lower it")
-        signed = possible(Watermark(hrs, None if record.is_gone else sign_bytes), record.chain_id)
+        signed = possible(Watermark(hrs, None if record.is_exported else sign_bytes), record.chain_id)
         raised = record.raised(hrs, signed.sign_bytes, int(self._clocks.wall()))
         if raised is record:
             return False
-        allowed = UNPROVEN if elsewhere and not record.is_gone else raised.allowed_height
-        self._write(replace(raised, sequence=record.sequence + 1, allowed_height=allowed))
+        if elsewhere and not record.is_exported:
+            raised = raised.in_custody(Custody.UNPROVEN)
+        self._write(replace(raised, sequence=record.sequence + 1))
         return True
 
     def load_liveness(self, open_note: Callable[[bytes, int], LivenessMarker] = LivenessMarker) -> None:
@@ -183,12 +184,12 @@ class Guard:
     def give_away(self) -> None:
         """Sign nothing any more, because another signer gets the key. Raises DiskError."""
         record = self._usable_record()
-        self._write(replace(record, sequence=record.sequence + 1, allowed_height=GONE))
+        self._write(replace(record.in_custody(Custody.EXPORTED), sequence=record.sequence + 1))
 
     def take_back(self) -> None:
         """Sign again, after another signer had the key. It may have signed more. Raises DiskError."""
         record = self._usable_record()
-        self._write(replace(record, sequence=record.sequence + 1, allowed_height=UNPROVEN))
+        self._write(replace(record.in_custody(Custody.UNPROVEN), sequence=record.sequence + 1))
 
     def allow_height(self, height: int) -> int | None:
         """Allow a height that is too far ahead, because an operator confirmed it. Returns the highest height that is
@@ -197,9 +198,9 @@ class Guard:
         The watermark stays. Raises DiskError.
         """
         record = self._usable_record()
-        if (record.allowed_height or 0) < UNPROVEN:
+        if record.custody is Custody.HELD:
             height = max(height, record.allowed_height or 0)
-            record = replace(record, sequence=record.sequence + 1, allowed_height=min(height, UNPROVEN - 1))
+            record = replace(record, sequence=record.sequence + 1, allowed_height=min(height, MAX_ALLOWED_HEIGHT))
             self._write(record)
         return highest_allowed(record)
 
@@ -209,7 +210,7 @@ class Guard:
     def founders(self) -> frozenset[tuple[str, bytes]]:
         """The ids and identities that must activate a successor of this key: its members, while this guard signs."""
         record = self.record
-        signs = record is not None and record.armed and not record.is_gone and not self.disabled
+        signs = record is not None and record.armed and not record.is_exported and not self.disabled
         return frozenset((member.id, member.identity) for member in self.members if signs)
 
     def bind(self, members: tuple[Member, ...], initial: InitialWatermark, predecessor: Guard | None = None) -> None:
@@ -298,7 +299,7 @@ class Guard:
         raised = record.raised(above.hrs, above.sign_bytes, above.accepted_at)
         if link == NO_ROSTER.hash and raised.hrs.step is not Step.NONE:
             # The starting height comes from a file or an operator, and more may have been signed since.
-            raised = replace(raised, allowed_height=UNPROVEN)
+            raised = raised.in_custody(Custody.UNPROVEN)
         self._write(replace(raised, sequence=record.sequence + 1))
         self._members, self.joins = members, False
         self.doubts.start_new()
@@ -324,8 +325,9 @@ class Guard:
             hrs=stand.hrs,
             sign_bytes=stand.sign_bytes,
             accepted_at=int(self._clocks.wall()) if roster.lowered else record.accepted_at,
-            allowed_height=record.allowed_height if stand.hrs >= record.hrs else None,
         )
+        if stand.hrs < record.hrs:
+            entered = entered.in_custody(Custody.HELD)
         holds = (record.hrs, record.sign_bytes)
         if stand.sign_bytes is not None and stand.hrs <= record.hrs and holds != (stand.hrs, stand.sign_bytes):
             # The file accepts neither other bytes at the same place nor a lower one. So the guard first goes below

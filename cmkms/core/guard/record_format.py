@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import struct
 import zlib
+from enum import Enum
 from typing import Final
 
 from msgspec import Struct
@@ -46,12 +47,22 @@ class RecordTooLargeError(OperatorError):
     """A chain id, member id or sign-bytes that are too long for the record."""
 
 
-UNPROVEN: Final = 1 << 62
-"""A value of `allowed_height`: another signer may have signed more than this guard knows. So the guard is in doubt
-until it accepts a vote (`doubt_rules.py`). Older releases read it as a height to skip, and some added its number.
-"""
-GONE: Final = UNPROVEN + (1 << 61)
-"""A value of `allowed_height`: nothing is signed here, because another signer has the key."""
+class Custody(Enum):
+    """Whether another signer has, or recently had, the key."""
+
+    HELD = "held"
+    """Only this cluster signs with it."""
+    UNPROVEN = "unproven"
+    """Another signer may have signed more than this guard knows, so it verifies its next vote (`doubt_rules.py`)."""
+    EXPORTED = "exported"
+    """Another signer has the key, and nothing is signed here."""
+
+
+MAX_ALLOWED_HEIGHT: Final = (1 << 62) - 1
+"""Version 1 has no field for the custody, and stores it as one of the allowed heights above this."""
+_STORED_UNPROVEN: Final = 1 << 62
+"""Any other value from here on means the same, because some releases added a height to it."""
+_STORED_EXPORTED: Final = (1 << 62) + (1 << 61)
 
 # Plain integers: IntFlag takes 10 us of the hot path.
 _ARMED: Final = 1
@@ -62,7 +73,7 @@ class GuardRecord(Struct, frozen=True):
     """One durable state of one guard. Without `sign_bytes`, its place is blocked. `sequence` counts the writes of this
     file.
 
-    `allowed_height` is one of: a height that its operator allowed; `UNPROVEN`; `GONE`; None.
+    `allowed_height` is a height that its operator allowed. It is None unless the custody is `HELD`.
     """
 
     chain_id: KeyId
@@ -76,16 +87,15 @@ class GuardRecord(Struct, frozen=True):
     sign_bytes: bytes | None
     accepted_at: int
     allowed_height: int | None = None
+    custody: Custody = Custody.HELD
 
     @property
-    def is_gone(self) -> bool:
-        """Whether nothing is signed here, because another signer has the key."""
-        return self.allowed_height == GONE
+    def is_exported(self) -> bool:
+        return self.custody is Custody.EXPORTED
 
-    @property
-    def is_unproven(self) -> bool:
-        """Whether another signer may have signed more than this guard knows."""
-        return self.allowed_height is not None and self.allowed_height >= UNPROVEN and not self.is_gone
+    def in_custody(self, custody: Custody) -> GuardRecord:
+        """Return this record with another custody, which ends an allowed height."""
+        return replace(self, custody=custody, allowed_height=None)
 
     def advanced(self, hrs: HRS, sign_bytes: bytes | None, accepted_at: int) -> GuardRecord:
         """Return the record that follows this one when the watermark rises."""
@@ -102,6 +112,7 @@ class GuardRecord(Struct, frozen=True):
             sign_bytes,
             accepted_at,
             self.allowed_height,
+            self.custody,
         )
 
     def raised(self, hrs: HRS, sign_bytes: bytes | None, accepted_at: int) -> GuardRecord:
@@ -114,8 +125,25 @@ class GuardRecord(Struct, frozen=True):
         return replace(self, hrs=hrs, sign_bytes=None if hrs == self.hrs else sign_bytes, accepted_at=accepted_at)
 
 
+def stored_allowed_height(record: GuardRecord) -> int:
+    """Return the value of the stored field, which also holds the custody."""
+    if record.custody is Custody.HELD:
+        return record.allowed_height or 0
+    return _STORED_EXPORTED if record.custody is Custody.EXPORTED else _STORED_UNPROVEN
+
+
+def _custody_of(stored: int) -> Custody:
+    if stored <= MAX_ALLOWED_HEIGHT:
+        return Custody.HELD
+    return Custody.EXPORTED if stored == _STORED_EXPORTED else Custody.UNPROVEN
+
+
 def encode_record(record: GuardRecord) -> bytes:
     """Return the record's 512 bytes. Raises RecordTooLargeError if a field is too long."""
+    return _pack(record, stored_allowed_height(record))
+
+
+def _pack(record: GuardRecord, allowed_height: int) -> bytes:
     chain_id = _fit("chain id", record.chain_id.encode(), MAX_CHAIN_ID_BYTES)
     member_id = _fit("replica id", record.member_id.encode(), MAX_MEMBER_ID_BYTES)
     sign_bytes = _fit("sign-bytes", record.sign_bytes or b"", MAX_SIGN_BYTES)
@@ -136,7 +164,7 @@ def encode_record(record: GuardRecord) -> bytes:
         record.hrs.round,
         record.hrs.step,
         0,
-        record.allowed_height or 0,
+        allowed_height,
         record.accepted_at,
         len(sign_bytes),
         sign_bytes,
@@ -146,18 +174,19 @@ def encode_record(record: GuardRecord) -> bytes:
 
 
 def decode_record(data: bytes) -> GuardRecord:
-    """Read a record. Raises RecordDamagedError for anything that `encode_record` would not have written."""
+    """Read a record. Raises RecordDamagedError for anything that no release would have written."""
     if len(data) != RECORD_BYTES:
         raise RecordDamagedError(f"{len(data)} bytes instead of {RECORD_BYTES}")
     if zlib.crc32(data[:_BODY_BYTES]) != _CRC.unpack_from(data, _BODY_BYTES)[0]:
         raise RecordDamagedError("checksum does not match")
-    record = _unpack(data)
-    if encode_record(record) != data:
+    record, allowed_height = _unpack(data)
+    if _pack(record, allowed_height) != data:
         raise RecordDamagedError("not in the canonical form")
     return record
 
 
-def _unpack(data: bytes) -> GuardRecord:
+def _unpack(data: bytes) -> tuple[GuardRecord, int]:
+    """Return the record, and its allowed height as it is stored."""
     (
         magic,
         version,
@@ -184,8 +213,9 @@ def _unpack(data: bytes) -> GuardRecord:
         raise RecordDamagedError("not a guard record (wrong magic)")
     if version != _VERSION:
         raise RecordDamagedError(f"record version {version}; this release reads version {_VERSION}")
+    custody = _custody_of(allowed_height)
     try:
-        return GuardRecord(
+        record = GuardRecord(
             chain_id=KeyId(chain_id[:chain_length].decode()),
             member_id=member_id[:member_length].decode(),
             key_hash=key_hash,
@@ -196,10 +226,12 @@ def _unpack(data: bytes) -> GuardRecord:
             hrs=HRS(height, round_, Step(step)),
             sign_bytes=None if flags & _SEALED else sign_bytes[:bytes_length],
             accepted_at=accepted_at,
-            allowed_height=allowed_height or None,
+            allowed_height=(allowed_height or None) if custody is Custody.HELD else None,
+            custody=custody,
         )
     except ValueError as error:
         raise RecordDamagedError(f"a field is out of range ({error})") from error
+    return record, allowed_height
 
 
 def _fit(what: str, data: bytes, limit: int) -> bytes:

@@ -12,7 +12,6 @@ from msgspec import Struct
 
 from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
-from cmkms.core.guard.record_format import GONE, UNPROVEN
 from cmkms.core.guard.roster_id import NO_ROSTER, NONCE_BYTES, Member, RosterId
 from cmkms.core.guard.rpc import digest_of
 from cmkms.core.votes.hrs import HRS, NEVER, end_of
@@ -20,8 +19,8 @@ from cmkms.core.votes.names import KeyId
 
 MAX_REASON_BYTES: Final = 500
 """A status is sent up to five times per second, and a reason is a sentence."""
-GONE_HEIGHT: Final = GONE - UNPROVEN - 1
-"""Reported as the last skipped height: nothing is signed here any more."""
+EXPORTED_HEIGHT: Final = (1 << 61) - 1
+"""The peer protocol has no field for an exported key, so its guard reports that it skips up to this height."""
 RETURNED: Final = 1
 NO_NONCE: Final = bytes(NONCE_BYTES)
 
@@ -88,9 +87,9 @@ class GuardStatus(Struct, frozen=True):
         return self.initial.hrs.height if skips else 0
 
     @property
-    def is_gone(self) -> bool:
+    def is_exported(self) -> bool:
         """Whether nothing is signed here, because another signer has the key."""
-        return self.skipped == GONE_HEIGHT
+        return self.skipped == EXPORTED_HEIGHT
 
     @property
     def has_returned(self) -> bool:
@@ -118,7 +117,7 @@ def reported_when_armed(*, sure_since: int = 0, skipped: int = 0, returned: bool
     """Return what an armed guard reports as `initial`, in a form that older releases read.
 
     `sure_since`: the height since which it has missed nothing. Otherwise it is in doubt, and `skipped` is the last
-    height that it skipped because of that; or `GONE_HEIGHT`. `returned`: an operator has taken the key back.
+    height that it skipped because of that; or `EXPORTED_HEIGHT`. `returned`: an operator has taken the key back.
     """
     kind = WatermarkKind.STATE if sure_since else WatermarkKind.NEVER_SIGNED if skipped else WatermarkKind.UNKNOWN
     return InitialWatermark(kind, end_of(sure_since or skipped), accepted_at=RETURNED if returned else 0)

@@ -73,7 +73,7 @@ class VotingGuard(Guard):
             record = self._usable_record()
             if not self._speaks_for(record, roster) or not roster.is_sound:
                 raise RosterError(f"this guard is of member list {record.roster_id}")
-            if record.is_gone:
+            if record.is_exported:
                 # New members would not know that vote.
                 raise RosterError("another signer has the key: take it back first, with `cmkms cluster begin`")
             if approved is None:

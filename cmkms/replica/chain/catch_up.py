@@ -20,7 +20,7 @@ from cmkms.core.guard.status import GuardPhase
 from cmkms.keys.guard_files import GuardFiles, home_state, last_known_signature, set_state_file_aside
 from cmkms.keys.state_file import SignState
 from cmkms.monitoring.logs import Log
-from cmkms.replica.guard_opening import SIGNED_ELSEWHERE, state_objection
+from cmkms.replica.home.guard_opening import SIGNED_ELSEWHERE, state_objection
 from cmkms.signing.released_signatures import Signatures
 
 _ELSEWHERE: Final = (

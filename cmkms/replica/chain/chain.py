@@ -10,9 +10,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cmkms.cluster.environment import Environment, ReplicaInfo
 from cmkms.cluster.other_replicas import OtherReplicas
 from cmkms.cluster.peers.messages import ActivationProgress
+from cmkms.common.reports import NodeSeen
 from cmkms.config.model import OnOutage
 from cmkms.core.errors import BrokenInvariantError, OperatorError
 from cmkms.core.guard.decide import AcceptRequest
@@ -30,7 +30,7 @@ from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.keys.consensus import AsyncKey, trouble_of
 from cmkms.keys.guard_files import home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
-from cmkms.monitoring.can_sign import NOWHERE, ChainView, NodeSeen, Place, Verdict, judge
+from cmkms.monitoring.can_sign import ChainView, Verdict, judge
 from cmkms.replica.chain.catch_up import CatchUp
 from cmkms.replica.chain.guards import Guards
 from cmkms.replica.chain.handover_to_other_signer import KeyHandover
@@ -41,6 +41,7 @@ from cmkms.replica.chain.witnesses import Witnesses
 from cmkms.replica.chain_state import ChainState, OpenedChain
 from cmkms.replica.membership.activation import Activation, HighestRequest
 from cmkms.replica.membership.change import RosterChange
+from cmkms.replica.ports import Environment, ReplicaInfo
 from cmkms.signing.quorum import MajorityQuorum
 from cmkms.signing.routing import LocalLeader, NoLeader, Routing, ViaPeer
 from cmkms.signing.shares.sharing import Sharing
@@ -187,7 +188,7 @@ class ReplicaChain(ChainState):
             first = self._activation.waiting
         elif self.files.alone and self.guard.disabled:
             first = f"this guard is disabled: {self.guard.disabled}"
-        elif self.key_handover.is_gone:
+        elif self.key_handover.is_exported:
             first = (
                 "this key has gone to another signer, or other replicas sign with it. If they never will again, run "
                 "`cmkms cluster begin`"
@@ -224,14 +225,13 @@ class ReplicaChain(ChainState):
         return self.others.nodes(self.chain_id, self._environment.seen(self.chain_id))
 
     @property
-    def _passed(self) -> Place:
+    def _passed(self) -> HRS:
         """The highest vote that so many guards have passed that nothing can be signed there any more."""
         if self.roster is None:
-            return NOWHERE
+            return NEVER
         stand = sorted(guard.claim.hrs for guard in self.all_guards.values() if guard.claim.answers_for(self.roster.id))
         needed = self.roster.needed
-        hrs = stand[needed - 1] if len(stand) >= needed else max(stand, default=NEVER)
-        return Place(hrs.height, hrs.round, int(hrs.step))
+        return stand[needed - 1] if len(stand) >= needed else max(stand, default=NEVER)
 
     @property
     def verdict(self) -> Verdict:
@@ -248,7 +248,7 @@ class ReplicaChain(ChainState):
         """Whether this replica has a working key or share, and reaches enough guards."""
         if trouble_of(self.key) or (self.sharing is not None and self.sharing.current is None):
             return False
-        return self.majority is not None and self.availability.suffices and not self.key_handover.is_gone
+        return self.majority is not None and self.availability.suffices and not self.key_handover.is_exported
 
     @property
     def can_sign(self) -> bool:

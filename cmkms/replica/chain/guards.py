@@ -6,11 +6,11 @@ With key shares each question also requests signature shares, and the answers co
 
 from __future__ import annotations
 
-from cmkms.cluster.environment import Environment, ReplicaInfo
 from cmkms.core.guard.rpc import Accept, Answered, Peek, Peeked
 from cmkms.core.guard.service import GuardService
 from cmkms.core.votes.names import key_id_of
 from cmkms.replica.chain_state import ChainState
+from cmkms.replica.ports import Environment, ReplicaInfo
 from cmkms.signing.keys import SigningKey, UnsharedKey
 from cmkms.signing.raw_bytes import RawBytes
 from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosigningGuard

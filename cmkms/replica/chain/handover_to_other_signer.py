@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from cmkms.common.reports import NodeSeen
 from cmkms.core.errors import DiskError
 from cmkms.core.guard.status import GuardStatus
 from cmkms.core.votes.names import ChainId
-from cmkms.monitoring.can_sign import NodeSeen
 from cmkms.monitoring.logs import Log
 from cmkms.replica.chain_state import ChainState
 
@@ -35,10 +35,10 @@ class KeyHandover:
         """When the key last left or returned here."""
 
     @property
-    def is_gone(self) -> bool:
+    def is_exported(self) -> bool:
         """Whether the own guard signs nothing any more."""
         record = self._chain.guard.record
-        return record is not None and record.armed and record.is_gone
+        return record is not None and record.armed and record.is_exported
 
     @property
     def is_served(self) -> bool:
@@ -58,7 +58,7 @@ class KeyHandover:
     @property
     def gone(self) -> int:
         """Number of member guards that sign nothing any more."""
-        return self.is_gone + sum(claim.is_gone for claim in self._claims)
+        return self.is_exported + sum(claim.is_exported for claim in self._claims)
 
     @property
     def may_still_sign(self) -> bool:
@@ -75,7 +75,7 @@ class KeyHandover:
     @property
     def is_return_announced(self) -> bool:
         """Whether another member still announces the last return, which would undo an export from here."""
-        return not self.is_gone and any(claim.has_returned for claim in self._claims)
+        return not self.is_exported and any(claim.has_returned for claim in self._claims)
 
     @property
     def _is_return_known(self) -> bool:
@@ -92,14 +92,14 @@ class KeyHandover:
 
     def give_away(self) -> str:
         """Sign nothing from now on. Returns why not. A command must check `served` before."""
-        return "" if self.is_gone else self._hand_over(gone=True)
+        return "" if self.is_exported else self._hand_over(gone=True)
 
     def take_back(self) -> str:
         """Sign again, even if only other members have stopped so far. Returns why not.
 
         The guard is in doubt then, because the other signer may have signed more than it knows.
         """
-        return self._hand_over(gone=False) if self.is_gone or (self._chain.is_active and self.gone) else ""
+        return self._hand_over(gone=False) if self.is_exported or (self._chain.is_active and self.gone) else ""
 
     def _hand_over(self, *, gone: bool) -> str:
         guard = self._chain.guard
@@ -117,10 +117,10 @@ class KeyHandover:
     def follow(self) -> None:
         """Follow the order of an operator at another replica."""
         claims, roster = self._claims, self._chain.roster
-        if self.is_gone:
+        if self.is_exported:
             if roster is not None and sum(claim.has_returned for claim in claims) >= roster.believes:
                 self.take_back()
-        elif any(claim.is_gone for claim in claims):
+        elif any(claim.is_exported for claim in claims):
             if not self.has_returned and not self.served:
                 self.give_away()
         elif self.has_returned and (self.served or self._is_return_known):

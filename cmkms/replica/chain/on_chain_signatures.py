@@ -14,7 +14,6 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from cmkms.cluster.environment import Environment
 from cmkms.cluster.peers.messages import ObservedPrecommit
 from cmkms.core.errors import DiskError
 from cmkms.core.guard.roster import Roster
@@ -26,6 +25,7 @@ from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.replica.chain.handover_to_other_signer import KeyHandover
 from cmkms.replica.chain_state import ChainState
+from cmkms.replica.ports import Environment
 
 WARNING_SECONDS: Final = 600.0
 """How long the warning about another signer lasts after its last signature. The RPC is polled every minute or less."""

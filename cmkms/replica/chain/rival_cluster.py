@@ -68,4 +68,4 @@ class RivalSigners:
         known = {*before, *((proof.roster.number, proof.roster.id.hash) for proof in change.proofs)}
         known |= {(roster.number, roster.id.hash), (roster.number - 1, roster.previous)}
         reported = claim.roster_id.number, claim.roster_id.hash
-        return claim.phase is GuardPhase.ARMED and not claim.is_gone and reported not in known
+        return claim.phase is GuardPhase.ARMED and not claim.is_exported and reported not in known

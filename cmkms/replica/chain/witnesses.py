@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from cmkms.cluster.environment import Environment
 from cmkms.cluster.peers.messages import UnsignedHeight
 from cmkms.core.votes.hrs import MAX_ROUND
 from cmkms.replica.chain_state import ChainState
+from cmkms.replica.ports import Environment
 
 STANDING_SECONDS: Final = 15.0
 """A chain that continues requests the next height within this time, and that one is signed."""
@@ -75,7 +75,7 @@ class Witnesses:
     @property
     def last(self) -> int:
         """The last height that a member's guard skips and could still sign, or at which a vote waits; 0 for none."""
-        skipped = (0 if guard.claim.is_gone else guard.claim.skipped for guard in self._chain.all_guards.values())
+        skipped = (0 if guard.claim.is_exported else guard.claim.skipped for guard in self._chain.all_guards.values())
         return max(self._doubts.waits_at, *skipped)
 
     @property

@@ -15,9 +15,9 @@ from cmkms.monitoring.unhandled import end_jobs
 from cmkms.nodes.connection import ConnectionObserver
 from cmkms.nodes.reconnect import Link
 from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext
-from cmkms.replica.chain_loading import noise_identity
 from cmkms.replica.daemon.faults import Faults
 from cmkms.replica.daemon.served_chain import ServedChain
+from cmkms.replica.home.key_loading import noise_identity
 
 REACHED_SECONDS: Final = 5
 """A node that keeps a connection for this long without a request has another signer already."""

@@ -14,6 +14,7 @@ from typing import Final
 from msgspec.structs import replace as replace_fields
 
 from cmkms.common.binary import quoted
+from cmkms.common.reports import KeyState
 from cmkms.config.ids import chain_named
 from cmkms.config.load import without_faulty
 from cmkms.config.model import ChainConfig, NodeConfig
@@ -28,16 +29,16 @@ from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.refresh import TICK_SECONDS
 from cmkms.monitoring.request_log import Journal
-from cmkms.monitoring.status import ChainStatus, KeyState, OwnGuardStatus, PeerStatus, PubKey
+from cmkms.monitoring.status import ChainStatus, OwnGuardStatus, PeerStatus, PubKey
 from cmkms.monitoring.unhandled import end_jobs
 from cmkms.replica.chain.chain import ReplicaChain
-from cmkms.replica.chain_loading import KeyToComeError, LoadedChain, load_chain, open_shares
 from cmkms.replica.chain_state import OpenedChain
 from cmkms.replica.daemon.chain_nodes import ChainNodes
 from cmkms.replica.daemon.chain_watch import ChainWatch, validator_report
 from cmkms.replica.daemon.faults import ChainErrors, Faults, InternalError
 from cmkms.replica.daemon.opening import OpenedChains, log_disabled_guard, open_chain
 from cmkms.replica.daemon.served_chain import ServedChain
+from cmkms.replica.home.key_loading import KeyToComeError, LoadedKey, load_key, open_shares
 from cmkms.replica.replica import Replica
 from cmkms.replica.rotation.files import retired_addresses
 from cmkms.replica.rotation.keys import ValidatorKeys
@@ -318,7 +319,7 @@ class ServedChains:
         self.unused = {key_id: _LOST.format(quote(key_id)) for key_id in lost}
         changed = {chain.id: chain for chain in wanted if self._differs(chain, config)}
         errors = ChainErrors({one: OperatorError(why) for one, why in faulty.items()})
-        loaded: list[LoadedChain] = []
+        loaded: list[LoadedKey] = []
         for key_id, chain in changed.items():
             if not is_new and self._again.get(key_id, 0.0) > time.monotonic():
                 errors[key_id] = self._errors[key_id]
@@ -362,23 +363,23 @@ class ServedChains:
             return True
         return bool(trouble_of(served.chain.key)) and config.key_stores != self._config.key_stores
 
-    def _is_shared(self, changed: AbstractSet[ChainConfig], loaded: Iterable[LoadedChain]) -> bool:
+    def _is_shared(self, changed: AbstractSet[ChainConfig], loaded: Iterable[LoadedKey]) -> bool:
         sharings = self._replica.sharings
         is_first = any(isinstance(one.key, KeyInShares) and one.config.id not in sharings for one in loaded)
         return is_first or any(chain.id in sharings and not sharings[chain.id].is_whole for chain in changed)
 
-    def _load(self, config: NodeConfig, chain: ChainConfig) -> LoadedChain:
+    def _load(self, config: NodeConfig, chain: ChainConfig) -> LoadedKey:
         """Load what a chain needs, beside what signs for it. Also raises if a new key cannot sign yet."""
         if chain.id not in self._replica.sharings:
             open_shares(config, chain.id)  # Serving them reopens all chains, so first make sure that they open.
         served = self.served.get(chain.id)
         signs = served is not None and not trouble_of(served.chain.key)
-        loaded = load_chain(config, chain, self._log, waits=False, former=None if served is None else served.opened)
+        loaded = load_key(config, chain, self._log, waits=False, former=None if served is None else served.opened)
         if signs and (trouble := trouble_of(loaded.key)):
             raise UnavailableError(trouble)
         return loaded
 
-    async def _replace(self, loaded: LoadedChain, errors: ChainErrors) -> None:
+    async def _replace(self, loaded: LoadedKey, errors: ChainErrors) -> None:
         """Serve a loaded chain in place of its current version. On failure, record why and restore that one."""
         key_id = loaded.config.id
         served = self.served.get(key_id)

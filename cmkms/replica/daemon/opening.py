@@ -18,19 +18,19 @@ from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.guard_files import GuardFiles, load_released
 from cmkms.monitoring.logs import Log
-from cmkms.replica.chain_loading import (
+from cmkms.replica.chain_state import OpenedChain
+from cmkms.replica.daemon.faults import ChainErrors, InternalError
+from cmkms.replica.home.guard_opening import open_guard, recovery_hint, refused_guard
+from cmkms.replica.home.guard_status import guard_status
+from cmkms.replica.home.key_loading import (
     KeyToComeError,
-    LoadedChain,
-    load_chain,
+    LoadedKey,
+    load_key,
     noise_identity,
     open_shares,
     unsplit_shares,
 )
-from cmkms.replica.chain_state import OpenedChain
-from cmkms.replica.daemon.faults import ChainErrors, InternalError
-from cmkms.replica.guard_opening import open_guard, recovery_hint, refused_guard
 from cmkms.replica.rotation.files import set_unused_guards_aside
-from cmkms.replica.status_report import guard_status
 from cmkms.signing.shares.store import ShareStore
 
 _MORE_TIME: Final = "EXTEND_TIMEOUT_USEC=30000000"
@@ -50,7 +50,7 @@ def open_chains(
     config: NodeConfig,
     never_signed: frozenset[str],
     log: Log,
-    former: Mapping[KeyId, LoadedChain] = MappingProxyType({}),
+    former: Mapping[KeyId, LoadedKey] = MappingProxyType({}),
 ) -> OpenedChains:
     """Open every chain that can be opened. If none can, there is nothing to run, and this raises their errors.
 
@@ -61,7 +61,7 @@ def open_chains(
     for chain in [chain for chain in config.chains if chain.id not in errors]:
         notify(_MORE_TIME)
         with errors.catching(chain.id):
-            loaded = load_chain(config, chain, log, former=former.get(chain.id))
+            loaded = load_key(config, chain, log, former=former.get(chain.id))
             unsplit = unsplit_shares(config, loaded)
             chains.append(open_chain(loaded, log, never_signed=chain.id in never_signed))
             if unsplit is not None:
@@ -104,7 +104,7 @@ def _combined(errors: list[CmkmsError]) -> BaseException:
     return kind("\n".join(map(str, errors)) or "no chain is configured")
 
 
-def open_chain(loaded: LoadedChain, log: Log, *, never_signed: bool) -> OpenedChain:
+def open_chain(loaded: LoadedKey, log: Log, *, never_signed: bool) -> OpenedChain:
     """Open the guard of a chain. If this raises, the guard is closed, so a later attempt can lock it."""
     key_id, files, disk = loaded.config.id, loaded.files, Disk()
     # Raises what the operator has to know before a node is connected.

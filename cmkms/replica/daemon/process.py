@@ -24,6 +24,7 @@ from cmkms import __version__
 from cmkms.cluster.peers.messages import MAX_NODES, NodeInfo
 from cmkms.cluster.timing import too_short
 from cmkms.common.hardening import harden_process
+from cmkms.common.reports import NodeSeen
 from cmkms.common.systemd import notify
 from cmkms.common.tcp import listen, why_only_here
 from cmkms.config.files import file_state
@@ -38,7 +39,6 @@ from cmkms.core.guard.roster import Roster
 from cmkms.core.limits import explain_limit
 from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.identity import load_identity
-from cmkms.monitoring.can_sign import NodeSeen
 from cmkms.monitoring.history import MAINTENANCE_SECONDS, History
 from cmkms.monitoring.logs import ChainsLog, Log, configure_logging
 from cmkms.monitoring.metrics import Metrics
@@ -48,7 +48,7 @@ from cmkms.monitoring.request_log import Journal
 from cmkms.monitoring.retry import retry
 from cmkms.monitoring.status import NodeStatus, status_json
 from cmkms.monitoring.unhandled import end_jobs, log_unraisable, loop_exception_handler
-from cmkms.replica.chain_loading import LoadedChain, open_shares
+from cmkms.replica.commands.dispatch import operate
 from cmkms.replica.control.server import ControlServer
 from cmkms.replica.daemon.chains import ServedChains
 from cmkms.replica.daemon.faults import Faults
@@ -56,8 +56,8 @@ from cmkms.replica.daemon.key_keeper import KeyKeeper
 from cmkms.replica.daemon.opening import OpenedChains, open_chains
 from cmkms.replica.daemon.replica_runner import ReplicaRunner
 from cmkms.replica.doctor.home import check_home
-from cmkms.replica.guard_recovery import set_guard_aside
-from cmkms.replica.operator_commands import operate
+from cmkms.replica.home.guard_recovery import set_guard_aside
+from cmkms.replica.home.key_loading import LoadedKey, open_shares
 from cmkms.replica.rotation.keys import KeyHome
 from cmkms.signing.shares.sharing import Sharing
 
@@ -107,7 +107,7 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
         log.warning(warning)
     make_private_dir(config.home.data_dir)
     lock = HomeLock(config.home, f"cmkms start --id {config.id}")
-    former: dict[KeyId, LoadedChain] = {}
+    former: dict[KeyId, LoadedKey] = {}
     handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)}
     try:
         while True:
@@ -131,7 +131,7 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
         lock.close()
 
 
-def _give_up_guard(chain: LoadedChain, roster: Roster | None, log: Log) -> None:
+def _give_up_guard(chain: LoadedKey, roster: Roster | None, log: Log) -> None:
     """Set a lost guard aside, as an operator asked. A new one is created, and joins by the next membership change."""
     try:
         what = f"set aside as {', '.join(map(str, set_guard_aside(chain.files, Disk(), roster)))}"
@@ -397,7 +397,7 @@ class _Replica:
         return sock
 
     @property
-    def opened(self) -> dict[KeyId, LoadedChain]:
+    def opened(self) -> dict[KeyId, LoadedKey]:
         """The chains as they are served now, for the next start within this process."""
         return {key_id: served.opened for key_id, served in self._chains.served.items()}
 

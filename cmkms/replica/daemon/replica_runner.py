@@ -14,7 +14,6 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from cmkms import __version__
-from cmkms.cluster.environment import Environment, ReplicaInfo
 from cmkms.cluster.peers.link_status import PeerJournal
 from cmkms.cluster.peers.messages import HelloMember, Message, NodeInfo, Report, Shares
 from cmkms.cluster.peers.network import PeerNetwork
@@ -22,20 +21,21 @@ from cmkms.cluster.peers.session import until_next
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.cluster.terms import FileTermStore
 from cmkms.cluster.timing import Timing
+from cmkms.common.reports import NodeSeen
 from cmkms.config.model import NodeConfig, Peer
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.membership.signed_statements import signs
 from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.derived_identities import authority_of
 from cmkms.keys.identity import Identity
-from cmkms.monitoring.can_sign import NodeSeen
 from cmkms.monitoring.logs import ChainsLog, Log
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.status import LeaseStatus, PeerStatus
 from cmkms.replica.daemon.opening import OpenedChains
+from cmkms.replica.home.guard_status import peer_statuses
+from cmkms.replica.ports import Environment, ReplicaInfo
 from cmkms.replica.replica import HEARTBEAT_SECONDS, Replica
 from cmkms.replica.rotation.keys import KeyHome
-from cmkms.replica.status_report import peer_statuses
 from cmkms.signing.shares.recipients import SharingPorts
 from cmkms.signing.shares.saved_peers import SavedPeers
 from cmkms.signing.shares.sharing import Sharing

@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec.structs import asdict, replace
 
+from cmkms.common.reports import SignEvent
 from cmkms.core.errors import (
     DiskError,
 )
@@ -18,7 +19,6 @@ from cmkms.core.guard.doubt_rules import ChainObservation
 from cmkms.core.guard.status import GuardPhase
 from cmkms.keys.guard_files import store_released
 from cmkms.monitoring.can_sign import Refused, Verdict, judge
-from cmkms.monitoring.events import SignEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.rate_limit import RepeatFilter
@@ -28,9 +28,9 @@ from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.signer_endpoint import RequestObserver, SigningContext
 from cmkms.replica.chain.chain import ReplicaChain
 from cmkms.replica.daemon.polled_node import PolledNode
+from cmkms.replica.home.guard_status import guard_status
 from cmkms.replica.membership.history import roster_status
 from cmkms.replica.rotation.retirement import Retirement
-from cmkms.replica.status_report import guard_status
 
 _FIRST_BLOCK_SECONDS: Final = 20.0
 """How long `cmkms cluster wait --all` waits for the first block after a start. The chain may stand still."""

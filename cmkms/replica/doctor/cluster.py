@@ -18,10 +18,10 @@ from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.nodes.witness import Witness
-from cmkms.replica.chain_loading import LoadedChain
 from cmkms.replica.doctor import Finding
-from cmkms.replica.guard_opening import inspect_guard, recovery_hint
-from cmkms.replica.guard_recovery import may_have_answered
+from cmkms.replica.home.guard_opening import inspect_guard, recovery_hint
+from cmkms.replica.home.guard_recovery import may_have_answered
+from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.rotation.files import retired_addresses
 
 _SURVEY_SECONDS: Final = 3.0
@@ -47,7 +47,7 @@ def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
     yield from found
 
 
-def diagnose_guard(loaded: LoadedChain) -> Finding:
+def diagnose_guard(loaded: LoadedKey) -> Finding:
     report = inspect_guard(loaded.files)
     chain = report.chain_id
     if not report.problems:
@@ -67,7 +67,7 @@ def _diagnose_peer(peer: PeerStatus, notes: str) -> Finding:
     return Finding("doubt" if notes else "good", peer.id, notes or f"connected, cmkms {peer.release}")
 
 
-def diagnose_validators(rpc: str, chains: list[LoadedChain]) -> Iterator[Finding]:
+def diagnose_validators(rpc: str, chains: list[LoadedKey]) -> Iterator[Finding]:
     """Look for the key of the node's chain in its validator set."""
     node = NodeRpc(rpc)
     try:
@@ -87,7 +87,7 @@ def diagnose_validators(rpc: str, chains: list[LoadedChain]) -> Iterator[Finding
         yield Finding("bad", "validator", str(error))
 
 
-def diagnose_witnesses(chain: LoadedChain) -> Iterator[Finding]:
+def diagnose_witnesses(chain: LoadedKey) -> Iterator[Finding]:
     """Query each address in `rpc` as a guard will when it verifies its watermark, and warn about load balancers."""
     sentries, problems, name = [], [], chain.config.chain_id
     addresses = {chain.key.address, *retired_addresses(chain.files.home, name)}
@@ -130,7 +130,7 @@ def _summarize_sentries(name: str, sentries: list[str], problems: list[str]) -> 
     return Finding("doubt", "rpc", f"{text}: after a restore it may sign twice. Add a sentry to rpc in config.toml")
 
 
-def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedChain]) -> Iterator[Finding]:
+def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedKey]) -> Iterator[Finding]:
     powers = node.powers()
     chain = next((chain for chain in keys if chain.key.address.upper() in powers), keys[0])
     name, address, power = chain.config.chain_id, chain.key.address, powers.get(chain.key.address.upper())

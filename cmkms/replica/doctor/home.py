@@ -16,12 +16,12 @@ from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
 from cmkms.core.guard.expected_guard import readable_expected_guard
 from cmkms.keys.guard_files import GuardFiles, missing_state
 from cmkms.keys.identity import load_identity
-from cmkms.replica.chain_loading import KeyToComeError, LoadedChain, load_chain
 from cmkms.replica.doctor import Finding
-from cmkms.replica.guard_opening import inspect_guard
-from cmkms.replica.guard_recovery import may_have_answered
-from cmkms.replica.key_deletion import is_key_file_in_use
-from cmkms.replica.stored_members import stored_members
+from cmkms.replica.home.guard_opening import inspect_guard
+from cmkms.replica.home.guard_recovery import may_have_answered
+from cmkms.replica.home.key_deletion import is_key_file_in_use
+from cmkms.replica.home.key_loading import KeyToComeError, LoadedKey, load_key
+from cmkms.replica.home.stored_members import stored_members
 
 
 def check_home(config: NodeConfig) -> list[str]:
@@ -72,11 +72,11 @@ def check_own_pin(config: NodeConfig) -> None:
         raise ConfigError(f"{config.home.identity_file}: {fault}")
 
 
-def diagnose_chains(config: NodeConfig, loaded: list[LoadedChain]) -> Iterator[Finding]:
+def diagnose_chains(config: NodeConfig, loaded: list[LoadedKey]) -> Iterator[Finding]:
     """Load the key of every chain, and add the chains to `loaded` for which that works."""
     for chain in config.chains:
         try:
-            loaded.append(opened := load_chain(config, chain))
+            loaded.append(opened := load_key(config, chain))
             missing = "" if may_have_answered(opened.files) else missing_state(opened.files)
         except KeyToComeError as error:
             yield Finding("doubt", chain.chain_id, str(error))

@@ -21,7 +21,7 @@ from cmkms.core.errors import UnavailableError
 from cmkms.nodes.connection_errors import from_lost_connection, from_os_error
 from cmkms.privval.secret_connection import EPHEMERAL_PREFIX
 from cmkms.replica.doctor import Finding
-from cmkms.replica.stored_members import stored_members
+from cmkms.replica.home.stored_members import stored_members
 
 _DIAL_SECONDS: Final = 3.0
 _DISTANCE_SECONDS: Final = 2.0

@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final
 
-from cmkms.cluster.environment import Environment, ReplicaInfo
 from cmkms.common.binary import quoted
 from cmkms.core.guard.roster import Roster
 from cmkms.core.membership.rules import MOST_BALLOTS_AT_ONCE, OLD_BALLOT, Choice, RosterError, may_follow
@@ -29,6 +28,7 @@ from cmkms.core.votes.hrs import NEVER
 from cmkms.replica.chain_state import ChainState
 from cmkms.replica.membership.messages import AskToAgree, AskToClose, AskToVote, Message, Prepare, Ready, Rejected, Said
 from cmkms.replica.membership.operator_approvals import UNUSABLE, Approvals, readable
+from cmkms.replica.ports import Environment, ReplicaInfo
 
 _TURN_LEASES: Final = 2.0
 """How long a member leads, in leases. A ballot takes a few round trips and disk writes."""

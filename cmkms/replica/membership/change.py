@@ -18,7 +18,6 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cmkms.cluster.environment import Environment, ReplicaInfo
 from cmkms.cluster.peers.messages import RosterMessage
 from cmkms.core.errors import DiskError, PeerError
 from cmkms.core.guard.roster import Roster
@@ -55,6 +54,7 @@ from cmkms.replica.membership.messages import (
     Said,
 )
 from cmkms.replica.membership.operator_approvals import Approvals
+from cmkms.replica.ports import Environment, ReplicaInfo
 
 
 class RosterChange:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final, TypeVar
 
-from cmkms.cluster.environment import Environment, ReplicaInfo
 from cmkms.core.guard.roster import Plan, Roster, Watermark
 from cmkms.core.guard.roster_id import Member, majority
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
@@ -33,6 +32,7 @@ from cmkms.core.membership.signed_statements import (
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.replica.chain_state import ChainState
 from cmkms.replica.membership.messages import News
+from cmkms.replica.ports import Environment, ReplicaInfo
 from cmkms.signing.shares.shamir import usual_threshold
 
 _Kind = TypeVar("_Kind", Approval, JoinStatement, Promise, Agreement, MembershipVote)

@@ -16,9 +16,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from cmkms.cluster.environment import Environment
 from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
 from cmkms.cluster.peers.messages import MAX_GUARDS, KeyReport, KeyRequest, KeyTable, NewKey
+from cmkms.common.reports import KeyState
 from cmkms.config.rotation import RotatedKey
 from cmkms.core.errors import CmkmsError
 from cmkms.core.guard.status import GuardPhase
@@ -27,7 +27,7 @@ from cmkms.core.votes.names import ChainId, KeyId, number_of
 from cmkms.keys.consensus import KeyInShares, signs_of
 from cmkms.keys.file import encode_key, parse_key
 from cmkms.keys.types import ED25519, WholeKey, signed_by
-from cmkms.monitoring.status import KeyState
+from cmkms.replica.ports import Environment
 from cmkms.replica.rotation.keys import KeyHome, ValidatorKeys
 from cmkms.replica.rotation.retirement import Retirement
 from cmkms.signing.shares.sharing import Sharing

@@ -22,8 +22,8 @@ from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.types import WholeKey, address_of
 from cmkms.nodes.rpc.client import evidence_age
-from cmkms.replica.guard_recovery import set_guard_aside
-from cmkms.replica.key_life import stored_key_in_use
+from cmkms.replica.home.guard_recovery import set_guard_aside
+from cmkms.replica.home.key_life import stored_key_in_use
 from cmkms.replica.rotation.keys import NewKeyMaterial
 from cmkms.signing.shares.store import KeyMarker, read_key_marker, write_key_marker
 

@@ -6,14 +6,14 @@ import hashlib
 from collections.abc import Mapping, Sequence
 from typing import Final, Protocol
 
+from cmkms.common.reports import KeyState
 from cmkms.config.rotation import IN_SHARES, RotatedKey
 from cmkms.core.guard.roster import Roster
 from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.consensus import KeyInShares
 from cmkms.keys.types import WholeKey
-from cmkms.monitoring.status import KeyState
 from cmkms.replica.chain.chain import ReplicaChain
-from cmkms.replica.key_life import key_in_use, key_states
+from cmkms.replica.home.key_life import key_in_use, key_states
 
 MAX_LIVE_KEYS: Final = 8
 """For each chain. Every live key has its own guards, and a hostile replica could otherwise add keys without end."""

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from cmkms.common.reports import KeyState
 from cmkms.config.rotation import RotatedKey
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.types import address_of
-from cmkms.monitoring.status import KeyState, KeyStatus
+from cmkms.monitoring.status import KeyStatus
 from cmkms.monitoring.times import rfc3339
 from cmkms.replica.chain.chain import ReplicaChain
 from cmkms.replica.rotation.keys import ValidatorKeys

@@ -10,9 +10,9 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
+from cmkms.common.reports import KeyState
 from cmkms.core.errors import DiskError
 from cmkms.core.votes.names import KeyId
-from cmkms.monitoring.status import KeyState
 from cmkms.nodes.voting_key import KeyStanding
 from cmkms.replica.chain.chain import ReplicaChain
 from cmkms.replica.rotation.keys import KeyHome, ValidatorKeys
@@ -54,7 +54,7 @@ class Retirement:
             turn = sum(member.id < self._me for member in old.roster.members) if old.roster else 0
             if keys.heights[successor] >= keys.heights[key_id] + RETIRED_AFTER_HEIGHTS + turn * _TURN_HEIGHTS:
                 record = old.guard.record
-                if record is not None and record.armed and not record.is_gone and not old.guard.disabled:
+                if record is not None and record.armed and not record.is_exported and not old.guard.disabled:
                     with suppress(DiskError):  # That disables the guard, which has the same effect.
                         old.guard.give_away()
                 self._home.retire(old, _last_height(keys, key_id), successor)

@@ -12,9 +12,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from cmkms.cluster.environment import Environment
 from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
 from cmkms.cluster.peers.messages import MAX_GUARDS, KeyRequest, KeyTable, NewKey
+from cmkms.common.reports import KeyState
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
@@ -23,8 +23,8 @@ from cmkms.core.votes.hrs import place_of
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, keys_of, number_of
 from cmkms.keys.file import generate_key
 from cmkms.keys.types import KEY_TYPES, WholeKey
-from cmkms.monitoring.status import KeyState
 from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.replica.ports import Environment
 from cmkms.replica.rotation.exchange import KeyExchange
 from cmkms.replica.rotation.keys import KeyHome, ValidatorKeys, members_digest
 from cmkms.replica.rotation.retirement import Retirement

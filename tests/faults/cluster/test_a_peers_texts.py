@@ -8,13 +8,12 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.cluster.peers.messages import FailingKey, NodeInfo, RelayedStatus, Report, Status
+from cmkms.common.reports import NodeSeen, SignEvent
 from cmkms.config.load import load_config
 from cmkms.config.value_sources import Flags
 from cmkms.core.guard.status import GuardPhase
 from cmkms.keys.file import load_key_file
 from cmkms.keys.identity import load_identity
-from cmkms.monitoring.can_sign import NodeSeen
-from cmkms.monitoring.events import SignEvent
 from judge.signer_process import CMKMS, environment
 from tests.faults.cluster.replicas import CHAIN, eventually
 from tests.unit.cluster.peers.replica import Replica

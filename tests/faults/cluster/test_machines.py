@@ -13,8 +13,8 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import read_expected_guard
 from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import PromiseRecord
-from cmkms.replica.chain_loading import load_chain
-from cmkms.replica.guard_opening import open_guard
+from cmkms.replica.home.guard_opening import open_guard
+from cmkms.replica.home.key_loading import load_key
 from judge.signer_process import SignerProcessError
 from tests.faults.cluster.replicas import CHAIN, READY, eventually, warnings
 from tests.unit.cli.conftest import config_of
@@ -53,7 +53,7 @@ async def test_two_operators_can_add_machines_at_the_same_time(operator):
 def close_guard(home):
     """Leave a guard as it is after its first promise in a membership change."""
     config = config_of(home)
-    files = load_chain(config, config.chains[0]).files
+    files = load_key(config, config.chains[0]).files
     with closing(open_guard(files, Disk())) as guard:
         roster = roster_of(files, read_expected_guard(files.marker_file), ())
         guard._keep(PromiseRecord(roster))

@@ -4,7 +4,7 @@ from contextlib import closing
 
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.keys.state_file import parse_state, render_state
-from cmkms.replica.guard_recovery import export_state
+from cmkms.replica.home.guard_recovery import export_state
 from tests.guards import ACTIVATED, kind_of, open_alone, roster_in
 from tests.unit.core.guard.world import CHAIN, CLOCKS, KEY, precommit, request
 

@@ -20,7 +20,7 @@ from cmkms.core.guard.roster_id import NO_ROSTER, Member, next_roster
 from cmkms.core.votes.hrs import NEVER
 from cmkms.keys.guard_files import load_released, store_released
 from cmkms.keys.state_file import SignState, StateFileError
-from cmkms.replica.guard_opening import open_guard
+from cmkms.replica.home.guard_opening import open_guard
 from tests.faults.guard.homes import DISK, OTHER, STORED, accept, ask, started
 from tests.guards import ACTIVATED, UNBORN, kind_of, open_alone
 from tests.unit.core.guard.world import (

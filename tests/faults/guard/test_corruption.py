@@ -13,7 +13,7 @@ from cmkms.core.guard.decide import Conflict, Refused
 from cmkms.core.guard.record_file import BLOCK_BYTES, FILE_BYTES, survey
 from cmkms.core.guard.record_format import RECORD_BYTES, encode_record
 from cmkms.core.guard.roster_id import NO_ROSTER, RosterId
-from cmkms.replica.guard_opening import open_guard
+from cmkms.replica.home.guard_opening import open_guard
 from tests.faults.guard.homes import DISK, accept, ask
 from tests.guards import ACTIVATED, kind_of
 from tests.unit.core.guard.world import CLOCKS, hrs, make_guard_files, precommit, record

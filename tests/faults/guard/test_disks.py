@@ -18,7 +18,7 @@ from cmkms.config.home import HomeLock, HomeLockedError
 from cmkms.core.guard.decide import Accepted, Conflict, Refused, RefusedBecause
 from cmkms.core.guard.record_file import FILE_BYTES, GuardBusyError, GuardUnopenedError
 from cmkms.replica.doctor.home import untrusted_file_system
-from cmkms.replica.guard_opening import open_guard
+from cmkms.replica.home.guard_opening import open_guard
 from tests.faults.guard.homes import DISK, OTHER, STORED, accept, ask, started
 from tests.unit.core.guard.world import CLOCKS, make_guard_files, precommit
 

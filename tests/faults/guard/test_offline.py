@@ -11,12 +11,13 @@ from cmkms.core.guard.decide import Accepted, Conflict, Refused, RefusedBecause,
 from cmkms.core.guard.expected_guard import GuardRefusedError
 from cmkms.core.guard.guard import LowersWatermarkError
 from cmkms.core.guard.record_file import FILE_BYTES
+from cmkms.core.guard.record_format import Custody
 from cmkms.core.membership.signed_statements import signs
 from cmkms.core.votes.hrs import MAX_ROUND, end_of
 from cmkms.keys.guard_files import store_released
 from cmkms.keys.state_file import SignState
-from cmkms.replica.guard_opening import inspect_guard
-from cmkms.replica.guard_recovery import allow_height, export_state, import_state, plan_replacement, replace_guard
+from cmkms.replica.home.guard_opening import inspect_guard
+from cmkms.replica.home.guard_recovery import allow_height, export_state, import_state, plan_replacement, replace_guard
 from tests.faults.guard.homes import DISK, OTHER, STORED, accept, exported, started, state_file
 from tests.guards import roster_in
 from tests.unit.core.guard.world import (
@@ -171,7 +172,7 @@ class TestReplace:
     def test_the_new_guard_is_in_doubt_because_more_may_have_been_signed(self, files):
         self.replaced(files, 60)
         with closing(started(files)) as guard:
-            assert guard.record.is_unproven
+            assert guard.record.custody is Custody.UNPROVEN
 
     def test_the_new_guard_has_a_new_roster_and_the_old_one_is_void(self, files):
         before = started(files)

@@ -13,8 +13,8 @@ from cmkms.core.guard.roster_id import NO_ROSTER, Member
 from cmkms.core.votes.hrs import NEVER
 from cmkms.keys.guard_files import set_state_file_aside
 from cmkms.keys.state_file import SignState, initial_watermark
-from cmkms.replica.guard_opening import inspect_guard, open_guard
-from cmkms.replica.guard_recovery import (
+from cmkms.replica.home.guard_opening import inspect_guard, open_guard
+from cmkms.replica.home.guard_recovery import (
     explain_limits,
     give_up_guard,
     import_state,

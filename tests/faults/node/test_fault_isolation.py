@@ -40,7 +40,7 @@ def inject(trigger, target, condition, error):
 """A `sitecustomize` that makes functions fail for as long as their trigger files exist."""
 
 LOADING = {
-    "shares": ("cmkms.replica.chain_loading:read_key_marker", f"key_id == {OTHER!r}"),
+    "shares": ("cmkms.replica.home.key_loading:read_key_marker", f"key_id == {OTHER!r}"),
     "key": ("cmkms.keys.loading:KeyStores.load", f"owner.key_id == {OTHER!r}"),
     "guard": ("cmkms.core.guard.guard:Guard.load_liveness", f"{OTHER!r} in str(self.path)"),
     "signer": ("cmkms.signing.signer:Signer.__init__", f"key_id == {OTHER!r}"),
@@ -51,7 +51,7 @@ RUNNING = {
     "reload": ("cmkms.config.load:read_values", "True"),
     "status": ("cmkms.replica.daemon.served_chain:ServedChain.status", f"self.name == {OTHER!r}"),
     "history": ("cmkms.monitoring.history:History.record_changes", "True"),
-    "command": ("cmkms.replica.operator_commands:_progress", "True"),
+    "command": ("cmkms.replica.commands.dispatch:_progress", "True"),
     "request": ("cmkms.signing.signer:Signer.submit", f"pending.request.chain_id == {OTHER!r}"),
 }
 

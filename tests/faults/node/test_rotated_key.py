@@ -9,9 +9,9 @@ import pytest
 import typer
 
 from cmkms.cli.commands.key_rotation import confirm_further_key
+from cmkms.common.reports import KeyState
 from cmkms.config.home import Home
 from cmkms.config.rotation import RotatedKey, read_rotated_keys, write_rotated_key
-from cmkms.monitoring.status import KeyState
 from cmkms.replica.rotation.rotation import RotationPlan
 from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode

@@ -12,7 +12,7 @@ from cmkms.core.votes.hrs import place_of
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.replica.chain_state import OpenedChain
-from cmkms.replica.guard_opening import open_guard
+from cmkms.replica.home.guard_opening import open_guard
 from tests.unit.signing.messages import CHAIN, KEY
 
 _LOAD_SECONDS = 0.01

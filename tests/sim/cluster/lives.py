@@ -13,11 +13,11 @@ from functools import partial
 
 import msgspec
 
-from cmkms.cluster.environment import Environment, ReplicaInfo
 from cmkms.cluster.peers.messages import Goodbye, HelloMember, NodeInfo, Shares
 from cmkms.cluster.peers.network import PeerNetwork
 from cmkms.cluster.peers.session import Session
 from cmkms.cluster.timing import Timing
+from cmkms.common.reports import NodeSeen
 from cmkms.config.model import ChainConfig, HostPort, OnOutage, Peer
 from cmkms.core.errors import DiskError
 from cmkms.core.guard.expected_guard import ExpectedGuardError, GuardRefusedError, read_expected_guard
@@ -25,10 +25,10 @@ from cmkms.core.guard.guard import GuardClocks
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.membership.signed_statements import signs
 from cmkms.keys.guard_files import load_released, store_released
-from cmkms.monitoring.can_sign import NodeSeen
-from cmkms.replica import guard_opening
 from cmkms.replica.chain_state import OpenedChain
-from cmkms.replica.guard_opening import open_guard, refused_guard
+from cmkms.replica.home import guard_opening
+from cmkms.replica.home.guard_opening import open_guard, refused_guard
+from cmkms.replica.ports import Environment, ReplicaInfo
 from cmkms.replica.replica import HEARTBEAT_SECONDS, Replica
 from tests.sim.cluster.effects import Watched
 from tests.sim.cluster.hosts import Host, Log, Measured, Note

@@ -2,7 +2,7 @@
 
 No TCP stream does that, but the promise must hold: guards accept questions, and a leader answers, in any order and any
 number of times. Only the guards' sequence numbers are seen in order, because a rolled-back guard is detected by them
-(`cmkms/replica/peer_rollbacks.py`).
+(`cmkms/replica/peers/peer_rollbacks.py`).
 """
 
 from functools import partial

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cmkms.replica.operator_commands import operate
+from cmkms.replica.commands.dispatch import operate
 from cmkms.signing.shares.store import KeyMarker, write_key_marker
 from tests.sim.cluster import operators
 from tests.sim.cluster.cluster import Cluster

@@ -6,11 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.cluster.peers.messages import KeyReport, KeyRequest, KeyTable, NewKey, NodeInfo
+from cmkms.common.reports import KeyState, NodeSeen
 from cmkms.core.errors import OperatorError
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import encode_key
-from cmkms.monitoring.can_sign import NodeSeen
-from cmkms.monitoring.status import KeyState
 from cmkms.replica.rotation.keys import MAX_LIVE_KEYS
 from cmkms.signing.answers import Signed
 from cmkms.signing.pending_votes import PendingRequest
@@ -128,7 +127,7 @@ def test_interrupted_rotation_is_finished_on_any_replica_and_replaces_the_old_ke
     assert site.sign(NEXT, 39, 40)  # Without a sentry, the restarted guard may skip the height after a gap.
     site.ledger.validators, site.ledger.committed[site.address(NEXT)] = {site.address(NEXT)}, 40
     assert site.becomes(CHAIN, KeyState.RETIRED)
-    assert all(process.chain.guard.record.is_gone for process in site.cluster.running)
+    assert all(process.chain.guard.record.is_exported for process in site.cluster.running)
     assert site.sign(NEXT, 41)
 
 

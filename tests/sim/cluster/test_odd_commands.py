@@ -6,8 +6,8 @@ import pytest
 from msgspec import to_builtins
 
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
+from cmkms.replica.commands.dispatch import operate
 from cmkms.replica.control import encode_line, parse_line
-from cmkms.replica.operator_commands import operate
 from tests.sim.cluster.cluster import Cluster
 from tests.unit.signing.messages import CHAIN, prevote
 

@@ -7,8 +7,8 @@ import pytest
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.status import GuardPhase
 from cmkms.keys.guard_files import write_joins_note
-from cmkms.replica.approved_lists import list_differences, why_not_ready_for_new_chain
-from cmkms.replica.operator_commands import operate
+from cmkms.replica.commands.approved_lists import list_differences, why_not_ready_for_new_chain
+from cmkms.replica.commands.dispatch import operate
 from tests.sim.cluster.machines import Machines
 from tests.sim.cluster.operators import give_up_guard
 from tests.unit.signing.messages import CHAIN, prevote

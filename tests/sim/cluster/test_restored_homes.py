@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import GuardRefusedError
-from cmkms.replica.guard_opening import open_guard
-from cmkms.replica.guard_recovery import plan_replacement
+from cmkms.replica.home.guard_opening import open_guard
+from cmkms.replica.home.guard_recovery import plan_replacement
 from tests.guards import ACTIVATED, kind_of
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import change, empty_home, home_alone, renew_guard

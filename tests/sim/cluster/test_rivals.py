@@ -22,7 +22,7 @@ def test_one_of_two_single_replicas_with_one_key_stops_permanently(tmp_path, mon
     machines.list_at((ONE, OTHER), (ONE, OTHER))
     machines.cluster.start(ONE, OTHER)
     cluster.run(PATIENCE_SECONDS + 2)
-    [stopped] = [process for process in cluster.running if process.chain.key_handover.is_gone]
+    [stopped] = [process for process in cluster.running if process.chain.key_handover.is_exported]
     [rival] = [process.host.name for process in cluster.running if process is not stopped]
     assert stopped.chain.rivals.names == rival
     machines.cluster.kill(rival)

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.replica.guard_recovery import import_state
+from cmkms.replica.home.guard_recovery import import_state
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import (
     change,

@@ -4,7 +4,8 @@ from shutil import copytree
 
 from msgspec.structs import replace
 
-from cmkms.monitoring.can_sign import ELSEWHERE_SECONDS, Place, Refused, judge
+from cmkms.core.votes.hrs import HRS, Step
+from cmkms.monitoring.can_sign import ELSEWHERE_SECONDS, Refused, judge
 from cmkms.signing.shares.store import ShareStore, read_key_marker
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import begin, change, renew_guard
@@ -96,7 +97,7 @@ def test_below_the_starting_height_status_shows_the_next_height(tmp_path):
     assert {judge(replace(process.chain.situation, refused=reported)).waiting_for for process in cluster.running} == {
         "signing starts at height 45, as you set with `--above`; the node is at 30"
     }
-    assert {verdict.next for verdict in verdicts(cluster).values()} == {Place(45, 0, 1)}
+    assert {verdict.next for verdict in verdicts(cluster).values()} == {HRS(45, 0, Step.PROPOSE)}
     assert not cluster.ask(prevote(45)).signed
     assert cluster.ask(prevote(46)).signed
 

@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.core.guard.status import GuardPhase
-from cmkms.replica.operator_commands import operate
+from cmkms.replica.commands.dispatch import operate
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import begin, change, copy_state
 from tests.unit.signing.messages import BLOCK_B, CHAIN, precommit

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cmkms.replica.operator_commands import operate
+from cmkms.replica.commands.dispatch import operate
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import begin_change, change
 

@@ -167,14 +167,14 @@ class _Signer(asyncio.Protocol):
 
     def __init__(self, node):
         self.node, self.buffer, self.answers = node, bytearray(), deque()
-        self.waiting, self.is_gone = None, False
+        self.waiting, self.is_exported = None, False
 
     def connection_made(self, transport):
         self.transport = transport
         self.node.calls.append(self)
 
     def connection_lost(self, _error):
-        self.is_gone = True
+        self.is_exported = True
         if self.waiting and not self.waiting.done():
             self.waiting.set_exception(ConnectionResetError())
 
@@ -269,7 +269,7 @@ class Node:
     async def _has_signer(self):
         """Wait for a signer as long as a node does."""
         for _ in range(int(ACCEPT_SECONDS / 0.01)):
-            if self.signer is not None and not self.signer.is_gone:
+            if self.signer is not None and not self.signer.is_exported:
                 return True
             self.signer = self.calls.popleft() if self.calls else None
             if self.signer is None:

@@ -16,9 +16,8 @@ from cmkms.cluster.peers.messages import (
     WatermarkUpdate,
     encode,
 )
+from cmkms.common.reports import NodeSeen, SignEvent
 from cmkms.core.votes.hrs import HRS, NEVER, Step
-from cmkms.monitoring.can_sign import NodeSeen
-from cmkms.monitoring.events import SignEvent
 from tests.unit.signing.messages import CHAIN
 
 FAR = HRS(2**62, 0, Step.PRECOMMIT)

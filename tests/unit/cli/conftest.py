@@ -13,7 +13,7 @@ from cmkms.cli import app
 from cmkms.config.load import load_config
 from cmkms.config.value_sources import Flags
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.replica.chain_loading import load_chain
+from cmkms.replica.home.key_loading import load_key
 from tests.guards import ACTIVATED, kind_of, open_alone
 from tests.unit.cli.served import Served
 
@@ -98,7 +98,7 @@ class Operator:
 
     def loaded(self):
         config = self.config()
-        return load_chain(config, config.chains[0])
+        return load_key(config, config.chains[0])
 
     def activate(self):
         """Activate the guard as `start --never-signed`, and stop at once."""

@@ -119,7 +119,7 @@ def test_only_known_modules_delete_files():
         if (node.id if isinstance(node, ast.Name) else node.attr if isinstance(node, ast.Attribute) else "") in deleting
     }
     assert found == {
-        "cmkms/replica/key_deletion.py",
+        "cmkms/replica/home/key_deletion.py",
         "cmkms/cli/commands/identity.py",  # A peer's fingerprint.
         "cmkms/cluster/peers/trust_on_first_use.py",  # Only a parameter of that name.
         "cmkms/core/files.py",  # Temporary files.

@@ -7,7 +7,7 @@ from cmkms.config.rotation import RotatedKey, write_rotated_key
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import GuardRefusedError
 from cmkms.keys.file import generate_key, load_key_file
-from cmkms.replica.guard_opening import open_guard
+from cmkms.replica.home.guard_opening import open_guard
 from cmkms.replica.rotation.files import store_key
 from tests.unit.cli.conftest import CHAIN
 

@@ -25,8 +25,8 @@ from cmkms.keys.stores.store import StoreTable
 from cmkms.keys.stores.vault import Vault
 from cmkms.keys.types import signed_by
 from cmkms.monitoring.logs import Log
-from cmkms.replica.chain_loading import open_shares
 from cmkms.replica.daemon.opening import open_chains
+from cmkms.replica.home.key_loading import open_shares
 from tests.keystores import SOFTHSM, InfisicalStandIn, OpenBao, make_token
 from tests.ports import free_port
 from tests.unit.cli.conftest import Operator

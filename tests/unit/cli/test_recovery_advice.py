@@ -19,7 +19,7 @@ from cmkms.core.guard.roster_id import Member, first_roster
 from cmkms.core.membership.files import keep_closed
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.keys.state_file import SignState, render_state
-from cmkms.replica.guard_opening import new_record, open_guard, recovery_hint
+from cmkms.replica.home.guard_opening import new_record, open_guard, recovery_hint
 from tests.guards import ACTIVATED, JOINS, UNBORN, all_bound, have_voted, kind_of, open_alone, vote_of
 from tests.unit.cli.conftest import CHAIN
 from tests.unit.nodes.test_rpc import node as rpc_of_a_node

@@ -4,7 +4,7 @@ import pytest
 
 from cmkms.config.home import Home
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.replica.guard_opening import open_guard
+from cmkms.replica.home.guard_opening import open_guard
 from tests.guards import UNBORN, kind_of
 from tests.unit.cli.conftest import CHAIN
 

@@ -13,7 +13,7 @@ from cmkms.core.votes.signbytes import vote_sign_bytes
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.keys.types import address_of
-from cmkms.replica.chain_loading import load_chain
+from cmkms.replica.home.key_loading import load_key
 from cmkms.signing.shares.epoch import split_key
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
@@ -33,7 +33,7 @@ class TwoKeys:
         write_key_file(operator.home / "priv" / "next.json", generate_key())
         write_rotated_key(Home(operator.home), NEXT, RotatedKey("priv/next.json"))
         config = operator.config()
-        self.keys = {key.id: load_chain(config, key) for key in config.chains}
+        self.keys = {key.id: load_key(config, key) for key in config.chains}
         for key in self.keys.values():
             open_alone(key.files, Disk(), never_signed=True).close()
         self.import_vote(CHAIN, 3)
@@ -75,13 +75,13 @@ def test_import_raises_only_the_key_that_signed_the_file(home):
 def test_export_writes_the_highest_state_and_stops_every_key(home, name):
     home.import_vote(NEXT, 43)
     assert json.loads(home.operator.at_home("state", "export", *name).out)["height"] == "43"
-    assert [record.is_gone for record in home.records] == [True, True]
+    assert [record.is_exported for record in home.records] == [True, True]
 
 
 def test_export_refuses_if_the_guard_of_any_key_is_lost(home):
     home.keys[NEXT].files.path.unlink()
     assert "is lost" in home.operator.refused("state", "export")
-    assert not home.records[0].is_gone
+    assert not home.records[0].is_exported
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from cmkms.core.files import create_durably
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.file import load_key_file
 from cmkms.monitoring.logs import Log
-from cmkms.replica.operator_commands import operate
+from cmkms.replica.commands.dispatch import operate
 from cmkms.signing.shares.epoch import encode_epoch, split_key, whole_key
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.saved_peers import SavedPeers

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.monitoring.events import Maintenance, SignEvent
+from cmkms.common.reports import Maintenance, SignEvent
 from cmkms.monitoring.history import MAX_FILE_BYTES, History, read_history
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests, Request

@@ -5,7 +5,8 @@ import pytest
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
-from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent, SignEvent
+from cmkms.common.reports import SignEvent
+from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import NodeStatus

@@ -1,6 +1,6 @@
 """How many heights went by without this validator."""
 
-from cmkms.monitoring.events import SignEvent
+from cmkms.common.reports import SignEvent
 from cmkms.monitoring.missed_votes import MissedVotes
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests

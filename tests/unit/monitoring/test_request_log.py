@@ -1,6 +1,7 @@
 from msgspec.structs import replace
 
-from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent, SignEvent
+from cmkms.common.reports import SignEvent
+from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.history import History
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import Metrics

@@ -3,7 +3,9 @@
 import pytest
 from msgspec import structs
 
-from cmkms.monitoring.can_sign import NIL_HEIGHTS, ChainView, Code, NodeSeen, Place, Refused, ReplicaHealth, judge
+from cmkms.common.reports import NodeSeen
+from cmkms.core.votes.hrs import HRS, Step
+from cmkms.monitoring.can_sign import NIL_HEIGHTS, ChainView, Code, Refused, ReplicaHealth, judge
 from cmkms.monitoring.on_chain import OnChain
 
 A, B, C = parts = (ReplicaHealth("a"), ReplicaHealth("b"), ReplicaHealth("c"))
@@ -123,7 +125,7 @@ def test_before_the_first_signature_the_first_height_is_shown():
     assert judge(structs.replace(alone, passed=SIGNED_UP_TO)).prospects == "with a alone"
 
 
-SEALED, SIGNED_UP_TO = Place(44, 2**31 - 1, 3), Place(44, 0, 3)
+SEALED, SIGNED_UP_TO = HRS(44, 2**31 - 1, Step.PRECOMMIT), HRS(44, 0, Step.PRECOMMIT)
 ASKED = [
     (SEALED, 30, "sealed", "signing starts at height 45, as you set with `--above`; the node is at 30"),
     (SEALED, 45, "conflict", ""),
@@ -141,7 +143,7 @@ def test_the_reason_of_a_refusal_is_shown(passed, height, reason, why):
 
 def test_a_silent_node_without_other_signatures_hangs():
     waited = dict.fromkeys("abc", (structs.replace(WAITED, seconds=300),))
-    view = ChainView(parts, 2, passed=Place(20, 0, 3), nodes=waited)
+    view = ChainView(parts, 2, passed=HRS(20, 0, Step.PRECOMMIT), nodes=waited)
     assert judge(view).alarm == HAS_ANOTHER
     assert judge(structs.replace(view, on_chain=20)).code == Code.NODE_HANGS
 
@@ -156,7 +158,7 @@ def test_it_cannot_sign_if_requests_are_not_answered():
 
 def test_an_unknown_signature_on_the_chain_is_of_another_signer():
     """Above the guards it may be their own, from before a restore."""
-    view = ChainView(parts, 2, passed=Place(20, 0, 3), on_chain=21)
+    view = ChainView(parts, 2, passed=HRS(20, 0, Step.PRECOMMIT), on_chain=21)
     assert not judge(view).alarm
     verdict = judge(structs.replace(view, signed_elsewhere=21))
     assert (verdict.can_sign, verdict.code, verdict.is_danger) == (True, Code.ANOTHER_SIGNER, True)

@@ -6,9 +6,9 @@ import hashlib
 import random
 from types import SimpleNamespace
 
-from cmkms.cluster.environment import Environment, ReplicaInfo
 from cmkms.cluster.peers.messages import Hello, HelloMember, Status
 from cmkms.core.membership.signed_statements import signs
+from cmkms.replica.ports import Environment, ReplicaInfo
 from cmkms.replica.replica import PROTOCOL_VERSION, Replica
 from tests.sim.cluster.hosts import Measured
 from tests.unit.cluster.alone import MemoryTermStore

@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.config.rotation import RotatedKey
-from cmkms.replica.key_life import key_in_use, key_states
+from cmkms.replica.home.key_life import key_in_use, key_states
 
 NEW, DISCARDED = RotatedKey("file", made_for="members"), RotatedKey("file", is_discarded=True)
 FOREIGN = RotatedKey("file", is_discarded=True, is_foreign=True)

@@ -9,7 +9,7 @@ from cmkms.cluster.replicated_state import View
 from cmkms.core.guard.roster import Roster
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.keys.state_file import SignState
-from cmkms.replica.signature_exchange import SignatureExchange
+from cmkms.replica.peers.signature_exchange import SignatureExchange
 from cmkms.signing.released_signatures import Signatures
 from tests.unit.core.guard.world import CHAIN, KEY, KEY_HASH, hrs, precommit
 

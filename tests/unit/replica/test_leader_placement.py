@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from cmkms.core.guard.status import GuardPhase
-from cmkms.replica.leader_placement import LeaderPlacement
+from cmkms.replica.peers.leader_placement import LeaderPlacement
 
 
 def other(member, *armed, able=None):

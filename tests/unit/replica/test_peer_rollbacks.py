@@ -8,7 +8,7 @@ from cmkms.cluster.peers.messages import Hello
 from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.guard.status import GuardPhase, GuardStatus
-from cmkms.replica.peer_rollbacks import CROSSED_SECONDS, MOST_FILES, Rollback, RollbackWatch, SeenWatermark
+from cmkms.replica.peers.peer_rollbacks import CROSSED_SECONDS, MOST_FILES, Rollback, RollbackWatch, SeenWatermark
 from tests.unit.core.guard.world import CHAIN, hrs
 
 NONCE = b"n" * 16

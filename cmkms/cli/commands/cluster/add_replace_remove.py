@@ -23,8 +23,8 @@ from cmkms.config.syntax import parse_peer, parse_replica_id
 from cmkms.config.value_sources import SERVICE_HOME
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import chain_of
+from cmkms.replica.commands.served_keys import ServedKey
 from cmkms.replica.control import Fields
-from cmkms.replica.served_keys import ServedKey
 
 _IS_MEMBER: Final = "signs already"
 _SETTLE_SECONDS: Final = 5.0

@@ -17,8 +17,8 @@ from cmkms.cli.replica_client import ReplicaClient, wait_for
 from cmkms.cli.terminal import printable
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import KeyId
+from cmkms.replica.commands.served_keys import ServedKey
 from cmkms.replica.control import Fields
-from cmkms.replica.served_keys import ServedKey
 
 _FOLLOW_SECONDS: Final = 2.0
 """How long to wait for the last members after the change is in force. Each needs one heartbeat."""

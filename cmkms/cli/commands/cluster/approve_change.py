@@ -16,8 +16,8 @@ from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import confirm, confirm_by_chain_id
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
+from cmkms.replica.commands.served_keys import ServedKey
 from cmkms.replica.control import Fields
-from cmkms.replica.served_keys import ServedKey
 
 
 def change(

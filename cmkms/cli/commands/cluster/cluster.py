@@ -50,7 +50,7 @@ from cmkms.keys.guard_files import state_at
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, parse_state
 from cmkms.keys.types import ED25519, WholeKey, signed_by
 from cmkms.monitoring.status import NodeStatus
-from cmkms.replica.key_life import stored_key_in_use
+from cmkms.replica.home.key_life import stored_key_in_use
 from cmkms.signing.shares.shamir import usual_threshold
 
 _HANDOVER_SECONDS: Final = 10.0

@@ -18,8 +18,8 @@ from cmkms.config.load import load_running_config
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError, OperatorError
 from cmkms.monitoring.status import NodeStatus
+from cmkms.replica.commands.served_keys import ServedKey
 from cmkms.replica.control import Fields
-from cmkms.replica.served_keys import ServedKey
 
 _RESTART_SECONDS: Final = 10.0
 """How long a replica may be missing because the same command is restarting it."""

@@ -37,7 +37,7 @@ _MANY_HEIGHTS: Final = 1000
 
 
 class KeyHistory(Struct, kw_only=True):
-    """What a running replica knows of a key (`replica/operator_commands.py`). Older releases omit some fields."""
+    """What a running replica knows of a key (`replica/commands/dispatch.py`). Older releases omit some fields."""
 
     chain: KeyId
     begun: bool

@@ -7,8 +7,8 @@ from cmkms.core.guard.decide import Accepted, AcceptRequest, Decision, Held
 from cmkms.core.guard.rpc import Accept, Answered, Peek, digest_of
 from cmkms.core.guard.service import GuardService
 from cmkms.replica.chain.guards import Guards
-from cmkms.replica.own_rollback import SignedSequences
-from cmkms.replica.peer_rollbacks import RollbackWatch
+from cmkms.replica.peers.own_rollback import SignedSequences
+from cmkms.replica.peers.peer_rollbacks import RollbackWatch
 from cmkms.signing.pending_votes import Granted
 from cmkms.signing.quorum import MajorityQuorum
 from tests.sim.mutations.bug import seeds

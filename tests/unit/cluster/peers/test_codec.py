@@ -39,6 +39,7 @@ from cmkms.cluster.peers.messages import (
     encode,
 )
 from cmkms.cluster.replicated_state import LeaseTaken, View
+from cmkms.common.reports import KeyState, Maintenance, NodeSeen, SignEvent
 from cmkms.core.errors import PeerError
 from cmkms.core.guard.decide import Accepted, Conflict, Held, Refused, RefusedBecause, Regression, Sealed
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
@@ -47,9 +48,6 @@ from cmkms.core.guard.rpc import Accept, Answered, Outranked, Peek, Peeked
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.keys.state_file import SignState
-from cmkms.monitoring.can_sign import NodeSeen
-from cmkms.monitoring.events import Maintenance, SignEvent
-from cmkms.monitoring.status import KeyState
 from cmkms.privval.framing import MAX_REQUEST_BYTES
 from cmkms.privval.messages import SignRawBytesRequest
 from cmkms.signing.answers import Rejected, RejectedBecause, Signed

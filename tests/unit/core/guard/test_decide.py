@@ -17,7 +17,7 @@ from cmkms.core.guard.decide import (
     Sealed,
     decide,
 )
-from cmkms.core.guard.record_format import GONE
+from cmkms.core.guard.record_format import Custody
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import MAX_HEIGHT, NEVER, end_of
@@ -113,14 +113,14 @@ class TestRefusals:
 
 
 class TestAKeyThatHasLeft:
-    GONE = replace(STORED, allowed_height=GONE)
+    EXPORTED = STORED.in_custody(Custody.EXPORTED)
 
     @pytest.mark.parametrize("asked", [prevote(5, 2), prevote(6), precommit(9, number=0)])
     def test_signs_nothing_above_its_watermark(self, asked):
-        assert decide(self.GONE, request(asked)) == Sealed(end_of(request(asked).hrs.height))
+        assert decide(self.EXPORTED, request(asked)) == Sealed(end_of(request(asked).hrs.height))
 
     def test_repeats_what_it_has_signed(self):
-        assert decide(self.GONE, request(HELD_BYTES)) == Accepted(advances=False)
+        assert decide(self.EXPORTED, request(HELD_BYTES)) == Accepted(advances=False)
 
 
 class TestWhatARequestIs:

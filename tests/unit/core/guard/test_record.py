@@ -1,19 +1,23 @@
 """The record: what fits it, what does not, and that nothing but its own bytes is ever read back as one."""
 
+import zlib
 from hashlib import sha256
 
 import pytest
 from msgspec.structs import replace
 
 from cmkms.core.guard.record_format import (
+    MAX_ALLOWED_HEIGHT,
     MAX_CHAIN_ID_BYTES,
     MAX_MEMBER_ID_BYTES,
     MAX_SIGN_BYTES,
     RECORD_BYTES,
+    Custody,
     RecordDamagedError,
     RecordTooLargeError,
     decode_record,
     encode_record,
+    stored_allowed_height,
 )
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.votes.hrs import MAX_HEIGHT, MAX_ROUND, NEVER
@@ -48,7 +52,8 @@ ENCODED = encode_record(PLAIN)
         replace(PLAIN, accepted_at=0),
         replace(PLAIN, accepted_at=2**64 - 1),
         replace(PLAIN, allowed_height=1),
-        replace(PLAIN, allowed_height=MAX_HEIGHT),
+        replace(PLAIN, allowed_height=MAX_ALLOWED_HEIGHT),
+        *(PLAIN.in_custody(custody) for custody in Custody),
     ],
 )
 def test_every_field_survives_a_round_trip_at_its_limits(one):
@@ -83,3 +88,15 @@ def test_every_changed_bit_is_detected():
 def test_the_form_on_disk_is_fixed():
     """A new layout needs a new version number: guards of this one lie on disks."""
     assert sha256(ENCODED).hexdigest() == "8b7dd2556d74c75775d274dacc10e2b47e23aa1f2e4c5504439d27272a7a3054"
+
+
+@pytest.mark.parametrize(
+    ("stored", "custody"),
+    [(1 << 62, Custody.UNPROVEN), ((1 << 62) + 31, Custody.UNPROVEN), ((1 << 62) + (1 << 61), Custody.EXPORTED)],
+)
+def test_custody_is_decoded_from_the_heights_that_every_release_stores(stored, custody):
+    marker = 0x0123456789ABCDEF
+    body = encode_record(replace(PLAIN, allowed_height=marker))[:-4].replace(marker.to_bytes(8), stored.to_bytes(8))
+    record = decode_record(body + zlib.crc32(body).to_bytes(4))
+    assert record == PLAIN.in_custody(custody)
+    assert stored_allowed_height(record) == stored & ~31

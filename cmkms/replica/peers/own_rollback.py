@@ -16,7 +16,7 @@ from cmkms.core.membership.rules import RosterError
 from cmkms.core.membership.signed_statements import GuardProgress, Sign, SignedStatement, progress_in, read
 from cmkms.core.votes.names import KeyId
 from cmkms.replica.chain_state import ChainState
-from cmkms.replica.peer_rollbacks import MOST_FILES
+from cmkms.replica.peers.peer_rollbacks import MOST_FILES
 
 
 class SignedSequences:

@@ -8,7 +8,7 @@ from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.config.model import HostPort, NodeConfig, Peer
 from cmkms.core.guard.expected_guard import readable_expected_guard
 from cmkms.core.guard.roster_id import Member
-from cmkms.replica.key_life import stored_key_in_use
+from cmkms.replica.home.key_life import stored_key_in_use
 
 
 def stored_members(config: NodeConfig) -> dict[str, Peer | None]:

@@ -43,7 +43,7 @@ class KeyToComeError(UnavailableError):
     """The shares of this key do not exist yet, or this replica has none yet."""
 
 
-class LoadedChain(Struct, frozen=True):
+class LoadedKey(Struct, frozen=True):
     """A chain's key and the files of its guard. `notice`: a note about the key, which can sign all the same.
 
     `former_nodes` are those before a change of the configuration. They are served until one of the new nodes is
@@ -76,7 +76,7 @@ def open_shares(config: NodeConfig, key_id: KeyId) -> ShareStore | None:
     return store
 
 
-def unsplit_shares(config: NodeConfig, loaded: LoadedChain) -> ShareStore | None:
+def unsplit_shares(config: NodeConfig, loaded: LoadedKey) -> ShareStore | None:
     """Return a store from which a whole key can be split into shares; None if this key cannot be."""
     key, members = loaded.key, [peer.id for peer in config.peers]
     if not isinstance(key, WholeKey) or KEY_TYPES[key.type_name].why_not_in_shares or len(members) == 1:
@@ -90,15 +90,15 @@ def _share_sealer(config: NodeConfig, key_id: KeyId) -> OwnSealer | None:
     return stores.share_sealer(Owner(config.id, key_id), config.shares_sealed_by)
 
 
-def load_chain(
+def load_key(
     config: NodeConfig,
     chain: ChainConfig,
     log: KeyLog | None = None,
     *,
     ask: bool = True,
     waits: bool = True,
-    former: LoadedChain | None = None,
-) -> LoadedChain:
+    former: LoadedKey | None = None,
+) -> LoadedKey:
     """Load a chain's key and this replica's identity. A running replica passes its log, and may get its key later.
 
     Without `ask`, no store and no person is asked for a passphrase before something is signed. Without `waits`, an
@@ -123,10 +123,10 @@ def load_chain(
         needs_state=chain.names_state and chain.state_file != usual,
         typed=frozenset(peer.identity for peer in config.peers if peer.pin and peer.id != config.id),
     )
-    return LoadedChain(chain, key, files, notice, () if former is None else _former_nodes(config, former))
+    return LoadedKey(chain, key, files, notice, () if former is None else _former_nodes(config, former))
 
 
-def _former_nodes(config: NodeConfig, former: LoadedChain) -> tuple[ValidatorAddress, ...]:
+def _former_nodes(config: NodeConfig, former: LoadedKey) -> tuple[ValidatorAddress, ...]:
     """Return the nodes that were served and are in no chain's settings any more."""
     listed = {(addr.host, addr.port, addr.path) for chain in config.chains for addr in chain.validator_addrs}
     nodes = (*former.config.validator_addrs, *former.former_nodes)
@@ -148,7 +148,7 @@ def noise_identity(chain: ChainConfig, home: Home, key: ConsensusKey) -> Identit
 
 
 def _load_key(
-    config: NodeConfig, chain: ChainConfig, log: KeyLog | None, *, ask: bool, waits: bool, former: LoadedChain | None
+    config: NodeConfig, chain: ChainConfig, log: KeyLog | None, *, ask: bool, waits: bool, former: LoadedKey | None
 ) -> tuple[ConsensusKey, str]:
     if (marker := read_key_marker(config.home, chain.id)) is not None:
         if not marker.key:

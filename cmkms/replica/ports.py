@@ -10,9 +10,9 @@ from msgspec import Struct
 
 from cmkms.cluster.peers.messages import Contact, HelloMember, Message, NodeInfo, Report
 from cmkms.cluster.terms import TermStore
+from cmkms.common.reports import NodeSeen
 from cmkms.common.timer import Timer
 from cmkms.core.votes.names import ChainId, KeyId
-from cmkms.monitoring.can_sign import NodeSeen
 from cmkms.monitoring.logs import Log
 
 if TYPE_CHECKING:

@@ -26,7 +26,7 @@ from cmkms.core.guard.expected_guard import (
 )
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.record_file import GuardBusyError, GuardFile, readable_record
-from cmkms.core.guard.record_format import UNPROVEN, GuardRecord
+from cmkms.core.guard.record_format import Custody, GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, Member, key_hash, majority
 from cmkms.core.guard.status import GuardPhase
@@ -38,7 +38,7 @@ from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, end_of
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, load_released, store_released, write_joins_note
 from cmkms.keys.state_file import SignState
-from cmkms.replica.guard_opening import (
+from cmkms.replica.home.guard_opening import (
     inspect_guard,
     member_ids,
     new_record,
@@ -337,10 +337,10 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
         keep_rosters(files, disk, (proof,))
         roster = proof.roster
         # More may have been signed than a file or an operator knows. A reset test network starts immediately.
-        note = None if plan.lowers else UNPROVEN
+        custody = Custody.HELD if plan.lowers else Custody.UNPROVEN
         lowered_at = int(time.time()) if plan.lowers else 0
         record = replace(
-            record, roster_id=roster.id, armed=True, hrs=plan.seal, allowed_height=note, accepted_at=lowered_at
+            record, roster_id=roster.id, armed=True, hrs=plan.seal, custody=custody, accepted_at=lowered_at
         )
         write_expected_guard(files, disk, record, roster.link, roster.members)
         released, fuse = files.home.released_file(files.key_id), files.home.fuse_file(files.key_id)

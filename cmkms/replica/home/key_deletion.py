@@ -21,7 +21,7 @@ from cmkms.core.files import remove_durably
 from cmkms.keys.file import parse_key
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.types import address_of
-from cmkms.replica.chain_loading import KeyToComeError, load_chain
+from cmkms.replica.home.key_loading import KeyToComeError, load_key
 from cmkms.signing.shares.store import overwrite, share_files
 
 
@@ -87,7 +87,7 @@ def _chains_using(config: NodeConfig, pub_key: bytes) -> set[str]:
     users = set[str]()
     for chain in config.chains:
         try:
-            if load_chain(config, chain, ask=False).key.pub_key == pub_key:
+            if load_key(config, chain, ask=False).key.pub_key == pub_key:
                 users.add(chain.chain_id)
         except KeyToComeError:
             continue

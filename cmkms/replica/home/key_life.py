@@ -16,12 +16,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from cmkms.common.reports import KeyState
 from cmkms.config.home import Home
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.config.rotation import RotatedKey, read_rotated_keys
 from cmkms.core.guard.record_file import readable_record
 from cmkms.core.votes.names import ChainId, KeyId, keys_of
-from cmkms.monitoring.status import KeyState
 
 
 def key_states(

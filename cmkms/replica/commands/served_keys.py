@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
+from cmkms.common.reports import KeyState
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
-from cmkms.monitoring.status import KeyState
 
 if TYPE_CHECKING:
     from cmkms.replica.chain.chain import ReplicaChain

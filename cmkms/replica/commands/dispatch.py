@@ -24,15 +24,15 @@ from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.monitoring.can_sign import node_served_elsewhere
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.replica.approved_lists import explain_differences, list_differences, why_not_ready_for_new_chain
 from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.replica.commands.approved_lists import explain_differences, list_differences, why_not_ready_for_new_chain
+from cmkms.replica.commands.rotation import ROTATION_REQUESTS, answer_rotation_request
+from cmkms.replica.commands.served_keys import current_keys, served_keys
 from cmkms.replica.control import UNKNOWN_BEFORE, UNKNOWN_REQUEST
-from cmkms.replica.guard_recovery import lowering_objection
+from cmkms.replica.home.guard_recovery import lowering_objection
+from cmkms.replica.home.guard_status import guard_state_name
 from cmkms.replica.membership.activation import absent
 from cmkms.replica.replica import Replica
-from cmkms.replica.rotation.requests import ROTATION_REQUESTS, answer_rotation_request
-from cmkms.replica.served_keys import current_keys, served_keys
-from cmkms.replica.status_report import guard_state_name
 from cmkms.signing.shares.sharing import Sharing, whole_key_status
 
 Reply = dict[str, Any]

@@ -1,0 +1,1 @@
+"""What a replica tells and learns from its peers: status, signatures, rollbacks, and who should lead."""
