@@ -2,6 +2,7 @@
 
 from msgspec.structs import replace
 
+from cmkms.core.guard.host import OFFLINE
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER
@@ -56,7 +57,7 @@ def open_alone(
     tell=lambda _: None,
 ):
     """Open the guard, and activate it at `word`, or at what its home knows, unless it has never signed."""
-    guard = open_guard(files, disk, clocks=clocks, tell=tell)
+    guard = open_guard(files, disk, OFFLINE, tell, clocks=clocks)
     try:
         if kind_of(guard) == UNBORN:
             _begin(guard, files, NEVER_SIGNED if never_signed else word)
@@ -84,3 +85,8 @@ def _begin(guard, files, word):
                 return
             case other:
                 raise AssertionError(f"it does not begin: {other}")
+
+
+def open_offline(files, disk, **options):
+    """Open a guard as a command does, and ignore its notes."""
+    return open_guard(files, disk, OFFLINE, lambda _note: None, **options)

@@ -31,7 +31,7 @@ from cmkms.cluster.codec import (
 from cmkms.cluster.elections import Election, Lease
 from cmkms.cluster.pysyncobj_audit import check_audited
 from cmkms.cluster.raft import Raft
-from cmkms.cluster.replicated_state import LeaseTaken, View
+from cmkms.cluster.replicated_state import LeaseTaken, LocalView, View
 from cmkms.cluster.terms import TermStore
 from cmkms.cluster.timing import Timing
 from cmkms.common.timer import Timer
@@ -78,8 +78,9 @@ class Leadership:
         timer: Timer,
         send: Callable[[str, bytes], bool],
         terms: TermStore,
-        view: View,
+        view: LocalView,
         changed: Callable[[int | None], None],
+        on_request: Callable[[str], object],
         random: Random,
         wall: Callable[[], float],
     ) -> None:
@@ -105,7 +106,7 @@ class Leadership:
         restarted = self._raft.term > 0
         self.election: Final = Election(me, members, timing, random.random, clock(), restarted=restarted)
         self._wakes_at = 0.0
-        self.on_request: Callable[[str], object] = lambda _member: None
+        self._on_request = on_request
         """Called on the leader if an operator wants another member to lead."""
         self._calls: deque[Callable[[], None]] = deque()
         self._running = False
@@ -369,7 +370,7 @@ class Leadership:
 
     def _handle_leadership_transfer(self, leader: str, request: TimeoutNow) -> None:
         if self.leads:
-            self.on_request(leader)
+            self._on_request(leader)
             return
         refuses = self.yields_leadership and self._transfer_target is None
         if refuses or self._raft.leader != leader or request.term != self.term:

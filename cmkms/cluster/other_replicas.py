@@ -81,7 +81,7 @@ class OtherReplicas(Struct):
     leadership: Leadership
     clock: Callable[[], float]
     quiet: float
-    trusts: Callable[[str, KeyId, bytes], bool] = lambda _member, _key_id, _nonce: True
+    trusts: Callable[[str, KeyId, bytes], bool]
     """Whether a replica's guard, by its nonce, was never seen rolled back."""
     _connected: dict[str, OtherReplica] = field(default_factory=dict)
     _seen: set[str] = field(default_factory=set)

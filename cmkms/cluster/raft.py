@@ -28,7 +28,7 @@ from cmkms.cluster.codec import (
     Message,
     RequestVote,
 )
-from cmkms.cluster.replicated_state import View
+from cmkms.cluster.replicated_state import LocalView
 from cmkms.cluster.terms import TermStore, TermVote
 from cmkms.core.errors import BrokenInvariantError
 
@@ -80,7 +80,7 @@ class Raft(SyncObj):
         members: tuple[str, ...],
         clock: Callable[[], float],
         terms: TermStore,
-        view: View,
+        view: LocalView,
         apply: Callable[[bytes], None],
         say: Callable[[str, Message], bool],
         led: Callable[[bool], None],

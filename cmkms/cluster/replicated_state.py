@@ -85,22 +85,10 @@ _CONTENT: Final = Record(
 
 
 class View:
-    """The last released signature of each chain, and the last leader.
+    """The last released signature of each chain, and the last leader."""
 
-    `risen(key_id)` is called after a merge changed this chain. `admit(key_id, state)` verifies a signature from
-    another replica, and returns what to store, or None.
-    """
-
-    def __init__(
-        self,
-        released: Mapping[KeyId, SignState] | None = None,
-        lease: LeaseTaken | None = None,
-        *,
-        risen: Callable[[KeyId], None] = lambda _: None,
-        admit: Callable[[KeyId, SignState], SignState | None] = lambda _, state: state,
-    ) -> None:
+    def __init__(self, released: Mapping[KeyId, SignState] | None = None, lease: LeaseTaken | None = None) -> None:
         self.states = dict(released or {})
-        self._risen, self._admit = risen, admit
         self.lease = lease
 
     @property
@@ -111,17 +99,6 @@ class View:
     def released(self, key_id: KeyId) -> SignState | None:
         """Return the last known signature of this chain."""
         return self.states.get(key_id)
-
-    def merge(self, news: View | bytes) -> set[KeyId]:
-        """Merge another view; returns the names that changed. Raises PeerError for invalid bytes."""
-        other = news if isinstance(news, View) else View.decode(news)
-        risen = [key_id for key_id, state in sorted(other.states.items()) if self._join(key_id, state)]
-        newer = other.lease is not None and (self.lease is None or other.lease > self.lease)
-        if newer:
-            self.lease = other.lease
-        for key_id in risen:
-            self._risen(key_id)
-        return {*risen, *([LEASE] if newer else [])}
 
     def encode(self, names: Iterable[KeyId] | None = None) -> bytes:
         """Encode the view, or these names of it."""
@@ -142,6 +119,29 @@ class View:
             raise PeerProtocolError(f"a view: {len(data)} bytes of version {data[:1].hex() or 'none'}")
         content = _CONTENT.unpack(data, "a view", len(_VERSION))
         return View({chain.chain_id: chain.state for chain in content.chains}, max(content.leases, default=None))
+
+
+class LocalView(View):
+    """The view that one replica keeps, into which it merges those of the others.
+
+    `admit(key_id, state)` verifies a signature from another replica, and returns what to store, or None.
+    `risen(key_id)` is called after a merge changed this chain.
+    """
+
+    def __init__(self, admit: Callable[[KeyId, SignState], SignState | None], risen: Callable[[KeyId], None]) -> None:
+        super().__init__()
+        self._admit, self._risen = admit, risen
+
+    def merge(self, news: View | bytes) -> set[KeyId]:
+        """Merge another view; returns the names that changed. Raises PeerError for invalid bytes."""
+        other = news if isinstance(news, View) else View.decode(news)
+        risen = [key_id for key_id, state in sorted(other.states.items()) if self._join(key_id, state)]
+        newer = other.lease is not None and (self.lease is None or other.lease > self.lease)
+        if newer:
+            self.lease = other.lease
+        for key_id in risen:
+            self._risen(key_id)
+        return {*risen, *([LEASE] if newer else [])}
 
     def _join(self, key_id: KeyId, state: SignState) -> bool:
         known = self.states.get(key_id)

@@ -53,7 +53,13 @@ class Request(Struct, frozen=True):
 class RecentRequests:
     """The last requests and disk times."""
 
-    def __init__(self, me: str, chains: Iterable[ChainId], clock: Callable[[], float] = time.time) -> None:
+    def __init__(
+        self,
+        me: str,
+        chains: Iterable[ChainId],
+        noticed: Callable[[Request], None],
+        clock: Callable[[], float] = time.time,
+    ) -> None:
         """`chains`: the configured chains. Requests for others are not kept. `clock`: Unix seconds."""
         self._me = me
         self._clock = clock
@@ -66,7 +72,7 @@ class RecentRequests:
         self._reported_at = clock()
         self._unanswered: dict[ChainId, tuple[float, float]] = {}
         """The first and the last request without an answer since the last signature, by chain."""
-        self.noticed: Callable[[Request], None] = lambda _request: None
+        self._noticed = noticed
         """Called with every request that is kept."""
 
     def begin_chain(self, chain_id: ChainId) -> None:
@@ -156,4 +162,4 @@ class RecentRequests:
             self.votes[event.chain_id].signed(event, now - since)
         request = Request(now, member, event, now - since)
         self._requests[event.chain_id].append(request)
-        self.noticed(request)
+        self._noticed(request)

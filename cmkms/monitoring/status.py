@@ -249,7 +249,7 @@ class PeerGuardStatus(Struct, frozen=True):
     """The guard of another replica, by its own report. `state`: see `OwnGuardStatus`; `reason`: why it is not ready."""
 
     chain_id: str
-    """The id of the guard's key, which `ServedChains.as_chains` replaces with that of its chain."""
+    """The id of the guard's key, which `StatusReporter` replaces with that of its chain."""
     state: str
     generation: int
     sequence: int

@@ -54,7 +54,14 @@ class _RelayedRequest(NamedTuple):
 class Forwarder:
     """Forwards the requests of one chain, and handles the answers."""
 
-    def __init__(self, key_id: KeyId, routing: Routing, signatures: Signatures, first_rpc: int) -> None:
+    def __init__(
+        self,
+        key_id: KeyId,
+        routing: Routing,
+        signatures: Signatures,
+        first_rpc: int,
+        on_result: Callable[[ForwardResult], None],
+    ) -> None:
         """`first_rpc` is random, so that answers to an earlier process do not count."""
         self._key_id = key_id
         self._routing = routing
@@ -62,7 +69,7 @@ class Forwarder:
         self._rpc = first_rpc
         self._sent: dict[int, tuple[PendingRequest, str]] = {}
         self._relayed: dict[int, _RelayedRequest] = {}
-        self.on_result: Callable[[ForwardResult], None] = lambda _result: None
+        self._on_result = on_result
 
     # ---------------------------------------------------------------------------------------------------- own requests
 
@@ -101,7 +108,7 @@ class Forwarder:
     def mark_lost(self, pending: PendingRequest) -> None:
         """There is no valid answer, and the request is sent again."""
         if pending.route is not None:
-            self.on_result("lost")
+            self._on_result("lost")
             self.forget(pending)
 
     def take(self, member: str, forwarded: Forwarded) -> tuple[PendingRequest, Answer] | None:
@@ -115,7 +122,7 @@ class Forwarder:
         if pending is None or asked != member:
             return None
         result, answer = self._read(pending, forwarded.answer)
-        self.on_result(result)
+        self._on_result(result)
         if answer is not None:
             return pending, answer
         if pending.route is not None and member != pending.route.member:

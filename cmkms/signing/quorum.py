@@ -39,7 +39,7 @@ _TEMPORARY: Final = frozenset({RefusedBecause.NOT_READY, RefusedBecause.FUSE, Re
 class MajorityQuorum:
     """The quorum of one chain's guards in one roster. It asks them only between `lead` and `step_down`."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the last three only observe
         self,
         me: str,
         guards: Roster,
@@ -47,7 +47,9 @@ class MajorityQuorum:
         timer: Timer,
         *,
         first_rpc: int = 1,
-        clock: Callable[[], float] = lambda: 0.0,
+        clock: Callable[[], float],
+        on_granted: Callable[[float], None],
+        on_blocked: Callable[[HRS], None],
     ) -> None:
         """`ask` sends to a guard, the own one included; `answered` gets the answer after it has returned.
 
@@ -75,9 +77,9 @@ class MajorityQuorum:
         self._refusals: dict[str, str] = {}
         self._retry_timer: Handle | None = None
         self._clock = clock
-        self.on_granted: Callable[[float], None] | None = None
+        self._on_granted = on_granted
         """Called with the seconds from the question to the majority."""
-        self.on_blocked: Callable[[HRS], None] | None = None
+        self._on_blocked = on_blocked
         """Called repeatedly while a vote waits for a disconnected guard, because others hold another one."""
 
     def _in_order(self, members: list[str]) -> list[str]:
@@ -325,8 +327,7 @@ class MajorityQuorum:
         if len(vote.accepted) >= self._quorum:
             self._close(vote)
             vote.decided(vote, Granted(vote.sign_bytes, self._roster, tuple(vote.accepted.values())))
-            if self.on_granted is not None:
-                self.on_granted(self._clock() - vote.asked_at)
+            self._on_granted(self._clock() - vote.asked_at)
             return
         if len(vote.holds) + len(vote.against) <= self._max_missing:
             return
@@ -390,8 +391,7 @@ class MajorityQuorum:
         alone = len(self._disconnected) > self._max_missing
         for hrs in [hrs for hrs, vote in self._votes.items() if self.ready and not alone and not vote.begun]:
             self._peek(member for member in self._order if member not in self._disconnected)
-            if self.on_blocked is not None:
-                self.on_blocked(hrs)
+            self._on_blocked(hrs)
 
     def _next_rpc(self) -> int:
         self._rpc += 1

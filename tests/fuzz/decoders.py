@@ -498,7 +498,7 @@ def status_page(data):
 @cache
 def application(_pid):
     metrics = Metrics(["testnet-1"])
-    reported = metrics, RecentRequests("n1", ["testnet-1"]), History(Path("/nowhere"))
+    reported = metrics, RecentRequests("n1", ["testnet-1"], lambda _request: None), History(Path("/nowhere"))
     return create_app(lambda: STATUS, *reported, HostPort("127.0.0.1", 0)), asyncio.new_event_loop()
 
 

@@ -27,9 +27,8 @@ class Served:
         self.status = STATUS
         self.metrics = Metrics(["testnet-1"])
         self.snapshots = lambda: self.status
-        self.recent = RecentRequests("a", ["testnet-1"])
         self.history = History(Path("/nowhere"))
-        self.recent.noticed = self.history.request
+        self.recent = RecentRequests("a", ["testnet-1"], self.history.request)
         self.app = create_app(self.snapshot, self.metrics, self.recent, self.history, HostPort("127.0.0.1", 0))
         self.server = HttpServer(self.app)
         self._writers = []

@@ -46,7 +46,9 @@ class Holder:
         self.id, self.chain_id, self.key = str(node_id), chain_id, SigningKey(trial_seed(node_id))
         self.service = read_service(config, chain_id)
         self.known_operators = self.service.operators
-        ports = SharingPorts(lambda _to, _data: None, time.monotonic, time.time, os.urandom, Log())
+        ports = SharingPorts(
+            lambda _to, _data: None, time.monotonic, time.time, os.urandom, Log(), *[lambda _: None] * 3
+        )
         self.master = MasterKey(self.id, self.service.operators, store, ports, 60)
         self.trouble = ""
         self.token_keys = TokenKeys(new_http())

@@ -226,7 +226,7 @@ def _move(
     else:
         write_setting(file, edited, read_config_text(file), again)
     config = load_unfinished(Flags(home=str(folder)), os.environ)
-    unused = delete_key(config, key.pub_key, only_spare_copies=True)
+    unused = delete_key(config, key.pub_key, only_spare_copies=True, confirm=lambda _files: None)
     lines = [
         f"{target.place} holds the key of validator {key.address}. It was read back and is correct.",
         f"{file} names it. A running replica continues with the key in its memory.",

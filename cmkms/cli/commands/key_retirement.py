@@ -25,7 +25,7 @@ from cmkms.keys.types import address_of
 from cmkms.replica.control.client import NotRunningError
 from cmkms.replica.home.key_deletion import KeyInUseError, delete_key
 from cmkms.replica.home.key_loading import KeyToComeError, load_key
-from cmkms.replica.rotation.notes import danger_of
+from cmkms.replica.status.rotation import danger_of
 
 
 def delete_retired(

@@ -99,9 +99,9 @@ class PeerNetwork:
         handlers: PeerHandlers,
         journal: PeerJournal,
         fatal: Callable[[BaseException], None],
+        all_typed: Callable[[], bool],
         identity_store: TrustOnFirstUse | None = None,
         removed: frozenset[str] = frozenset(),
-        all_typed: Callable[[], bool] = lambda: False,
     ) -> None:
         """`peers` may include this replica. `boot`: 16 random bytes. `removed`: ids that an operator has removed here.
 

@@ -30,6 +30,7 @@ from cmkms.core.guard.expected_guard import (
     write_expected_guard,
     write_founders,
 )
+from cmkms.core.guard.host import GuardHost
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind, joined, possible, unusable
 from cmkms.core.guard.liveness import LivenessMarker
 from cmkms.core.guard.record_file import GuardCorruptError, GuardFile, LowersWatermarkError, readable_record
@@ -60,6 +61,7 @@ class Guard:
         file: GuardFile | None,
         disabled_state: DisabledState,
         clocks: GuardClocks,
+        host: GuardHost,
         *,
         refused: str = "",
     ) -> None:
@@ -71,10 +73,11 @@ class Guard:
         self.path: Final = files.path
         self._file = file
         self._clocks = clocks
+        self._host = host
         self._last_record = None if refused or file is not None else readable_record(files.path)
         self._claim: tuple[object, GuardStatus] | None = None
         self._is_stopping = False
-        self.doubts: Final = Doubts(clocks)
+        self.doubts: Final = Doubts(clocks, host)
         """The votes that this guard may have forgotten."""
         self.disabled_state = disabled_state
         self.refused: Final = refused
@@ -84,14 +87,8 @@ class Guard:
             self._members = members_in(files.founders_file, file.record)
         self.joins = False
         """Whether it waits for a roster that names it, and takes part in no activation."""
-        self.not_taken = ""
-        """Why it cannot use the state file in its home; for people only."""
-        self.on_sync: Callable[[float], None] | None = None
-        """Called with the duration of each durable write (s)."""
         self.opened_at: Final = 0 if file is None else file.opened_at
         """The sequence number of its file at the start."""
-        self.on_disabled: Callable[[str, bool], None] | None = None
-        """Called with the reason, and whether the disk failed. No guard on a failed disk can be trusted."""
         self._load()
 
     def _load(self) -> None:
@@ -205,6 +202,10 @@ class Guard:
         return highest_allowed(record)
 
     # ------------------------------------------------------------------------------------------ activation and change
+
+    def wait_for_roster(self) -> None:
+        """Take part in no activation, because this guard replaces one that may have signed."""
+        self.joins = True
 
     @property
     def founders(self) -> frozenset[tuple[str, bytes]]:
@@ -356,24 +357,21 @@ class Guard:
         initial: InitialWatermark = UNKNOWN,
         agrees: bytes = b"",
         returned: bool = False,
+        note: str = "",
     ) -> GuardStatus:
         """Return the status that this replica reports. `initial` and `agrees` count while the guard is not bound.
 
-        `returned`: see `Doubts.report`. Cached, because it is needed several times per second.
+        `returned`: see `Doubts.report`. `note`: a sentence for the operator, unless the guard is disabled. Cached,
+        because it is needed several times per second.
         """
         record = self.record
         if record is not None and record.armed:
             initial = self.doubts.report(record, returned=returned)
-        reported = (record, self.disabled or self.to_do, initial, agrees)
+        reported = (record, self.disabled or note, initial, agrees)
         if self._claim is None or self._claim[0] != reported:
             claim = GuardStatus(chain_id, key_hash, self.phase, agrees=agrees, reason=short_reason(reported[1]))
             self._claim = reported, claim if record is None else _with_record(claim, record, initial)
         return self._claim[1]
-
-    @property
-    def to_do(self) -> str:
-        """The remedy for its operator, as text."""
-        return self.not_taken if self.phase is GuardPhase.ARMED else ""
 
     # ------------------------------------------------------------------------------------------------------------- file
 
@@ -383,8 +381,7 @@ class Guard:
             return
         if not self.disabled_state.disable(reason, self._clocks.wall()):
             reason += " (the marker could not be written either)"
-        if self.on_disabled is not None:
-            self.on_disabled(reason, disk_failed)
+        self._host.disabled(reason, disk_failed=disk_failed)
 
     def close(self) -> None:
         """Close the file, which releases its lock."""
@@ -412,8 +409,7 @@ class Guard:
         if file.record != record:
             raise BrokenInvariantError(f"guard {self.path} wrote {record.hrs} and holds {file.record.hrs}")
         self.doubts.written(record.sequence)
-        if self.on_sync is not None:
-            self.on_sync(self._clocks.monotonic() - started)
+        self._host.synced(self._clocks.monotonic() - started)
 
     def _usable_record(self) -> GuardRecord:
         if self.disabled_state.disabled is not None or self._file is None:

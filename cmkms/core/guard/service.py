@@ -38,12 +38,12 @@ class GuardService:
         self,
         chain_id: KeyId,
         guard: ServiceGuard,
-        newest_term: Callable[[], int] = lambda: MAX_TERM,
-        *,
-        objection: Callable[[AcceptRequest], str] = lambda _request: "",
+        newest_term: Callable[[], int],
+        objection: Callable[[], Refused | None],
     ) -> None:
         """`newest_term` returns the newest term that this replica knows. A higher one in a request does not count.
-        `objection` returns why the guard is not asked; empty if it is.
+
+        `objection` returns the answer to give without asking the guard, if there is one.
         """
         self._objection = objection
         self._chain_id = chain_id
@@ -59,8 +59,8 @@ class GuardService:
             verdict = Outranked(min(self._term, newest))
         elif request.chain_id != self._chain_id:
             verdict = Refused(RefusedBecause.CHAIN)
-        elif why := self._objection(asked):
-            verdict = Refused(RefusedBecause.NOT_READY, why)
+        elif (refused := self._objection()) is not None:
+            verdict = refused
         else:
             verdict = self._guard.accept(asked)
         record = self._guard.record

@@ -119,7 +119,13 @@ class Dispatcher:
     """Answers one node with several replicas."""
 
     def __init__(
-        self, key: ValidatorKey, replicas: int, clock: Callable[[], float], timer: Timer, observer: DispatchObserver
+        self,
+        key: ValidatorKey,
+        replicas: int,
+        clock: Callable[[], float],
+        timer: Timer,
+        observer: DispatchObserver,
+        on_slow: Callable[[Request], None],
     ) -> None:
         """`replicas`: their number, connected or not."""
         self._keys = {key.address: key}
@@ -135,7 +141,7 @@ class Dispatcher:
         """The connections with their pending answers; the replica that answered last comes first."""
         self._call: _Call | None = None
         self._chain_state = b""
-        self.on_slow: Callable[[Request], None] = lambda _request: None
+        self._on_slow = on_slow
         """Called with a request that the first replica did not answer at once: it may need to know the state of the
         chain.
         """
@@ -288,7 +294,7 @@ class Dispatcher:
     def _hedge(self, call: _Call) -> None:
         if self._is_open(call):
             self._ask_all(call)
-            self.on_slow(call.request)
+            self._on_slow(call.request)
 
     def _ask(self, call: _Call, connection: ReplicaConnection) -> bool:
         """Ask a replica once. Returns whether it was asked."""

@@ -55,10 +55,14 @@ class Relay:
             log, str(config.node), config.replicas.values(), lambda: self._dispatcher.order
         )
         self._dispatcher = Dispatcher(
-            ValidatorKey.of(pub_key), len(config.replicas), time.monotonic, loop.call_later, self.monitor
+            ValidatorKey.of(pub_key),
+            len(config.replicas),
+            time.monotonic,
+            loop.call_later,
+            self.monitor,
+            self._request_chain_state,
         )
         self._listener = ReplicaListener(identity.seed, config.replicas, self._dispatcher, self.monitor, fatal)
-        self._dispatcher.on_slow = self._request_chain_state
         node = NodeRpc(config.node_rpc, patience=0) if config.node_rpc else None
         self._witness = None if node is None else Witness(node, KeyId(""), address_of(pub_key))
         self._height = 0

@@ -6,7 +6,6 @@ the guard accepts nothing at or below that height. So a key can return from anot
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from msgspec.structs import replace
@@ -16,11 +15,13 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.record_format import GuardRecord
+from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase
-from cmkms.keys.guard_files import GuardFiles, home_state, last_known_signature, set_state_file_aside
+from cmkms.keys.guard_files import home_state, last_known_signature, set_state_file_aside
 from cmkms.keys.state_file import SignState
 from cmkms.monitoring.logs import Log
 from cmkms.replica.home.guard_opening import SIGNED_ELSEWHERE, state_objection
+from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.signing.released_signatures import Signatures
 
 _ELSEWHERE: Final = (
@@ -36,24 +37,17 @@ _UNHEARD: Final = (
 class CatchUp:
     """Raises the guard of one chain at one replica."""
 
-    def __init__(
-        self,
-        files: GuardFiles,
-        disk: Disk,
-        signatures: Signatures,
-        log: Log,
-        majority_knows: Callable[[SignState], bool],
-    ) -> None:
-        """`majority_knows`: whether a majority of the guards accepts nothing that conflicts with this state."""
-        self._files = files
+    def __init__(self, guards: GuardSet, disk: Disk, signatures: Signatures, log: Log) -> None:
+        self._guards = guards
+        self._files = guards.files
         self._disk = disk
         self._signatures = signatures
         self._log = log
-        self._majority_knows = majority_knows
         self._logged = ""
 
-    def raise_guard(self, guard: Guard) -> None:
+    def raise_guard(self) -> None:
         """Raise an armed guard to the last known signature. If its disk fails, the guard disables itself."""
+        guard = self._guards.local
         record = guard.record
         # A guard with another member list may not know that the watermark was lowered, and would raise it again.
         signs = guard.phase is GuardPhase.ARMED and record and record.roster_id.number == self._signatures.roster_number
@@ -72,7 +66,7 @@ class CatchUp:
 
     def _look_for_a_state_file(self, guard: Guard, record: GuardRecord | None) -> None:
         """Apply the state file, and rename it once most guards know its content. Otherwise report why not."""
-        event, why, guard.not_taken = "a state file was laid here", "", ""
+        event, why, self._guards.announcement.unapplied_state = "a state file was laid here", "", ""
         if not self._files.state_file.exists():
             return
         try:
@@ -92,7 +86,9 @@ class CatchUp:
             event, why = "a state file was laid here that cannot be used", str(error)
         if why:
             # The other replicas report it, too, because an operator may ask any of them before starting a node.
-            guard.not_taken = f"a state file lies in the home, start no node before it is taken: {why}"
+            self._guards.announcement.unapplied_state = (
+                f"a state file lies in the home, start no node before it is taken: {why}"
+            )
             self._warn(event, why)
 
     def _take_state(self, state: SignState, guard: Guard, record: GuardRecord) -> bool:
@@ -107,6 +103,14 @@ class CatchUp:
             # its start or when it was armed.
             self._signatures.learn(replace(state, roster_number=record.roster_id.number))
         return self._majority_knows(state)
+
+    def _majority_knows(self, state: SignState) -> bool:
+        """Return whether a majority of the guards accepts nothing that conflicts with this state."""
+        if (roster := self._guards.roster) is None:
+            return False
+        claims = (guard.claim for guard in self._guards.all.values() if guard.member in roster.members)
+        knowing = sum(claim.answers_for(roster.id) and claim.knows(state.hrs, state.sign_bytes) for claim in claims)
+        return knowing >= majority(len(roster.members))
 
     def _warn(self, event: str, why: str) -> None:
         if why and why != self._logged:

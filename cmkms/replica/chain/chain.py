@@ -1,13 +1,16 @@
-"""One chain at one replica: connects its guards, its signer and its members.
+"""One key of a chain at one replica: its guards, its signer, its members and its RPC nodes.
 
 The signer only asks the guards of one member list: the one of the own armed guard, or one with a proof in the home.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.cluster.other_replicas import OtherReplicas
@@ -15,34 +18,39 @@ from cmkms.cluster.peers.messages import ActivationProgress
 from cmkms.common.reports import NodeSeen
 from cmkms.config.model import OnOutage
 from cmkms.core.errors import BrokenInvariantError, OperatorError
-from cmkms.core.guard.decide import AcceptRequest
+from cmkms.core.guard.decide import Refused, RefusedBecause
 from cmkms.core.guard.expected_guard import ExpectedGuard
 from cmkms.core.guard.guard import Guard
-from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark
+from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import IN_SHARES, Roster
 from cmkms.core.guard.roster_id import NO_ROSTER, majority
 from cmkms.core.guard.service import GuardService
-from cmkms.core.guard.status import GuardPhase, GuardStatus, short_reason
-from cmkms.core.membership.files import read_rosters, roster_of
-from cmkms.core.membership.signed_statements import MembershipProof, Sign
+from cmkms.core.guard.status import GuardPhase
+from cmkms.core.membership.files import roster_of
+from cmkms.core.membership.signed_statements import Sign
 from cmkms.core.votes.hrs import HRS, NEVER
+from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import AsyncKey, trouble_of
 from cmkms.keys.guard_files import home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
 from cmkms.monitoring.can_sign import ChainView, Verdict, judge
 from cmkms.replica.chain.catch_up import CatchUp
-from cmkms.replica.chain.guards import Guards
+from cmkms.replica.chain.guard_transport import GuardTransport
 from cmkms.replica.chain.handover_to_other_signer import KeyHandover
 from cmkms.replica.chain.on_chain_signatures import OnChainSignatures
+from cmkms.replica.chain.opening import OpenedGuard, ReplicaHost, open_for_replica
 from cmkms.replica.chain.participation import Availability
 from cmkms.replica.chain.rival_cluster import RivalSigners
+from cmkms.replica.chain.saved_signature import SavedSignature
 from cmkms.replica.chain.witnesses import Witnesses
-from cmkms.replica.chain_state import ChainState, OpenedChain
+from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.membership.activation import Activation, HighestRequest
 from cmkms.replica.membership.change import RosterChange
-from cmkms.replica.ports import Environment, ReplicaInfo
+from cmkms.replica.membership.guard_set import GuardSet, Membership
+from cmkms.replica.ports import Ports, ReplicaInfo, RpcListener, RpcNodes, Send
 from cmkms.signing.quorum import MajorityQuorum
+from cmkms.signing.released_signatures import Signatures
 from cmkms.signing.routing import LocalLeader, NoLeader, Routing, ViaPeer
 from cmkms.signing.shares.sharing import Sharing
 from cmkms.signing.signer import REFUSE_AFTER_SECONDS, Signer
@@ -51,106 +59,185 @@ _RPC_RANGE: Final = 1 << 40
 """More questions than a quorum can ask, so that answers for two member lists are never confused."""
 
 
-_CONFIRMING: Final = "another signer may use this key: the next blocks will show it"
+_CONFIRMING: Final = Refused(RefusedBecause.NOT_READY, "another signer may use this key: the next blocks will show it")
+_CHANGING: Final = "who signs is being changed"
 
 
-class ReplicaChain(ChainState):
-    """Everything that one replica does for one chain."""
+class ChainContext(Struct, frozen=True, kw_only=True):
+    """What all chains of a replica share.
+
+    Attributes:
+        info: The replica's identity and peer list.
+        ports: Its I/O.
+        send: Sends to a peer.
+        sign: Signs statements with the identity key.
+        others: The connected replicas.
+        first_rpc: The first request id, which is random for each process.
+        announce: Reports the status of all guards to the others.
+        on_roster: Called when a chain has a new roster.
+        on_disabled: Called with the key id, the reason, and whether the disk failed, when a guard is disabled.
+    """
+
+    info: ReplicaInfo
+    ports: Ports
+    send: Send
+    sign: Sign
+    others: OtherReplicas
+    first_rpc: int
+    announce: Callable[[], None]
+    on_roster: Callable[[], None]
+    on_disabled: Callable[[KeyId, str, bool], None]
+
+
+def open_chain(loaded: LoadedKey, context: ChainContext, sharing: Sharing | None, *, never_signed: bool) -> Chain:
+    """Open the guard of a key, and start to sign with it. If this raises, nothing stays open.
+
+    Args:
+        loaded: The key.
+        context: The replica.
+        sharing: The key's shares, if it is split.
+        never_signed: The operator's statement that the key has signed nothing.
+    """
+    ports, rpc = context.ports, context.ports.rpc(loaded)
+    host = ReplicaHost(
+        loaded.config.id,
+        context.others,
+        Membership(),
+        Signatures(),
+        rpc.names,
+        rpc.ask,
+        context.announce,
+        partial(ports.synced, loaded.config.chain_id),
+        context.on_disabled,
+    )
+    opened = open_for_replica(loaded, host, ports, never_signed=never_signed)
+    try:
+        chain = Chain(loaded, context, host, opened, rpc, sharing, never_signed=never_signed)
+        rpc.start(RpcListener(chain.on_chain.observe_node, chain.guard.doubts.observe, lambda: chain.is_active))
+    except BaseException:
+        rpc.close()
+        opened.guard.close()
+        raise
+    return chain
+
+
+class Chain:
+    """Everything that one replica does for one key of a chain, from `open_chain` to `close`."""
 
     def __init__(
         self,
-        opened: OpenedChain,
-        info: ReplicaInfo,
-        environment: Environment,
-        sign: Sign,
-        others: OtherReplicas,
-        first_rpc: int,
-        sharing: Sharing | None = None,
+        loaded: LoadedKey,
+        context: ChainContext,
+        host: ReplicaHost,
+        opened: OpenedGuard,
+        rpc: RpcNodes,
+        sharing: Sharing | None,
+        *,
+        never_signed: bool,
     ) -> None:
-        """`first_rpc` is random for each process. `sharing`: the shares of the key, where it is in shares."""
-        super().__init__(info, opened, others, sharing)
-        self._opened = opened
-        self._environment = environment
-        self._first_rpc = first_rpc
+        ports, send, others = context.ports, context.send, context.others
+        environment, log, config = ports.environment, ports.environment.log, loaded.config
+        self._context = context
+        self.loaded = loaded
+        self.config: Final = config
+        self.key_id: Final = config.id
+        self.chain_id: Final = config.chain_id
+        self.files: Final = loaded.files
+        self.key: Final = loaded.key
+        self.sharing: Final = sharing
+        self.rpc: Final = rpc
+        self.never_signed: Final = never_signed
+        self.opened_at: Final = environment.clock()
+        self.guard: Final = opened.guard
+        self.guards: Final = GuardSet(loaded.files, opened.guard, others, host.membership)
+        self.signatures: Final = host.signatures
+        if opened.released is not None:
+            self.signatures.keep(opened.released)
         self._rosters = 0
         self.has_changed = True
         """Whether another replica or its nodes reported something new about this chain."""
         self.next_check = 0
         """The heartbeat at which it is checked at the latest."""
         self._checked: tuple[GuardRecord | None, SignState | None] = None, None
-        self.key_handover: Final = KeyHandover(self, environment.seen, environment.log)
-        self.on_chain: Final = OnChainSignatures(self, self.key_handover, environment)
-        self.witnesses: Final = Witnesses(self, environment)
-        self.guard.doubts.others = self
-        self.service: Final = GuardService(
-            self.key_id, self.guard, lambda: others.leadership.term, objection=self._objection
+
+        guards, signatures, in_shares = self.guards, self.signatures, sharing is not None
+        self.saved_signature: Final = SavedSignature(guards, signatures, ports.disk, environment)
+        self._catch_up = CatchUp(guards, ports.disk, signatures, log)
+        self.key_handover: Final = KeyHandover(guards, ports.nodes.seen, log)
+        self.on_chain: Final = OnChainSignatures(
+            guards, signatures, self.key_handover, rpc.ask, environment, send, in_shares=in_shares
         )
-        self.guards: Final = Guards(self, info, environment, self.service)
+        self.witnesses: Final = Witnesses(guards, send)
         self.asked: Final = HighestRequest(environment.clock)
-        routing = Routing(others, environment.send, self.verify, self._others_would_reject)
-        self.signer = Signer(
+        self.roster_change: Final = RosterChange(
+            guards,
+            signatures=signatures,
+            sharing=sharing,
+            disk=ports.disk,
+            info=context.info,
+            environment=environment,
+            send=send,
+            sign=context.sign,
+            on_closed=lambda: self.signer.pause(_CHANGING),
+            on_roster=self._follow,
+        )
+        self.rivals: Final = RivalSigners(guards, self.roster_change, self.key_handover)
+        self.service: Final = GuardService(self.key_id, self.guard, lambda: others.leadership.term, self._objection)
+        self.transport: Final = GuardTransport(loaded, guards, self.service, sharing, environment, send)
+        self.availability: Final = Availability(guards, self.key, sharing, self.transport.unanswered, log)
+        self.signer: Final[Signer] = Signer(
             self.key_id,
-            self.guards.key,
-            self.signatures,
+            self.transport.key,
+            signatures,
             environment.timer,
-            routing,
-            refuse_after=REFUSE_AFTER_SECONDS if opened.config.on_outage is OnOutage.REFUSE else None,
-            first_rpc=first_rpc,
-            is_rotated=opened.config.is_rotated,
+            Routing(others, send, self.files.verify, self._others_would_reject),
+            on_repeat=self.witnesses.asked_again,
+            on_forwarded=partial(ports.metrics.forwarded, self.chain_id),
+            refuse_after=REFUSE_AFTER_SECONDS if config.on_outage is OnOutage.REFUSE else None,
+            first_rpc=context.first_rpc,
+            is_rotated=config.is_rotated,
         )
         self.signer.pause(self.guard.refused or "not activated yet")
-        self.signer.on_repeat = self.witnesses.asked_again
-        name = self.chain_id
-        self.signer.forwarder.on_result = lambda result: environment.observer.forwarded(name, result)
-        waiting = self.guard.refused or "it starts"
-        self._activation = Activation(self, environment.log, never_signed=opened.never_signed, waiting=waiting)
-        self.availability: Final = Availability(self, environment.log)
-        self.roster_change: Final = RosterChange(self, info, environment, sign, self._read_rosters())
-        self.rivals: Final = RivalSigners(self, self.roster_change, self.key_handover)
-        self._catching_up = CatchUp(self.files, self.disk, self.signatures, environment.log, self._majority_knows)
-        self._restore_roster()
+        self.activation: Final = Activation(
+            guards,
+            log,
+            self.signer.pause,
+            self._activated,
+            never_signed=never_signed,
+            is_rotated=config.is_rotated,
+            in_shares=in_shares,
+        )
+        self._restore_roster(opened.marker)
         self.report()
+
+    def close(self) -> None:
+        """Stop signing, write the last signature, and release the guard."""
+        self.signer.close()
+        self.rpc.close()
+        self.saved_signature.save()
+        self.guard.close()
 
     # -------------------------------------------------------------------------------------------------------- status
 
     @property
-    def claim(self) -> GuardStatus:
-        """The guard's status, as the others receive it."""
-        files, activation = self.files, self._activation
-        if self.guard.refused or activation.refused:
-            why = short_reason(self.guard.refused or activation.refused)
-            return GuardStatus(self.key_id, files.key_hash, GuardPhase.REFUSED, reason=why)
-        reported = self.guard.claim(
-            self.key_id,
-            files.key_hash,
-            initial=activation.initial,
-            agrees=activation.agrees,
-            returned=self.key_handover.has_returned,
-        )
-        return reported if activation.beyond == UNKNOWN else replace(reported, beyond=activation.beyond)
+    def roster(self) -> Roster | None:
+        """The current membership; None while the key is not active."""
+        return self.guards.membership.roster
 
     @property
-    def highest_vote(self) -> HRS:
-        """The highest vote that a guard of this key reports."""
-        return max(guard.claim.hrs for guard in self.all_guards.values())
+    def is_active(self) -> bool:
+        return self.guards.membership.roster is not None
 
     @property
-    def voted_height(self) -> int:
-        """The height of this key's last vote, by the local guard or by most of the others; 0 if it has never voted."""
-        record, claims = self.guard.record, (guard.claim for guard in self.peer_guards.values())
-        others = sorted((claim.hrs.height for claim in claims if claim.key_hash == self.files.key_hash), reverse=True)
-        return max(0 if record is None else record.hrs.height, others[len(others) // 2] if others else 0)
-
-    @property
-    def released(self) -> bytes | None:
-        """The sign-bytes of the last known signature of this key."""
-        return None if self.signatures.last is None else self.signatures.last.sign_bytes
+    def rpc_problems(self) -> tuple[str, ...]:
+        doubts = self.guard.doubts
+        return tuple(dict.fromkeys(self.rpc.problems(is_awaited=bool(doubts.waits_at or doubts.refused_at))))
 
     @property
     def key_notice(self) -> str:
         """The trouble with the consensus key, or a note about it; empty if there is none."""
         rejection = self.key.rejection if isinstance(self.key, AsyncKey) else ""
-        return trouble_of(self.key) or rejection or self._opened.notice
+        return trouble_of(self.key) or rejection or self.loaded.notice
 
     @property
     def key_silent_since(self) -> float | None:
@@ -162,11 +249,11 @@ class ReplicaChain(ChainState):
         """Until the chain is active: whose guards start, and the height that a node requests."""
         if self.is_active:
             return None
-        return ActivationProgress(self.key_id, self._activation.members, self.asked_now)
+        return ActivationProgress(self.key_id, self.activation.members, self.asked_now)
 
     def handle_activation_progress(self, reported: ActivationProgress) -> None:
         """Another replica reports its progress."""
-        self._activation.begin_with(reported.members)
+        self.activation.begin_with(reported.members)
         self.asked.note(reported.asked.height)
 
     @property
@@ -174,18 +261,14 @@ class ReplicaChain(ChainState):
         """The highest vote that nodes requested here, while one of them waits for an answer; else `NEVER`."""
         return self.signer.asked if self.signer.waiting else NEVER
 
-    def begin(self, initial: InitialWatermark, members: tuple[str, ...]) -> str:
-        """Start this key at the height that the operator gave, with these guards. Returns why not."""
-        return self._activation.begin(initial, members)
-
     @property
     def situation(self) -> ChainView:
         """Whether the replicas can sign for this chain, as far as this one knows. Ignores what nodes request."""
         availability, first = self.availability, ""
-        if self.is_closed:
+        if self.guards.is_closed:
             first = f"who signs is being changed: {self.roster_change.why or 'in a moment'}"
-        elif self.majority is None:
-            first = self._activation.waiting
+        elif not self.is_active:
+            first = self.activation.waiting
         elif self.files.alone and self.guard.disabled:
             first = f"this guard is disabled: {self.guard.disabled}"
         elif self.key_handover.is_exported:
@@ -200,19 +283,21 @@ class ReplicaChain(ChainState):
             availability.needed,
             shared=self.sharing is not None,
             first=first,
-            hears=self.others.hears,
+            hears=self.guards.others.hears,
             passed=self._passed,
         )
-        match self.others.route():
+        match self.guards.others.route():
             case LocalLeader():
                 able = self.is_able and self.signer.majority is not None
                 return replace(now, is_able=able, key=trouble_of(self.key))
             case ViaPeer(member=member, leader=leader):
                 # What counts is which replicas the leader reaches. If it does not report that, use the view of this
                 # replica, or of the one that forwards our requests.
-                reported = self.others.is_able(leader, self.key_id)
+                reported = self.guards.others.is_able(leader, self.key_id)
                 able = (
-                    (self.is_able or bool(self.others.is_able(member, self.key_id))) if reported is None else reported
+                    (self.is_able or bool(self.guards.others.is_able(member, self.key_id)))
+                    if reported is None
+                    else reported
                 )
                 key = next((part.key for part in now.parts if part.replica == leader and not now.shared), "")
                 return replace(now, holder=leader, is_able=able, key=key)
@@ -222,14 +307,14 @@ class ReplicaChain(ChainState):
     @property
     def nodes(self) -> dict[str, tuple[NodeSeen, ...]]:
         """How each replica sees the nodes of this chain; empty if an older release does not report them."""
-        return self.others.nodes(self.chain_id, self._environment.seen(self.chain_id))
+        return self.guards.others.nodes(self.chain_id, self._context.ports.nodes.seen(self.chain_id))
 
     @property
     def _passed(self) -> HRS:
         """The highest vote that so many guards have passed that nothing can be signed there any more."""
         if self.roster is None:
             return NEVER
-        stand = sorted(guard.claim.hrs for guard in self.all_guards.values() if guard.claim.answers_for(self.roster.id))
+        stand = sorted(guard.claim.hrs for guard in self.guards.all.values() if guard.claim.answers_for(self.roster.id))
         needed = self.roster.needed
         return stand[needed - 1] if len(stand) >= needed else max(stand, default=NEVER)
 
@@ -248,7 +333,7 @@ class ReplicaChain(ChainState):
         """Whether this replica has a working key or share, and reaches enough guards."""
         if trouble_of(self.key) or (self.sharing is not None and self.sharing.current is None):
             return False
-        return self.majority is not None and self.availability.suffices and not self.key_handover.is_exported
+        return self.is_active and self.availability.suffices and not self.key_handover.is_exported
 
     @property
     def can_sign(self) -> bool:
@@ -258,12 +343,12 @@ class ReplicaChain(ChainState):
     @property
     def healthy(self) -> bool:
         """Whether the own guard works, so that this replica may lead."""
-        return self.phase is not GuardPhase.REFUSED and self.phase is not GuardPhase.FUSED
+        return self.guard.phase is not GuardPhase.REFUSED and self.guard.phase is not GuardPhase.FUSED
 
     @property
     def is_left_out(self) -> bool:
         """Whether this replica was a member and was removed."""
-        return self.roster is not None and self.roster.member(self._info.me) is None
+        return self.roster is not None and self.roster.member(self.files.member_id) is None
 
     @property
     def has_lost_its_guard(self) -> bool:
@@ -274,21 +359,16 @@ class ReplicaChain(ChainState):
             return True
         # It was replaced by a change that gave this replica a new guard.
         roster = self.roster
-        former = None if roster is None else roster.member(self._info.me)
-        return former is not None and former.nonce != self.own_guard.claim.nonce
+        former = None if roster is None else roster.member(self.files.member_id)
+        return former is not None and former.nonce != self.guards.own.claim.nonce
 
     # ---------------------------------------------------------------------------------------------------- activation
 
     def continue_activation(self, predecessor: Guard | None) -> bool:
         """Continue the activation as far as the others' reports allow. Returns whether the local status changed."""
-        return not self.is_active and self._activation.step(predecessor)
+        return not self.is_active and self.activation.step(predecessor)
 
-    @property
-    def is_blocked(self) -> bool:
-        """Whether the activation cannot finish without an operator."""
-        return self._activation.is_blocked
-
-    def activated(self) -> None:
+    def _activated(self) -> None:
         """The own guard is armed. Ask it and the other members from now on."""
         guard = self.guard
         if self.is_active or guard.record is None:
@@ -296,9 +376,9 @@ class ReplicaChain(ChainState):
         roster_id = guard.record.roster_id
         self._apply_roster(roster_of(self.files, ExpectedGuard(roster_id, NO_ROSTER.hash, guard.members), ()))
         # It may be armed above a new state file that the others do not have. They need to know.
-        self._catching_up.raise_guard(guard)
+        self._catch_up.raise_guard()
 
-    def _restore_roster(self) -> None:
+    def _restore_roster(self, marker: ExpectedGuard | None) -> None:
         """Decide which guards to ask, by the files of this home.
 
         The first that applies counts:
@@ -309,7 +389,7 @@ class ReplicaChain(ChainState):
            start below those signatures. It waits for a member list that names it.
         3. The guard is not activated yet, and starts together with the others.
         """
-        guard, marker = self.guard, self._opened.marker
+        guard = self.guard
         record = guard.record
         proofs = self.roster_change.proofs
         newest = proofs[-1].roster if proofs else None
@@ -323,29 +403,21 @@ class ReplicaChain(ChainState):
                 # Others may not be armed in this activation yet, and would start below the height of this guard.
                 with suppress(OperatorError):
                     state = home_state(self.files)
-                    self._activation.beyond = UNKNOWN if state is None else initial_watermark(state)
+                    self.guards.announcement.beyond = UNKNOWN if state is None else initial_watermark(state)
             if guard.closed is not None:
-                self.signer.pause("who signs is being changed")
+                self.signer.pause(_CHANGING)
         elif guard.joins:
             if (newest := newest or roster_to_join(self.files)) is not None:
                 self._apply_roster(newest)
             why = (
-                f"this guard is new, and no member yet: run `cmkms cluster renew-guard {self._info.me}` here, or "
-                "`cmkms cluster add LINE` on a replica that signs. If none does any more, make a new cluster, and "
+                f"this guard is new, and no member yet: run `cmkms cluster renew-guard {self.files.member_id}` here, "
+                "or `cmkms cluster add LINE` on a replica that signs. If none does any more, make a new cluster, and "
                 "activate it above all that was signed"
             )
-            self._activation.report(why, progress=False)
+            self.activation.report(why, progress=False)
         else:
             # Before anything is reported, because the next guard that is armed depends on it.
-            self._activation.read_home(guard)
-
-    def _read_rosters(self) -> tuple[MembershipProof, ...]:
-        try:
-            return read_rosters(self.files)
-        except OperatorError as error:
-            log, about = self._environment.log, {"chain": self.key_id, "why": str(error)}
-            log.warning("the member lists of this home are lost", formerly="the rosters of this home are lost", **about)
-            return ()
+            self.activation.read_home(guard)
 
     @property
     def has_news(self) -> bool:
@@ -370,29 +442,18 @@ class ReplicaChain(ChainState):
 
     def report(self) -> None:
         """Store the status of the guard, and whether this replica could sign, as the others receive them."""
-        self.reported, self.was_able = self.claim, self.is_able
+        self.reported, self.was_able = self.guards.claim, self.is_able
 
     def catch_up(self) -> None:
         """Raise the own guard to signatures that were made without it, and handle what depends on time."""
         if not self.is_active:
             self.asked.note(self.asked_now.height)
-        if self.is_active and not self.guard.refused and not self.is_closed:
-            self._catching_up.raise_guard(self.guard)
+        if self.is_active and not self.guard.refused and not self.guards.is_closed:
+            self._catch_up.raise_guard()
             self.on_chain.recheck()
             self.guard.check_for_doubt(is_served=self.key_handover.is_served)
             self.key_handover.follow()
             self.rivals.check_for_rivals()
-
-    def _majority_knows(self, state: SignState) -> bool:
-        if self.roster is None:
-            return False
-        roster_id, members = self.roster.id, self.roster.members
-        there = [
-            guard
-            for guard in self.all_guards.values()
-            if guard.member in members and guard.claim.answers_for(roster_id)
-        ]
-        return sum(guard.claim.knows(state.hrs, state.sign_bytes) for guard in there) >= majority(len(members))
 
     def _others_would_reject(self, hrs: HRS, sign_bytes: bytes, leader: str) -> bool:
         """Whether others than the refusing leader also object to this vote.
@@ -403,10 +464,10 @@ class ReplicaChain(ChainState):
         record = self.guard.record
         if self.roster is None or self.signatures.is_past(hrs):
             return True
-        is_refused_here = hrs.height == self.guard.doubts.refused_at or self.claim.would_reject(hrs, sign_bytes)
+        is_refused_here = hrs.height == self.guard.doubts.refused_at or self.guards.claim.would_reject(hrs, sign_bytes)
         if self.healthy and record is not None and is_refused_here:
             return True
-        others = {member: guard.claim for member, guard in self.peer_guards.items()}
+        others = {member: guard.claim for member, guard in self.guards.peers.items()}
         barred = {member: claim for member, claim in others.items() if claim.would_reject(hrs, sign_bytes)}
         too_few = 1 + len(others) - len(barred) < self.roster.needed
         is_skipped = too_few and any(hrs.height <= claim.skipped for claim in barred.values())
@@ -420,66 +481,65 @@ class ReplicaChain(ChainState):
         return replace(roster, needed=needed, epoch=IN_SHARES)
 
     def _apply_roster(self, roster: Roster) -> None:
-        environment = self._environment
-        self.roster = roster = self._completed(roster)
+        context, transport = self._context, self.transport
+        self.guards.membership.roster = roster = self._completed(roster)
         if self.sharing is not None:
             self.sharing.serve(roster)
-        if self.majority is not None:
-            self.majority.step_down()
+        if transport.quorum is not None:
+            transport.quorum.step_down()
         self._rosters += 1
-        self.majority = MajorityQuorum(
-            self._info.me,
+        quorum = transport.quorum = self.signer.majority = MajorityQuorum(
+            context.info.me,
             roster,
-            self.guards.ask,
-            environment.timer,
-            first_rpc=self._first_rpc + self._rosters * _RPC_RANGE,
-            clock=environment.clock,
+            transport.ask,
+            context.ports.environment.timer,
+            first_rpc=context.first_rpc + self._rosters * _RPC_RANGE,
+            clock=context.ports.environment.clock,
+            on_granted=partial(context.ports.metrics.quorum, self.chain_id),
+            on_blocked=self.signer.prefer_conflicting,
         )
-        name = self.chain_id
-        self.majority.on_granted = lambda seconds: environment.observer.quorum(name, seconds)
-        self.majority.on_blocked = self.signer.prefer_conflicting
-        self.signer.majority = self.majority
         self.signatures.follow(roster.number)
-        for other in self.others:
-            self.majority.peer_up(other.member)
-        if (term := self.others.leadership.led_term) is not None:
-            self.majority.lead(term)
+        for other in context.others:
+            quorum.peer_up(other.member)
+        if (term := context.others.leadership.led_term) is not None:
+            quorum.lead(term)
         self.signer.restart_pending()
 
     def lead(self, term: int | None) -> None:
         """Ask the guards in this term from now on. None: another replica leads."""
-        quorum = self.majority
+        quorum = self.transport.quorum
         if quorum is not None and term is not None and quorum.term != term:
             quorum.lead(term)
         self.signer.route_changed()
         if quorum is not None and term is None:
             quorum.step_down()
 
-    # ------------------------------------------------------------------------------------------------ another roster
-
-    def follow(self, roster: Roster) -> None:
-        """Ask the members of this list from now on."""
-        self._activation.cancel()
+    def _follow(self, roster: Roster) -> None:
+        """Ask the members of this roster from now on."""
+        self.activation.cancel()
         self._apply_roster(roster)
+        self._context.on_roster()
 
-    def _objection(self, _asked: AcceptRequest) -> str:
-        return self.rivals.why_stopped or (_CONFIRMING if self.on_chain.is_confirming else "")
+    def _objection(self) -> Refused | None:
+        if why := self.rivals.why_stopped:
+            return Refused(RefusedBecause.NOT_READY, why)
+        return _CONFIRMING if self.on_chain.is_confirming else None
 
     # ------------------------------------------------------------------------------------------------ other replicas
 
     def claim_changed(self, member: str) -> None:
         """A replica reports a change of its guard. If it answers for this member list now, it is asked immediately."""
         self.has_changed = True
-        if self.majority is not None and member in self.majority.troubles:
-            self.majority.peer_up(member)
+        if self.transport.quorum is not None and member in self.transport.quorum.troubles:
+            self.transport.quorum.peer_up(member)
 
     def peer_up(self, member: str) -> None:
         self.has_changed = True
-        self.guards.peer_up(member)
+        self.transport.peer_up(member)
         self.roster_change.peer_up(member)
 
     def peer_down(self, member: str) -> None:
         self.has_changed = True
-        self.guards.peer_down(member)
+        self.transport.peer_down(member)
         self.signer.peer_down(member)
         self.roster_change.peer_down(member)

@@ -15,7 +15,7 @@ from cmkms.core.errors import DiskError
 from cmkms.core.guard.status import GuardStatus
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.logs import Log
-from cmkms.replica.chain_state import ChainState
+from cmkms.replica.membership.guard_set import GuardSet
 
 _RETURN_SECONDS: Final = 1.0
 """How long a return is announced at least, because a member may be following the export at that very moment."""
@@ -24,36 +24,35 @@ _RETURN_SECONDS: Final = 1.0
 class KeyHandover:
     """Whether another signer has the key of one chain. `seen` returns the state of a chain's nodes."""
 
-    def __init__(self, chain: ChainState, seen: Callable[[ChainId], tuple[NodeSeen, ...]], log: Log) -> None:
-        self._chain = chain
-        self._others = chain.others
+    def __init__(self, guards: GuardSet, seen: Callable[[ChainId], tuple[NodeSeen, ...]], log: Log) -> None:
+        self._guards = guards
+        self._others = guards.others
+        self._said = guards.announcement
         self._seen = seen
         self._log = log
-        self.has_returned = False
-        """Whether an operator took the key back. Other replicas may not know that yet."""
         self._changed_at = 0.0
         """When the key last left or returned here."""
 
     @property
     def is_exported(self) -> bool:
         """Whether the own guard signs nothing any more."""
-        record = self._chain.guard.record
+        record = self._guards.local.record
         return record is not None and record.armed and record.is_exported
 
     @property
     def is_served(self) -> bool:
         """Whether a node of this chain is connected to any replica."""
-        return self._is_served_here or bool(self._others.serving(self._chain.chain_id))
+        return self._is_served_here or bool(self._others.serving(self._guards.chain_id))
 
     @property
     def served(self) -> str:
         """The replicas that a node is connected to, as text; empty if there is none."""
         here = [self._others.me] if self._is_served_here else []
-        return ", ".join([*here, *self._others.serving(self._chain.chain_id)])
+        return ", ".join([*here, *self._others.serving(self._guards.chain_id)])
 
     @property
     def _is_served_here(self) -> bool:
-        return any(node.state == "served" for node in self._seen(self._chain.chain_id))
+        return any(node.state == "served" for node in self._seen(self._guards.chain_id))
 
     @property
     def gone(self) -> int:
@@ -63,13 +62,16 @@ class KeyHandover:
     @property
     def may_still_sign(self) -> bool:
         """Whether the members that are not known to have stopped are enough for a signature."""
-        roster = self._chain.roster
+        roster = self._guards.roster
         return roster is not None and len(roster.members) - self.gone >= roster.needed
 
     @property
     def needs_second_return(self) -> bool:
         """Whether the others will resume only after an operator has taken the key back on a second replica."""
-        roster, returns = self._chain.roster, self.has_returned + sum(claim.has_returned for claim in self._claims)
+        roster, returns = (
+            self._guards.roster,
+            self._said.has_returned + sum(claim.has_returned for claim in self._claims),
+        )
         return roster is not None and self.gone > 0 and returns < roster.believes
 
     @property
@@ -80,14 +82,14 @@ class KeyHandover:
     @property
     def _is_return_known(self) -> bool:
         """Whether every member is connected and has had time to learn of the return."""
-        roster = self._chain.roster
+        roster = self._guards.roster
         are_all_connected = roster is not None and len(self._claims) + 1 >= len(roster.members)
         return are_all_connected and self._others.clock() >= self._changed_at + _RETURN_SECONDS
 
     @property
     def _claims(self) -> list[GuardStatus]:
-        roster = self._chain.roster
-        claims = [guard.claim for guard in self._chain.peer_guards.values()]
+        roster = self._guards.roster
+        claims = [guard.claim for guard in self._guards.peers.values()]
         return [claim for claim in claims if roster is not None and claim.answers_for(roster.id)]
 
     def give_away(self) -> str:
@@ -99,29 +101,33 @@ class KeyHandover:
 
         The guard is in doubt then, because the other signer may have signed more than it knows.
         """
-        return self._hand_over(gone=False) if self.is_exported or (self._chain.is_active and self.gone) else ""
+        return self._hand_over(gone=False) if self.is_exported or (self._guards.is_active and self.gone) else ""
 
     def _hand_over(self, *, gone: bool) -> str:
-        guard = self._chain.guard
+        guard = self._guards.local
         if guard.refused:
             return "this replica has no guard"
         try:
             guard.give_away() if gone else guard.take_back()
         except DiskError as error:
             return str(error)
-        self.has_returned, self._changed_at = not gone, self._others.clock()
-        event = "the key is back" if self.has_returned else "the key goes to another signer: nothing is signed any more"
-        self._log.warning(event, chain=self._chain.key_id)
+        self._said.has_returned, self._changed_at = not gone, self._others.clock()
+        event = (
+            "the key is back"
+            if self._said.has_returned
+            else "the key goes to another signer: nothing is signed any more"
+        )
+        self._log.warning(event, chain=self._guards.key_id)
         return ""
 
     def follow(self) -> None:
         """Follow the order of an operator at another replica."""
-        claims, roster = self._claims, self._chain.roster
+        claims, roster = self._claims, self._guards.roster
         if self.is_exported:
             if roster is not None and sum(claim.has_returned for claim in claims) >= roster.believes:
                 self.take_back()
         elif any(claim.is_exported for claim in claims):
-            if not self.has_returned and not self.served:
+            if not self._said.has_returned and not self.served:
                 self.give_away()
-        elif self.has_returned and (self.served or self._is_return_known):
-            self.has_returned = False
+        elif self._said.has_returned and (self.served or self._is_return_known):
+            self._said.has_returned = False

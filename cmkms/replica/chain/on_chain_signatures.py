@@ -24,8 +24,9 @@ from cmkms.core.votes.names import signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.replica.chain.handover_to_other_signer import KeyHandover
-from cmkms.replica.chain_state import ChainState
-from cmkms.replica.ports import Environment
+from cmkms.replica.membership.guard_set import GuardSet
+from cmkms.replica.ports import Environment, Send
+from cmkms.signing.released_signatures import Signatures
 
 WARNING_SECONDS: Final = 600.0
 """How long the warning about another signer lasts after its last signature. The RPC is polled every minute or less."""
@@ -53,11 +54,26 @@ class _Sighting(NamedTuple):
 class OnChainSignatures:
     """The signatures of this key on the chain, as one replica sees them."""
 
-    def __init__(self, chain: ChainState, key_handover: KeyHandover, environment: Environment) -> None:
-        self._chain = chain
+    def __init__(
+        self,
+        guards: GuardSet,
+        signatures: Signatures,
+        key_handover: KeyHandover,
+        ask_nodes: Callable[[int], None],
+        environment: Environment,
+        send: Send,
+        *,
+        in_shares: bool,
+    ) -> None:
+        """`ask_nodes`: see `RpcNodes.ask`."""
+        self._guards = guards
+        self._signatures = signatures
         self._key_handover = key_handover
-        self._others = chain.others
+        self._ask_nodes = ask_nodes
+        self._others = guards.others
         self._environment = environment
+        self._send_to = send
+        self._in_shares = in_shares
         self._reports: dict[str, OnChain] = {}
         self._last_record = OnChain()
         """The last report that showed whether the validator is jailed."""
@@ -68,8 +84,6 @@ class OnChainSignatures:
         self._seen_at = 0.0
         self._stopped_at = 0
         self._confirming_until = 0.0
-        self.ask_nodes: Callable[[int], None] = lambda _height: None
-        """Asks the nodes immediately about a height; 0: about their newest blocks."""
 
     @property
     def newest_report(self) -> OnChain | None:
@@ -77,7 +91,7 @@ class OnChainSignatures:
         newest = max(self._reports.values(), key=lambda reported: (not reported.trouble, reported.height), default=None)
         if newest is None or not (newest.trouble or newest.is_outside):
             return newest
-        voted, last = self._chain.own_guard.claim.hrs.height, self._last_record
+        voted, last = self._guards.own.claim.hrs.height, self._last_record
         if newest.is_outside and voted > newest.height:
             newest = replace(newest, is_outside=False)  # Its node has asked for votes since, so the key is in the set.
         # A node that cannot tell does not release the validator from jail. A later vote does, or a reset of the chain.
@@ -99,14 +113,14 @@ class OnChainSignatures:
         if reported.has_record:
             self._last_record = reported
         for sign_bytes, signature in precommits:
-            if self._chain.verify(sign_bytes, signature):
+            if self._guards.files.verify(sign_bytes, signature):
                 self._observe_verified(sign_bytes)
                 for other in self._others:
-                    self._environment.send(other.member, ObservedPrecommit(self._chain.key_id, sign_bytes, signature))
+                    self._send_to(other.member, ObservedPrecommit(self._guards.key_id, sign_bytes, signature))
 
     def observe(self, sign_bytes: bytes, signature: bytes) -> None:
         """Handle such a precommit, from another replica."""
-        if self._chain.verify(sign_bytes, signature):
+        if self._guards.files.verify(sign_bytes, signature):
             self._observe_verified(sign_bytes)
 
     def _observe_verified(self, sign_bytes: bytes) -> None:
@@ -114,40 +128,40 @@ class OnChainSignatures:
             chain_id, hrs = place_of(sign_bytes)
         except SignBytesError:
             return
-        if not signs_for(self._chain.key_id, chain_id):
+        if not signs_for(self._guards.key_id, chain_id):
             return
-        ours = self._chain.signatures.precommits.get(hrs)
+        ours = self._signatures.precommits.get(hrs)
         if self._is_from_before(hrs) or self._was_reset(sign_bytes):
             return
         if ours is not None and ours != sign_bytes:
             self._found_elsewhere(hrs)
         elif ours is None and (not self._unchecked or hrs > self._unchecked[-1].hrs):
-            self._unchecked.append(_Sighting(hrs, sign_bytes, self._others.clock(), self._chain.roster))
+            self._unchecked.append(_Sighting(hrs, sign_bytes, self._others.clock(), self._guards.roster))
 
     def _is_from_before(self, hrs: HRS) -> bool:
         """Whether it is from before the current member list. All guards may have been lowered since."""
-        signatures = self._chain.signatures
+        signatures = self._signatures
         last = signatures.last
         return last is not None and last.hrs >= hrs and last.roster_number < signatures.roster_number
 
     def _was_reset(self, sign_bytes: bytes) -> bool:
         """Whether it is from the chain before a reset, for which the guards were lowered."""
-        roster, record = self._chain.roster, self._chain.guard.record
+        roster, record = self._guards.roster, self._guards.local.record
         if roster is None or not roster.lowered or record is None:
             return False
         return parse_sign_bytes(sign_bytes).timestamp.seconds <= record.accepted_at
 
     def recheck(self) -> None:
         """Check whether the guards know the newest signature about which they have had time to report."""
-        chain, roster, now = self._chain, self._chain.roster, self._others.clock()
+        guards, roster, now = self._guards, self._guards.roster, self._others.clock()
         settled = [sighting for sighting in self._unchecked if now >= sighting.seen_at + SETTLED_SECONDS]
         if not settled or roster is None:
             return
         hrs, sign_bytes, _, seen_under = settled[-1]
-        claims = [guard.claim for guard in chain.all_guards.values() if guard.claim.answers_for(roster.id)]
+        claims = [guard.claim for guard in guards.all.values() if guard.claim.answers_for(roster.id)]
         sure, needed = [claim for claim in claims if claim.is_sure], majority(len(roster.members))
         # If so many guards have not accepted it, the others are too few. With key shares one of them may lie.
-        denying = len(roster.members) - roster.needed + (2 if chain.sharing is not None else 1)
+        denying = len(roster.members) - roster.needed + (2 if self._in_shares else 1)
         if len(claims) < needed:
             return
         for _ in settled:
@@ -157,19 +171,21 @@ class OnChainSignatures:
             return
         if sum(claim.hrs < hrs for claim in sure) >= denying:
             self._found_elsewhere(hrs)
-        record = chain.guard.record
+        record = guards.local.record
         if record is not None and record.armed and hrs > record.hrs:
             with suppress(DiskError):  # The guard is disabled then, and reports it.
-                chain.guard.raise_to(hrs, sign_bytes, elsewhere=True)
+                guards.local.raise_to(hrs, sign_bytes, elsewhere=True)
 
     def _found_elsewhere(self, hrs: HRS) -> None:
         now = self._others.clock()
         if hrs.height not in self._elsewhere:
-            self._environment.log.critical("another signer uses this key", chain=self._chain.key_id, signed_at=str(hrs))
+            self._environment.log.critical(
+                "another signer uses this key", chain=self._guards.key_id, signed_at=str(hrs)
+            )
         if not self.signed_elsewhere:
             self._confirming_until = now + CONFIRMING_SECONDS
             for seconds in range(_AGAIN_SECONDS, CONFIRMING_SECONDS, _AGAIN_SECONDS):
-                self._environment.timer(seconds, lambda: self.ask_nodes(0))
+                self._environment.timer(seconds, lambda: self._ask_nodes(0))
         self._elsewhere.add(hrs.height)
         self._seen_at = now
         if sum(height > self._stopped_at for height in self._elsewhere) >= HEIGHTS:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -9,11 +10,12 @@ from msgspec.structs import replace
 from cmkms.cluster.other_replicas import OtherReplica
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase, GuardStatus
-from cmkms.keys.consensus import trouble_of
+from cmkms.keys.consensus import ConsensusKey, trouble_of
 from cmkms.monitoring.can_sign import ELSEWHERE_SECONDS, ReplicaHealth
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
-from cmkms.replica.chain_state import ChainState
+from cmkms.replica.membership.guard_set import GuardSet
+from cmkms.signing.shares.sharing import Sharing
 
 _AWAY: Final = "not connected"
 _NO_SHARE: Final = "it has no share of the key: `cmkms shares renew` gives it one"
@@ -22,9 +24,20 @@ _NO_SHARE: Final = "it has no share of the key: `cmkms shares renew` gives it on
 class Availability:
     """Evaluates the reports of the members, or of the peer list before there are members."""
 
-    def __init__(self, chain: ChainState, log: Log) -> None:
-        self._chain = chain
-        self._others = chain.others
+    def __init__(
+        self,
+        guards: GuardSet,
+        key: ConsensusKey,
+        sharing: Sharing | None,
+        unanswered: Callable[[], Mapping[str, str]],
+        log: Log,
+    ) -> None:
+        """`unanswered` returns why guards do not answer, while this replica leads."""
+        self._guards = guards
+        self._key = key
+        self._sharing = sharing
+        self._unanswered = unanswered
+        self._others = guards.others
         self._log = log
         self._logged: dict[str, str] = {}
         self._flaps: dict[str, RepeatFilter] = {}
@@ -34,21 +47,19 @@ class Availability:
     @property
     def suffices(self) -> bool:
         """Whether enough replicas would take part in a signature."""
-        roster, reported = self._chain.roster, self._unanswered
+        roster, reported = self._guards.roster, self._unanswered()
         if roster is None:
             return False
         ids = [member.id for member in roster.members if not (self._trouble(member.id) or reported.get(member.id))]
         there = (
-            ids
-            if self._chain.sharing is None
-            else [member_id for member_id in ids if not self._why_unavailable(member_id)]
+            ids if self._sharing is None else [member_id for member_id in ids if not self._why_unavailable(member_id)]
         )
         return len(there) >= self.needed
 
     @property
     def needed(self) -> int:
         """How many members must take part. Right after a split, the shares may need more than the guards do."""
-        roster, sharing = self._chain.roster, self._chain.sharing
+        roster, sharing = self._guards.roster, self._sharing
         if roster is None:
             return majority(len(self._others.members))
         return max(roster.needed, 0 if sharing is None or sharing.current is None else sharing.current.threshold)
@@ -56,7 +67,7 @@ class Availability:
     @property
     def parts(self) -> tuple[ReplicaHealth, ...]:
         """The state of each replica, and what it cannot contribute."""
-        roster, reported = self._chain.roster, self._unanswered
+        roster, reported = self._guards.roster, self._unanswered()
         ids = self._others.members if roster is None else [member.id for member in roster.members]
         return tuple(
             ReplicaHealth(
@@ -80,8 +91,8 @@ class Availability:
     def log_change_of(self, other: OtherReplica) -> None:
         """Log once that the guard of a connected replica does not count, because one fewer replica may fail then."""
         self._seen[other.member] = other
-        claim = other.guards.get(self._chain.key_id)
-        if self._chain.roster is None or claim is None:
+        claim = other.guards.get(self._guards.key_id)
+        if self._guards.roster is None or claim is None:
             return  # Activations and differences of configuration are reported elsewhere.
         changes = claim.phase in {GuardPhase.BOUND, GuardPhase.ARMED} and not claim.reason
         member, why = other.member, "" if changes else self._trouble(other.member)
@@ -91,15 +102,9 @@ class Availability:
         if not self._flaps.setdefault(member, RepeatFilter()).should_log(why, self._others.clock()):
             return
         if why:
-            self._log.warning("a replica's guard does not count", chain=self._chain.key_id, peer=member, why=why)
+            self._log.warning("a replica's guard does not count", chain=self._guards.key_id, peer=member, why=why)
         else:
-            self._log.info("a replica's guard counts again", chain=self._chain.key_id, peer=member)
-
-    @property
-    def _unanswered(self) -> dict[str, str]:
-        """Why guards do not answer, if this replica leads."""
-        quorum = self._chain.majority
-        return {} if quorum is None or quorum.term is None else quorum.troubles
+            self._log.info("a replica's guard counts again", chain=self._guards.key_id, peer=member)
 
     def _left_recently(self, member: str) -> bool:
         """Whether a replica disconnected a moment ago."""
@@ -108,19 +113,19 @@ class Availability:
 
     def _why_unavailable(self, member: str) -> str:
         """Return why a replica could not sign, or give its share, apart from its guard; empty if it could."""
-        if (sharing := self._chain.sharing) is not None:
+        if (sharing := self._sharing) is not None:
             return _NO_SHARE if sharing.lacks(member) else ""
         if member == self._others.me:
-            return trouble_of(self._chain.key)
+            return trouble_of(self._key)
         other = self._others.get(member)
         reported = () if other is None or other.node_info is None else other.node_info.silent
-        return next((refusal.why for refusal in reported if refusal.chain_id == self._chain.key_id), "")
+        return next((refusal.why for refusal in reported if refusal.chain_id == self._guards.key_id), "")
 
     def _trouble(self, member: str) -> str:
         """Return why the guard of a replica does not count; empty if it does."""
-        others, key_id = self._others, self._chain.key_id
+        others, key_id = self._others, self._guards.key_id
         if member == others.me:
-            claim = self._chain.claim
+            claim = self._guards.claim
         elif (other := others.get(member)) is None:
             return _AWAY
         elif (reported := other.guards.get(key_id)) is None:
@@ -138,11 +143,11 @@ class Availability:
     def _reported(self, member: str) -> str | None:
         """Return the same for a replica that another one reports; None if none does."""
         found = self._others.reported(member)
-        claim = found[1].guards.get(self._chain.key_id) if found else None
+        claim = found[1].guards.get(self._guards.key_id) if found else None
         return None if claim is None else self._objection(member, claim)
 
     def _objection(self, member: str, claim: GuardStatus) -> str:
-        roster = self._chain.roster
+        roster = self._guards.roster
         if claim.phase is GuardPhase.ARMED and (roster is None or claim.answers_for(roster.id)):
             return ""
         if claim.phase is GuardPhase.UNBOUND and roster is None:

@@ -11,8 +11,8 @@ from typing import Final
 
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.replica.chain.handover_to_other_signer import KeyHandover
-from cmkms.replica.chain_state import ChainState
 from cmkms.replica.membership.change import RosterChange
+from cmkms.replica.membership.guard_set import GuardSet
 
 PATIENCE_SECONDS: Final = 3.0
 """Within this time a replica that missed a new member list receives it."""
@@ -21,9 +21,9 @@ PATIENCE_SECONDS: Final = 3.0
 class RivalSigners:
     """The replicas of other clusters that are connected to this one."""
 
-    def __init__(self, chain: ChainState, change: RosterChange, key_handover: KeyHandover) -> None:
-        self._chain = chain
-        self._others = chain.others
+    def __init__(self, guards: GuardSet, change: RosterChange, key_handover: KeyHandover) -> None:
+        self._guards = guards
+        self._others = guards.others
         self._change = change
         self._key_handover = key_handover
         self._since: float | None = None
@@ -33,7 +33,7 @@ class RivalSigners:
     @property
     def why_stopped(self) -> str:
         """Why this replica signs nothing for now; empty if it may sign."""
-        roster = self._chain.roster
+        roster = self._guards.roster
         is_alone = roster is not None and roster.needed == 1 and roster.member(self._others.me) is not None
         return f"{self.names} signs with this key, too" if is_alone and self._heard else ""
 
@@ -52,15 +52,13 @@ class RivalSigners:
 
     @property
     def _heard(self) -> list[str]:
-        return sorted(
-            member for member, guard in self._chain.peer_guards.items() if self._is_foreign(member, guard.claim)
-        )
+        return sorted(member for member, guard in self._guards.peers.items() if self._is_foreign(member, guard.claim))
 
     def _is_foreign(self, member: str, claim: GuardStatus) -> bool:
-        roster, change = self._chain.roster, self._change
-        if roster is None or claim.roster_id == roster.id or claim.key_hash != self._chain.files.key_hash:
+        roster, change = self._guards.roster, self._change
+        if roster is None or claim.roster_id == roster.id or claim.key_hash != self._guards.files.key_hash:
             return False
-        if self._chain.is_closed or change.under_way:
+        if self._guards.is_closed or change.under_way:
             return False
         if change.is_followed_by(member, roster):
             return False  # A change removed its guard, and it still reports the former member list.

@@ -9,8 +9,8 @@ from typing import Final
 
 from cmkms.cluster.peers.messages import UnsignedHeight
 from cmkms.core.votes.hrs import MAX_ROUND
-from cmkms.replica.chain_state import ChainState
-from cmkms.replica.ports import Environment
+from cmkms.replica.membership.guard_set import GuardSet
+from cmkms.replica.ports import Send
 
 STANDING_SECONDS: Final = 15.0
 """A chain that continues requests the next height within this time, and that one is signed."""
@@ -19,11 +19,11 @@ STANDING_SECONDS: Final = 15.0
 class Witnesses:
     """An operator's statements that nothing was signed at a height, and whether one is needed."""
 
-    def __init__(self, chain: ChainState, environment: Environment) -> None:
-        self._chain = chain
-        self._others = chain.others
-        self._environment = environment
-        self._doubts = chain.guard.doubts
+    def __init__(self, guards: GuardSet, send: Send) -> None:
+        self._guards = guards
+        self._others = guards.others
+        self._send_to = send
+        self._doubts = guards.local.doubts
         self._standing: tuple[int, float] = (0, 0.0)
         self._reported: dict[str, UnsignedHeight] = {}
 
@@ -31,41 +31,41 @@ class Witnesses:
         """Sign this height, because an operator confirmed it. Returns why not."""
         if not height or height != self.last:
             return f"the guards skip {f'height {self.last}' if self.last else 'no height'}, not {height}"
-        self._report(UnsignedHeight(self._chain.key_id, height, by_operator=True))
+        self._report(UnsignedHeight(self._guards.key_id, height, by_operator=True))
         return ""
 
     def needs_second_opening(self, height: int) -> bool:
         """Return whether the others will sign this height only after an operator has opened it on a second replica."""
-        roster, opened = self._chain.roster, UnsignedHeight(self._chain.key_id, height, by_operator=True)
+        roster, opened = self._guards.roster, UnsignedHeight(self._guards.key_id, height, by_operator=True)
         return roster is not None and 1 + list(self._reported.values()).count(opened) < roster.believes
 
     def asked_again(self, height: int) -> None:
         """A node repeats its last request, which is signed, at this height."""
-        if not all(guard.claim.is_sure for guard in self._chain.all_guards.values()):
-            self._report(UnsignedHeight(self._chain.key_id, height + 1))
+        if not all(guard.claim.is_sure for guard in self._guards.all.values()):
+            self._report(UnsignedHeight(self._guards.key_id, height + 1))
 
     def _report(self, unsigned: UnsignedHeight) -> None:
         self._accept(unsigned)
         for other in self._others:
-            self._environment.send(other.member, unsigned)
+            self._send_to(other.member, unsigned)
 
     def observe_remote(self, member: str, unsigned: UnsignedHeight) -> None:
         """Another replica reports the same. It counts after so many reports that one of them is honest."""
         self._reported[member] = unsigned
-        roster = self._chain.roster
+        roster = self._guards.roster
         if roster is not None and list(self._reported.values()).count(unsigned) >= roster.believes:
             self._accept(unsigned)
 
     def _accept(self, unsigned: UnsignedHeight) -> None:
         if unsigned.by_operator:
-            self._doubts.opened = unsigned.height
+            self._doubts.confirm_unsigned(unsigned.height)
         elif unsigned.round == MAX_ROUND:
             self._doubts.repeated(unsigned.height - 1)
 
     @property
     def waiting(self) -> str:
         """The sentries that a vote waits for here, as text; empty if there are none."""
-        at, record = self._doubts.waits_at, self._chain.guard.record
+        at, record = self._doubts.waits_at, self._guards.local.record
         silent = "" if record is None else ", ".join(self._doubts.silent(record))
         return silent and (
             f"{silent} does not show yet whether this key has signed height {at}, so the vote waits. Repair that node. "
@@ -75,7 +75,7 @@ class Witnesses:
     @property
     def last(self) -> int:
         """The last height that a member's guard skips and could still sign, or at which a vote waits; 0 for none."""
-        skipped = (0 if guard.claim.is_exported else guard.claim.skipped for guard in self._chain.all_guards.values())
+        skipped = (0 if guard.claim.is_exported else guard.claim.skipped for guard in self._guards.all.values())
         return max(self._doubts.waits_at, *skipped)
 
     @property

@@ -18,7 +18,7 @@ from cmkms.cluster.peers.messages import Contact
 from cmkms.common.binary import quoted
 from cmkms.config.model import HostPort, Peer
 from cmkms.core.guard.roster_id import Member
-from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.replica.chain.chain import Chain
 from cmkms.replica.replica import Replica
 
 _NOT_APPROVED: Final = (
@@ -57,7 +57,7 @@ class ListDifference(Struct, frozen=True):
         return f"{self.replica} {found}. Run `cmkms cluster add {' '.join(self.lines)}` on {where}"
 
 
-def list_differences(replica: Replica, chain: ReplicaChain) -> list[ListDifference]:
+def list_differences(replica: Replica, chain: Chain) -> list[ListDifference]:
     """Return the members whose approved list is not the membership of this key, the local one first.
 
     Other members are judged by their own reports, so offline ones are omitted. A key that is not active has no
@@ -69,7 +69,7 @@ def list_differences(replica: Replica, chain: ReplicaChain) -> list[ListDifferen
     if chain.sharing is not None:
         # A membership change updates these lists in place, whereas the others date from the last connection.
         lists |= {me: chain.sharing.listed.typed, **chain.sharing.listed.lists}
-    lines = {member.id: _line_of(member, replica.contacts) for member in members}
+    lines = {member.id: _line_of(member, replica.links.contacts()) for member in members}
     differences: list[ListDifference] = []
     for owner, approved in sorted(lists.items(), key=lambda item: (item[0] != me, item[0])):
         others = [member for member in members if member.id != owner]

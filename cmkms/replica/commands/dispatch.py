@@ -24,7 +24,7 @@ from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.monitoring.can_sign import node_served_elsewhere
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.replica.chain.chain import Chain
 from cmkms.replica.commands.approved_lists import explain_differences, list_differences, why_not_ready_for_new_chain
 from cmkms.replica.commands.rotation import ROTATION_REQUESTS, answer_rotation_request
 from cmkms.replica.commands.served_keys import current_keys, served_keys
@@ -68,7 +68,7 @@ def _operate_guards(replica: Replica, request: dict[str, Any]) -> Reply:
     return _operate_key(replica, chain, request)
 
 
-def _operate_key(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Reply:
+def _operate_key(replica: Replica, chain: Chain, request: dict[str, Any]) -> Reply:
     match request.get("do"):
         case "known":
             return _activation_status(replica, chain)
@@ -90,7 +90,7 @@ def _operate_key(replica: Replica, chain: ReplicaChain, request: dict[str, Any])
             return {"ok": False, "code": UNKNOWN_REQUEST, "why": f"{_as_json(other)} {UNKNOWN_BEFORE}"}
 
 
-def _pause_or_resume(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Reply:
+def _pause_or_resume(replica: Replica, chain: Chain, request: dict[str, Any]) -> Reply:
     """Sign a skipped height, or stop signing because another signer takes over, or resume: with all keys of a chain."""
     height, current = request.get("height"), current_keys(replica, chain)
     keys = [key for key in replica.keys_of(chain.chain_id) if key in current or (key.is_active and key.healthy)]
@@ -114,7 +114,7 @@ def _pause_or_resume(replica: Replica, chain: ReplicaChain, request: dict[str, A
             needs_second = any(key.witnesses.needs_second_opening(height) for key in skipping)
         case _:
             refusals = ["expected a height"]
-    replica.announce()
+    replica.broadcast.announce()
     if why := next(filter(None, refusals), ""):
         return _refused(why)
     return {
@@ -122,11 +122,11 @@ def _pause_or_resume(replica: Replica, chain: ReplicaChain, request: dict[str, A
         "left": chain.key_handover.gone,
         "needs_second_replica": needs_second,
         "can_sign": any(key.key_handover.may_still_sign for key in current),
-        "stands": to_builtins(max(key.highest_vote for key in keys)),
+        "stands": to_builtins(max(key.guards.highest_vote for key in keys)),
     }
 
 
-def _check_approvals(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Reply:
+def _check_approvals(replica: Replica, chain: Chain, request: dict[str, Any]) -> Reply:
     """Refuse, with the remedy, if the approved lists do not allow dealing shares to the members.
 
     A membership change rewrites the local list, and names in `changing` the replicas that it adds or removes. It only
@@ -156,7 +156,7 @@ def _operate_shares(replica: Replica, request: dict[str, Any]) -> Reply:
     return _refused(why) if why else {"ok": True, **sharing.status()}
 
 
-def _without_sharing(chain: ReplicaChain, request: dict[str, Any]) -> Reply:
+def _without_sharing(chain: Chain, request: dict[str, Any]) -> Reply:
     """Answer for a whole key that cannot be split, or only after the replica has reopened its keys."""
     if why := KEY_TYPES[chain.key.type_name].why_not_in_shares:
         return _refused(why)
@@ -187,14 +187,14 @@ def _do_with_shares(replica: Replica, sharing: Sharing, request: dict[str, Any])
             return ""
 
 
-def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Reply:
+def _plan(replica: Replica, chain: Chain, request: dict[str, Any]) -> Reply:
     """Return the effect of a change, and on how many replicas it has to be approved.
 
     A change without effect on a whole key is refused, unless the request sets `may_be_done`.
     """
     roster, name = chain.roster, chain.chain_id
     if roster is None:
-        armed = [member.member_id for member in chain.all_guards.values() if member.claim.phase is GuardPhase.ARMED]
+        armed = [member.member_id for member in chain.guards.all.values() if member.claim.phase is GuardPhase.ARMED]
         if armed:
             return _refused(f"this replica is no member yet: run this on {' or '.join(armed)}")
         return _refused(f"chain {name} is not active yet: {chain.waiting_for}")
@@ -206,7 +206,7 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
     machines = _machines(replica, chain, roster, request)
     if isinstance(machines, str):
         return _refused(machines)
-    guards = chain.all_guards
+    guards = chain.guards.all
     connected = {Machine(other.member, other.identity) for other in replica.others}
     statuses = {
         machine.id: _join_status(machine, chain, roster, is_connected=machine in connected) for machine in machines
@@ -262,10 +262,10 @@ def _plan(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Rep
 _JOIN_STATUSES: Final = {"kept", "new", "away"}
 
 
-def _join_status(machine: Machine, chain: ReplicaChain, roster: Roster, *, is_connected: bool) -> str:
+def _join_status(machine: Machine, chain: Chain, roster: Roster, *, is_connected: bool) -> str:
     """Return how a machine would join: "kept", "new" or "away"; or why it cannot."""
     former = next((member for member in roster.members if Machine(member.id, member.identity) == machine), None)
-    guard = chain.all_guards.get(machine.id)
+    guard = chain.guards.all.get(machine.id)
     if guard is None and former is None and is_connected:
         # With key shares it creates its guard only after the change has given it a share.
         return "new" if chain.sharing is not None else f"is connected, but lacks the key {chain.key.address}"
@@ -279,7 +279,7 @@ def _join_status(machine: Machine, chain: ReplicaChain, roster: Roster, *, is_co
     return "kept" if guard.member == former else "new"
 
 
-def _change(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Reply:
+def _change(replica: Replica, chain: Chain, request: dict[str, Any]) -> Reply:
     """Approve a change for this replica's operator. With key shares it also becomes this machine's list."""
     plan = _plan(replica, chain, request)
     if not plan["ok"]:
@@ -309,9 +309,7 @@ def _lowers_to(request: dict[str, Any]) -> HRS | str | None:
     return end_of(height)
 
 
-def _machines(
-    replica: Replica, chain: ReplicaChain, roster: Roster, request: dict[str, Any]
-) -> tuple[Machine, ...] | str:
+def _machines(replica: Replica, chain: Chain, roster: Roster, request: dict[str, Any]) -> tuple[Machine, ...] | str:
     """Return the named machines with their identities, or what is wrong with them.
 
     Without names: all members, and all in the peer list that were never removed. With `+ID` and `!ID`: the members,
@@ -334,7 +332,7 @@ def _machines(
     if all(entry.startswith(("+", "!")) for entry in wanted):
         joining, leaving = ({entry[1:] for entry in wanted if entry[0] == sign} for sign in "+!")
         wanted = tuple(({*present} | joining) - leaving)
-    guards = chain.all_guards
+    guards = chain.guards.all
 
     def identity(member: str) -> bytes:
         if given := typed.get(member):
@@ -369,10 +367,10 @@ def _ids(members: object) -> tuple[str, ...] | None:
     return found if 0 < len(found) <= MAX_MEMBERS and len(found) == len(entries) == len(set(found)) else None
 
 
-def _activation_status(replica: Replica, chain: ReplicaChain) -> Reply:
+def _activation_status(replica: Replica, chain: Chain) -> Reply:
     """Return the progress of the activation: the connected replicas, what each one knows, and what a node requests."""
     others, on_chain = replica.others, chain.on_chain.newest_report or OnChain(trouble="no node is asked")
-    guards, current = chain.all_guards, current_keys(replica, chain)
+    guards, current = chain.guards.all, current_keys(replica, chain)
     chain.asked.note(chain.asked_now.height)
     waits = any((chain.asked_now.height, *(other.asked.get(chain.key_id, NEVER).height for other in others)))
     armed = [member for member, guard in guards.items() if guard.claim.phase is GuardPhase.ARMED]
@@ -386,7 +384,7 @@ def _activation_status(replica: Replica, chain: ReplicaChain) -> Reply:
         "members": list(others.members),
         "outdated": "" if chain.is_active else why_not_ready_for_new_chain(replica),
         "absent": absent(others, chain.key_id),
-        "nodes": sum(other.status.nodes for other in others if other.status is not None) + replica.nodes,
+        "nodes": sum(other.status.nodes for other in others if other.status is not None) + replica.count_nodes(),
         "served": sum(node.state == "served" for nodes in chain.nodes.values() for node in nodes),
         "elsewhere": node_served_elsewhere(chain.nodes, 0),
         # The height that the chain has reached at least. A signature there implies that the node now requests the next
@@ -402,14 +400,14 @@ def _activation_status(replica: Replica, chain: ReplicaChain) -> Reply:
         "asked_seconds": chain.asked.seconds,
         "found": {member: to_builtins(guard.claim.beyond) for member, guard in guards.items()},
         "refused": {member: guard.claim.reason for member, guard in guards.items() if guard.claim.reason},
-        "stands": to_builtins(chain.highest_vote),
+        "stands": to_builtins(chain.guards.highest_vote),
         "state_file": str(chain.files.state_file),
         "skipped": max(key.witnesses.last for key in current),
         "left": any(key.key_handover.gone for key in current),
     }
 
 
-def _begin(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Reply:
+def _begin(replica: Replica, chain: Chain, request: dict[str, Any]) -> Reply:
     """Apply the operator's statement: `initial`, where the key starts, and `members`, whose guards start."""
     if chain.is_active:
         return _refused(f"chain {chain.key_id} has begun already")
@@ -422,7 +420,7 @@ def _begin(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Re
         return _refused("expected a state, or that the key has never signed")
     if why := unusable(initial, chain.key_id):
         return _refused(f"this is no state of chain {chain.key_id}: {why}")
-    for member, guard in chain.all_guards.items():
+    for member, guard in chain.guards.all.items():
         if guard.claim.beyond.hrs > initial.hrs:
             return _refused(f"{member} knows of {guard.claim.beyond.hrs.words}: the key cannot begin below that")
     together = tuple(member for member in replica.others.members if member in members)
@@ -430,9 +428,9 @@ def _begin(replica: Replica, chain: ReplicaChain, request: dict[str, Any]) -> Re
     return _refused(why) if why else _activation_status(replica, chain)
 
 
-def _progress(chain: ReplicaChain) -> Reply:
+def _progress(chain: Chain) -> Reply:
     roster, roster_change = chain.roster, chain.roster_change
-    guards = chain.all_guards
+    guards = chain.guards.all
     members = [] if roster is None else [member.id for member in roster.members]
     ready = {member for member, guard in guards.items() if roster and guard.claim.answers_for(roster.id)}
     sharing = chain.sharing
@@ -441,7 +439,7 @@ def _progress(chain: ReplicaChain) -> Reply:
     return {
         "ok": True,
         "chain": chain.key_id,
-        "under_way": wanted is not None or chain.is_closed,
+        "under_way": wanted is not None or chain.guards.is_closed,
         "why": roster_change.why,
         "generation": 0 if roster is None else roster.number,
         "members": members,

@@ -10,7 +10,7 @@ from cmkms.common.reports import KeyState
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 
 if TYPE_CHECKING:
-    from cmkms.replica.chain.chain import ReplicaChain
+    from cmkms.replica.chain.chain import Chain
     from cmkms.replica.replica import Replica
 
 
@@ -43,7 +43,7 @@ class ServedKey(Struct, frozen=True):
         return self.is_active and not self.is_outgoing
 
 
-def served_keys(replica: Replica, in_use: ReplicaChain) -> list[ServedKey]:
+def served_keys(replica: Replica, in_use: Chain) -> list[ServedKey]:
     """Return the live keys of a chain: the one in use, then the others, the oldest first."""
     others = (key for key in replica.keys_of(in_use.chain_id) if key is not in_use)
     keys = replica.key_rotation.keys(in_use.chain_id)
@@ -55,21 +55,21 @@ def served_keys(replica: Replica, in_use: ReplicaChain) -> list[ServedKey]:
             is_active=key.is_active,
             in_shares=key.sharing is not None,
             is_exported=key.key_handover.gone > 0,
-            height=key.highest_vote.height,
+            height=key.guards.highest_vote.height,
         )
         for key in (in_use, *others)
     ]
 
 
-def current_keys(replica: Replica, in_use: ReplicaChain) -> list[ReplicaChain]:
+def current_keys(replica: Replica, in_use: Chain) -> list[Chain]:
     """Return the key in use, and the activated keys that may follow it."""
     return [in_use, *(replica.chains[key.id] for key in served_keys(replica, in_use)[1:] if key.is_current)]
 
 
-def _is_abandoned(key: ReplicaChain) -> bool:
+def _is_abandoned(key: Chain) -> bool:
     """Return whether a key was deleted on so many members that it cannot sign."""
     if key.roster is None:
         return False
-    peers = (key.others.get(member.id) for member in key.roster.members)
+    peers = (key.guards.others.get(member.id) for member in key.roster.members)
     without = sum(peer is not None and key.key_id not in peer.guards for peer in peers)
     return len(key.roster.members) - without < key.roster.needed

@@ -3,64 +3,122 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Container
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
+from cmkms.common.reports import SignEvent
+from cmkms.core.guard.doubt_rules import ChainObservation
+from cmkms.core.votes.names import ChainId
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.logs import Log
+from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.request_log import Journal
 from cmkms.monitoring.unhandled import end_jobs
-from cmkms.nodes.connection import ConnectionObserver
 from cmkms.nodes.reconnect import Link
-from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext
+from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext, SigningContext
+from cmkms.replica.chain.chain import Chain
 from cmkms.replica.daemon.faults import Faults
-from cmkms.replica.daemon.served_chain import ServedChain
 from cmkms.replica.home.key_loading import noise_identity
+from cmkms.replica.rotation.rotation import KeyRotation
 
 REACHED_SECONDS: Final = 5
 """A node that keeps a connection for this long without a request has another signer already."""
 
 
+class NodeServices(Struct, frozen=True):
+    """What the connections of all chains share."""
+
+    identity: Identity
+    journal: Journal
+    recent: RecentRequests
+    log: Log
+    faults: Faults
+
+
+class _RequestRecorder:
+    """The `RequestObserver` of one key."""
+
+    def __init__(self, chain: Chain, services: NodeServices) -> None:
+        self._chain = chain
+        self._journal = services.journal
+        self._recent = services.recent
+        self.raw_bytes = services.journal.raw_bytes
+        self.refusals: Final = Counter[str]()
+
+    def signed(self, event: SignEvent) -> None:
+        if event.result == "refused":
+            self.refusals[event.label] += 1
+        elif event.result == "gone":
+            event = replace(event, reason="outage", detail=self._chain.waiting_for)
+        self._journal.signed(event)
+        self._recent.signed(event)
+
+
 class ChainNodes:
     """Keeps the connections, and observes them (`ConnectionObserver`)."""
 
-    def __init__(
-        self, identity: Identity, journal: ConnectionObserver, log: Log, faults: Faults, ineligible: Container[str]
-    ) -> None:
-        """`ineligible`: see `KeyRotation.ineligible`."""
-        self._ineligible = ineligible
-        self._identity = identity
-        self._journal = journal
-        self._log = log
-        self._faults = faults
-        self._keys = ChainKeys(log)
-        self.served: tuple[ServedChain, ...] = ()
+    def __init__(self, chain_id: ChainId, rotation: KeyRotation, services: NodeServices) -> None:
+        self._chain_id = chain_id
+        self._rotation = rotation
+        self._services = services
+        self._keys = ChainKeys(services.log)
+        self.served: tuple[Chain, ...] = ()
+        """The keys of the chain, the oldest first."""
+        self._recorders: dict[Chain, _RequestRecorder] = {}
+        self._job: asyncio.Task[None] | None = None
         self._former: list[asyncio.Task[None]] = []
         self.links: tuple[Link, ...] = ()
         self.roster_changed: Final = asyncio.Event()
         """Set when the members have changed, or this replica has found that it lacks a key."""
 
-    def use(self, served: tuple[ServedChain, ...]) -> None:
+    def use(self, served: Sequence[Chain]) -> None:
         """Serve these keys from now on, the oldest first."""
-        self.served = served
-        self._keys.use([one.signing for one in served], served[0].chain.config.rpc if served else ())
+        self.served = tuple(served)
+        self._recorders = {key: self._recorders.get(key) or _RequestRecorder(key, self._services) for key in served}
+        self._keys.use([self._signing_context(key) for key in served], served[0].config.rpc if served else ())
+
+    def _signing_context(self, chain: Chain) -> SigningContext:
+        def observe(node: str, shown: ChainObservation) -> None:
+            chain.guard.doubts.observe(node, replace(shown, is_own=True))  # A relay runs beside its node.
+
+        standing = partial(self._rotation.retirement.standing, chain)
+        return SigningContext(
+            self._recorders[chain], chain.key, chain.signer, chain.transport.raw_bytes, observe, standing
+        )
+
+    def refusals(self, chain: Chain) -> dict[str, int]:
+        """Return how many requests a key has refused, by reason."""
+        return dict(sorted(self._recorders[chain].refusals.items()))
+
+    def connect(self) -> None:
+        """Keep a connection to each node from now on, unless that is already so."""
+        self._job = self._job or self._services.faults.start(self._chain_id, self._keep)
+
+    def disconnect(self) -> list[asyncio.Task[None]]:
+        """Return the job that keeps the connections, for `end_jobs`."""
+        job, self._job = self._job, None
+        return [] if job is None else [job]
 
     @property
     def _is_left_out(self) -> bool:
         """Whether the other replicas sign without this one. Soon it may reach none, and nodes would wait."""
-        return all(served.chain.is_left_out or served.name in self._ineligible for served in self.served)
+        return self._chain_id in self._rotation.ineligible or all(chain.is_left_out for chain in self.served)
 
-    async def keep(self) -> None:
+    async def _keep(self) -> None:
         """Keep a connection to each node, except while the other replicas sign the chain without this one."""
         while True:
             left_out = self._is_left_out
-            jobs = [] if left_out else self._connect()
+            jobs = [] if left_out else self._dial()
             if left_out:
-                self._log.warning(
+                self._services.log.warning(
                     "the others sign without this replica, and it serves no node",
-                    chain=self.served[0].name,
+                    chain=self._chain_id,
                     formerly="others sign without this replica, which serves no node",
                 )
             try:
@@ -71,31 +129,31 @@ class ChainNodes:
                 await end_jobs(jobs)
                 self.links = ()
 
-    def _connect(self) -> list[asyncio.Task[None]]:
+    def _dial(self) -> list[asyncio.Task[None]]:
         first = self.served[0]
-        config = first.chain.config
-        addresses = (*config.validator_addrs, *first.opened.former_nodes)
-        noise = noise_identity(replace(config, validator_addrs=addresses), first.chain.files.home, first.chain.key)
-        report = self._faults.reporter(first.name)
-        context = ConnectionContext(first.name, self, self._identity.seed, noise, report, self._keys)
+        config = first.config
+        addresses = (*config.validator_addrs, *first.loaded.former_nodes)
+        noise = noise_identity(replace(config, validator_addrs=addresses), first.files.home, first.key)
+        report = self._services.faults.reporter(self._chain_id)
+        context = ConnectionContext(self._chain_id, self, self._services.identity.seed, noise, report, self._keys)
         self.links = tuple(Link(address, context) for address in addresses)
-        jobs = [self._faults.start(first.name, link.run) for link in self.links]
+        jobs = [self._services.faults.start(self._chain_id, link.run) for link in self.links]
         self._former = jobs[len(config.validator_addrs) :]
         return jobs
 
     def connection(self, event: ConnectionEvent) -> None:
         """See `ConnectionObserver.connection`. A node that was away for a moment may have used another signer."""
-        self._journal.connection(event)
+        self._services.journal.connection(event)
         for served in self.served if event.state == "dialling" else ():
-            served.chain.guard.check_for_doubt(is_served=served.chain.key_handover.is_served)
+            served.guard.check_for_doubt(is_served=served.key_handover.is_served)
 
     @property
     def why_former(self) -> str:
         """Why nodes are served that are no longer in the configuration; empty if there are none."""
-        if not self.served or not self.served[0].opened.former_nodes:
+        if not self.served or not self.served[0].loaded.former_nodes:
             return ""
-        former = ", ".join(map(str, self.served[0].opened.former_nodes))
-        listed = ", ".join(map(str, self.served[0].chain.config.validator_addrs))
+        former = ", ".join(map(str, self.served[0].loaded.former_nodes))
+        listed = ", ".join(map(str, self.served[0].config.validator_addrs))
         return f"no node is reached at {listed}, so {former}, which was in config.toml before, is served"
 
     @property
@@ -121,4 +179,4 @@ class ChainNodes:
                 job.cancel()
             self.links, self._former = self.links[: len(own)], []
             for served in self.served:
-                served.opened = replace(served.opened, former_nodes=())
+                served.loaded = replace(served.loaded, former_nodes=())

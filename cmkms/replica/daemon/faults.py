@@ -63,17 +63,18 @@ class Faults:
         self._recent: dict[str, tuple[str, float]] = {}
         self._repeats: dict[str, RepeatFilter] = {}
 
-    def report(self, subject: str, error: BaseException) -> str:
-        """Log an error and show it in the status, or end the process if it affects safety. Returns its description."""
-        reason, now = str(_presentable(error)), time.monotonic()
+    def report(self, subject: str, error: BaseException) -> CmkmsError:
+        """Log an error and show it in the status, or end the process if it affects safety. Returns its public form."""
+        shown = _presentable(error)
+        reason, now = str(shown), time.monotonic()
         # A guard raises its own errors only between writes, but any other exception may have interrupted one.
         if isinstance(error, BrokenInvariantError) or (not isinstance(error, CmkmsError) and raised_in_guard(error)):
             self._fatal(error)
-            return reason
+            return shown
         self._recent[subject] = reason, now
         if self._repeats.setdefault(subject, RepeatFilter()).should_log(reason, now):
             self._log.error("unexpected error; the replica keeps running", subject=subject, exc_info=error)
-        return reason
+        return shown
 
     def reporter(self, subject: str) -> Callable[[BaseException], None]:
         """Return a callback that reports errors of this subject."""

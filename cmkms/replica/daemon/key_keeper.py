@@ -7,20 +7,21 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from cmkms.config.files import file_state
-from cmkms.config.model import NodeConfig
 from cmkms.config.rotation import RotatedKey, read_rotated_keys, update_rotated_key
 from cmkms.core.errors import CmkmsError, ConfigError, CredentialError
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.monitoring.history import History
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.unhandled import begin_job
-from cmkms.replica.chain.chain import ReplicaChain
 from cmkms.replica.daemon.faults import Faults
+from cmkms.replica.daemon.live_config import LiveConfig
+from cmkms.replica.daemon.load_errors import LoadErrors
+from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.ports import NewKeyMaterial
 from cmkms.replica.rotation.files import store_key, store_renamed_key, store_retirement
-from cmkms.replica.rotation.keys import NewKeyMaterial
 
 _RETRY_SECONDS: Final = 2.0
 _CREDENTIAL_RETRY_SECONDS: Final = 600.0
@@ -28,21 +29,6 @@ _CREDENTIAL_RETRY_SECONDS: Final = 600.0
 _LOAD_SECONDS: Final = 5.0
 _SHOWN_SECONDS: Final = 5.0
 """How long a failure is reported after its retry was due. By then the write has failed again or is not needed."""
-
-
-class ChainLoader(Protocol):
-    """The part of the process that serves the keys in the home."""
-
-    config: NodeConfig
-
-    def saved_config(self) -> NodeConfig:
-        """Read the chains and key stores from disk, where they may be newer than `config`. Raises CmkmsError."""
-
-    def reload(self) -> None:
-        """Load config.toml and `keys.json` again."""
-
-    def load_error(self, chain: ChainId) -> str:
-        """Return why a live key of this chain is not served, or an empty string."""
 
 
 class _Failure(NamedTuple):
@@ -53,8 +39,9 @@ class _Failure(NamedTuple):
 class KeyKeeper:
     """See `KeyHome`."""
 
-    def __init__(self, loader: ChainLoader, log: Log, history: History, faults: Faults) -> None:
-        self._loader = loader
+    def __init__(self, config: LiveConfig, load_errors: LoadErrors, log: Log, history: History, faults: Faults) -> None:
+        self._config = config
+        self._load_errors = load_errors
         self._log = log
         self._history = history
         self._faults = faults
@@ -66,7 +53,7 @@ class KeyKeeper:
 
     @property
     def stored(self) -> Mapping[KeyId, RotatedKey]:
-        home = self._loader.config.home
+        home = self._config.started.home
         if (state := file_state(home.rotated_keys_file)) != self._file_state:
             with suppress(ConfigError):  # Reloading the configuration reports it.
                 self._stored, self._file_state = read_rotated_keys(home), state
@@ -82,21 +69,21 @@ class KeyKeeper:
 
     def _store(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
         # Until `key move` has been reloaded, the running configuration would put the new key into a plain file.
-        config = self._loader.saved_config()
+        config = self._config.with_saved_chains()
         if not config.keys_of(chain_of(key_id)):
             raise ConfigError(f"{config.home.config_file}: chain {chain_of(key_id)} is missing, or has a mistake")
         store_key(config, key_id, key, entry)
 
     def discard(self, key_id: KeyId, reason: str, *, is_foreign: bool = False) -> None:
         changes = {"is_discarded": True} | ({"is_foreign": True} if is_foreign else {})
-        write = partial(update_rotated_key, self._loader.config.home, key_id, **changes)
+        write = partial(update_rotated_key, self._config.started.home, key_id, **changes)
         self._write(key_id, f"the pending key is discarded: {reason}", write)
 
-    def retire(self, key: ReplicaChain, last_height: int, successor: KeyId) -> None:
+    def retire(self, key: LoadedKey, last_height: int, successor: KeyId) -> None:
         write = partial(store_retirement, key.files.home, key.config, key.key.pub_key, last_height, successor)
-        self._write(key.key_id, f"this key is retired: it signed last at height {last_height}", write)
+        self._write(key.config.id, f"this key is retired: it signed last at height {last_height}", write)
 
-    def rename(self, key: ReplicaChain, key_id: KeyId) -> None:
+    def rename(self, key: LoadedKey, key_id: KeyId) -> None:
         write = partial(store_renamed_key, key.files.home, key.config, key_id)
         self._write(key_id, f"the configured key {key.key.address} is a rotated key", write)
 
@@ -105,7 +92,7 @@ class KeyKeeper:
         recent = (key_id for key_id, failure in self._failures.items() if now < failure.retry_at + _SHOWN_SECONDS)
         failed = next((key_id for key_id in recent if chain_of(key_id) == chain), None)
         if failed is None:
-            return self._loader.load_error(chain)
+            return str(self._load_errors.of_chain(chain) or "")
         return f"the new key cannot be stored: {self._failures[failed].reason}"
 
     def _write(self, key_id: KeyId, event: str, write: Callable[[], None]) -> None:
@@ -127,6 +114,6 @@ class KeyKeeper:
             if self.stored.get(key_id) != before:
                 self._log.info(event, chain=key_id)
                 self._history.note("note", f"{chain_of(key_id)}: {event}")
-            self._loader.reload()
+            self._config.reload_wanted.set()
         finally:
             del self._writes[key_id]

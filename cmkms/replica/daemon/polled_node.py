@@ -1,6 +1,6 @@
-"""Query one node from the `rpc` setting in the background, and hand its answers to the event loop.
+"""Query the nodes from the `rpc` setting in the background, and hand their answers to the event loop.
 
-Two threads share the node, so that a vote never waits behind the poll for the status. Nothing waits for either thread,
+Two threads share each node, so that a vote never waits behind the poll for the status. Nothing waits for either thread,
 nor for its end.
 """
 
@@ -9,17 +9,17 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Final
 
-from cmkms.core.guard.doubt_rules import ChainObservation
 from cmkms.monitoring.refresh import IDLE_SECONDS, INACTIVE_SECONDS
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import MAX_PAUSE_SECONDS
 from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.nodes.witness import Witness
-from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.ports import RpcListener
 
 _PAUSE_SECONDS: Final = 0.1
 """The shortest pause between two rounds of requests."""
@@ -58,22 +58,45 @@ class _Worker:
                 self._job()
 
 
-class PolledNode:
-    """One node, queried about one key.
+class PolledNodes:
+    """The daemon's `RpcNodes`. `addresses` are those of all the validator's keys."""
 
-    Args:
-        url: Its RPC endpoint.
-        number: Its position in `rpc`, which tells two nodes on one host apart, since the URL's path is never shown.
-        chain: Receives the answers.
-        addresses: Those of all the validator's keys.
-    """
+    def __init__(self, key: LoadedKey, addresses: Collection[str]) -> None:
+        self._key = key
+        self._addresses = addresses
+        nodes = (NodeRpc(url, patience=2 * MAX_PAUSE_SECONDS) for url in key.config.rpc)
+        # The number tells two nodes on one host apart, since the URL's path is never shown.
+        self._clients = {f"rpc {number} ({node.name})": node for number, node in enumerate(nodes, 1)}
+        self.names: Final = tuple(self._clients)
+        self._polled: list[_PolledNode] = []
 
-    def __init__(self, url: str, number: int, chain: ReplicaChain, addresses: Collection[str]) -> None:
-        self._node = NodeRpc(url, patience=2 * MAX_PAUSE_SECONDS)
-        self.name: Final = f"rpc {number} ({self._node.name})"
-        self._chain = chain
-        self._reader = ValidatorReader(self._node, chain.key_id, chain.key.address)
-        self._witness = Witness(self._node, chain.key_id, chain.key.address, addresses)
+    def start(self, listener: RpcListener) -> None:
+        for name, node in self._clients.items():
+            self._polled.append(_PolledNode(name, node, self._key, self._addresses, listener))
+
+    def ask(self, height: int, /) -> None:
+        for node in self._polled:
+            node.ask(height)
+
+    def problems(self, *, is_awaited: bool) -> Sequence[str]:
+        return [problem for node in self._polled if (problem := node.problem(is_awaited=is_awaited))]
+
+    def close(self) -> None:
+        for node in self._polled:
+            node.end()
+
+
+class _PolledNode:
+    """One node, queried about one key."""
+
+    def __init__(
+        self, name: str, node: NodeRpc, key: LoadedKey, addresses: Collection[str], listener: RpcListener
+    ) -> None:
+        self._name = name
+        self._node = node
+        self._listener = listener
+        self._reader = ValidatorReader(node, key.config.id, key.key.address)
+        self._witness = Witness(node, key.config.id, key.key.address, addresses)
         self._loop = asyncio.get_running_loop()
         self._height = 0
         self._trouble = ""
@@ -84,11 +107,8 @@ class PolledNode:
         self._poller.wake()
         self._observer.start()
 
-    @property
-    def problem(self) -> str:
-        """Why the node is of no use at the moment, with the remedy; empty if it works."""
-        doubts = self._chain.guard.doubts
-        is_awaited = bool(doubts.waits_at or doubts.refused_at)
+    def problem(self, *, is_awaited: bool) -> str:
+        """Return why the node is of no use at the moment, with the remedy; empty if it works."""
         return self._node.endpoint.throttled or self._trouble or (self._witness.problem if is_awaited else "")
 
     def ask(self, height: int) -> None:
@@ -109,7 +129,7 @@ class PolledNode:
             return
         reading = self._reader.read()
         self._trouble = reading.report.trouble
-        self._deliver(self._chain.on_chain.observe_node, self.name, *reading)
+        self._deliver(self._listener.report, self._name, *reading)
         time.sleep(_THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _PAUSE_SECONDS)
 
     def _observe(self) -> None:
@@ -118,18 +138,15 @@ class PolledNode:
         elif not self._observer.is_stopped:
             self._observer.wanted.clear()
             for shown in self._witness.show(self._height):
-                self._deliver(self._record_observation, shown)
+                self._deliver(self._listener.observe, self._name, shown)
             self._backoff = min(2 * self._backoff, _MAX_BACKOFF_SECONDS) if self._witness.problem else _PAUSE_SECONDS
             time.sleep(self._backoff)
 
     def _survey(self) -> None:
         """Discover the node's backends before a vote depends on them. A vote interrupts that."""
-        self._survey_at = time.monotonic() + (IDLE_SECONDS if self._chain.is_active else INACTIVE_SECONDS)
+        self._survey_at = time.monotonic() + (IDLE_SECONDS if self._listener.is_active() else INACTIVE_SECONDS)
         if not self._is_surveyed or not self._witness.backends.has_sentry:
             self._is_surveyed = not any(self._observer.wanted.wait(_PAUSE_SECONDS) for _ in self._witness.survey())
-
-    def _record_observation(self, shown: ChainObservation) -> None:
-        self._chain.guard.doubts.nodes[self.name] = shown
 
     def _deliver(self, receive: Callable[..., object], *answer: object) -> None:
         if not self._poller.is_stopped:  # Both workers stop together.

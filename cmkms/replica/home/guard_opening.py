@@ -31,6 +31,7 @@ from cmkms.core.guard.expected_guard import (
     readable_expected_guard,
     write_expected_guard,
 )
+from cmkms.core.guard.host import GuardHost
 from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.record_file import MAX_READ_BYTES, GuardFile, readable_record, survey
 from cmkms.core.guard.record_format import GuardRecord
@@ -53,9 +54,11 @@ UNNAMED: Final = ("others",)
 def open_guard(
     files: GuardFiles,
     disk: Disk,
+    host: GuardHost,
+    tell: Callable[[str], object],
     *,
     clocks: GuardClocks = SYSTEM_CLOCKS,
-    tell: Callable[[str], object] = lambda _: None,
+    random: Callable[[int], bytes] = random_bytes,
 ) -> VotingGuard:
     """Open the guard of `files`, or make its file. `tell` receives notes for the operator.
 
@@ -64,7 +67,7 @@ def open_guard(
     """
     disabled_state = DisabledState(disk, files.home.fuse_file(files.key_id))
     if disabled_state.disabled is not None:
-        return VotingGuard(files, None, disabled_state, clocks)
+        return VotingGuard(files, None, disabled_state, clocks, host)
     marker, proofs = read_expected_guard(files.marker_file), _read_proofs(files)
     try:
         file = GuardFile.open(disk, files.path)
@@ -72,27 +75,27 @@ def open_guard(
         if objection := _peer_list_objection(files, proofs) or _why_lost(files, marker) or _under_another_name(files):
             raise GuardRefusedError(objection) from None
         disk.make_dir(files.path.parent)
-        GuardFile.create(disk, files.path, new_record(files))
+        GuardFile.create(disk, files.path, new_record(files, random))
         file = GuardFile.open(disk, files.path)
     except DiskError as error:
         disabled_state.disable(str(error), clocks.wall())
-        return VotingGuard(files, None, disabled_state, clocks)
+        return VotingGuard(files, None, disabled_state, clocks, host)
     try:
         marker = _repaired_marker(files, disk, file, marker, proofs, tell)
-        return _resume(files, VotingGuard(files, file, disabled_state, clocks), file.record, marker, proofs, tell)
+        return _resume(files, VotingGuard(files, file, disabled_state, clocks, host), file.record, marker, proofs, tell)
     except BaseException:
         file.close()
         raise
 
 
-def refused_guard(files: GuardFiles, disk: Disk, why: str) -> VotingGuard:
+def refused_guard(files: GuardFiles, disk: Disk, host: GuardHost, why: str) -> VotingGuard:
     """Return a placeholder for a guard that was refused while its replica runs. It accesses no file."""
     disabled_state = DisabledState(disk, files.home.fuse_file(files.key_id))
-    return VotingGuard(files, None, disabled_state, SYSTEM_CLOCKS, refused=why)
+    return VotingGuard(files, None, disabled_state, SYSTEM_CLOCKS, host, refused=why)
 
 
-def new_record(files: GuardFiles) -> GuardRecord:
-    nonce = random_bytes(NONCE_BYTES)
+def new_record(files: GuardFiles, random: Callable[[int], bytes] = random_bytes) -> GuardRecord:
+    nonce = random(NONCE_BYTES)
     return GuardRecord(
         files.key_id, files.member_id, files.key_hash, nonce, NO_ROSTER, 0, armed=False, hrs=NEVER, sign_bytes=None,
         accepted_at=0,
@@ -162,7 +165,8 @@ def _resume(
             f"the guard of chain {files.key_id} was taking part in a change of members, and the file beside "
             f"{files.marker_file} that says how is lost or damaged. What to do: {recovery_hint(files)}"
         )
-    guard.joins = record.roster_id.number > FIRST_ROSTER or files.joins_file.exists()
+    if record.roster_id.number > FIRST_ROSTER or files.joins_file.exists():
+        guard.wait_for_roster()
     return guard
 
 

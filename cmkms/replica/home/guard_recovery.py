@@ -16,6 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.config.home import HomeLock
+from cmkms.config.rotation import read_rotated_keys
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.disk_operations import Disk, LockHeldError
 from cmkms.core.guard.expected_guard import (
@@ -25,6 +26,7 @@ from cmkms.core.guard.expected_guard import (
     write_expected_guard,
 )
 from cmkms.core.guard.guard import Guard
+from cmkms.core.guard.host import OFFLINE
 from cmkms.core.guard.record_file import GuardBusyError, GuardFile, readable_record
 from cmkms.core.guard.record_format import Custody, GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
@@ -35,6 +37,7 @@ from cmkms.core.membership.files import keep_rosters, read_rosters, roster_of
 from cmkms.core.membership.rules import FIRST_BALLOT
 from cmkms.core.membership.signed_statements import MembershipProof, MembershipVote, Sign
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, end_of
+from cmkms.core.votes.names import keys_of
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, load_released, store_released, write_joins_note
 from cmkms.keys.state_file import SignState
@@ -154,7 +157,7 @@ def _opened(files: GuardFiles, disk: Disk, command: str) -> Generator[Guard]:
         without_state = replace(files, state_file=files.path.with_name("no-state-file"))
         if not files.path.exists() and not files.marker_file.exists():
             raise GuardRefusedError(_not_activated(files))
-        guard = open_guard(without_state, disk)
+        guard = open_guard(without_state, disk, OFFLINE, lambda _note: None)
         try:
             if guard.disabled:
                 why = f"the guard of {files.key_id} is disabled ({guard.disabled})"
@@ -403,3 +406,12 @@ def _why_not_alone(files: GuardFiles) -> str:
         f"{recovery_hint(replace(files, members=(files.member_id, *others)))}. If none of them can ever sign again, "
         f"only new homes help, from above all that was signed"
     )
+
+
+def set_unused_guards_aside(files: GuardFiles, disk: Disk) -> None:
+    """Remove the never-activated guard that a renamed key had under its former id, since a key has only one guard."""
+    entries = read_rotated_keys(files.home)
+    for key_id in keys_of(files.chain_id, entries):
+        record = readable_record(files.home.guard_file(key_id)) if entries[key_id].is_deleted else None
+        if record is not None and record.key_hash == files.key_hash and record.roster_id == NO_ROSTER:
+            set_guard_aside(replace(files, key_id=key_id), disk)

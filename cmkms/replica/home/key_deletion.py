@@ -35,7 +35,7 @@ def delete_key(
     *,
     only_spare_copies: bool = False,
     served: Collection[str] = (),
-    confirm: Callable[[Sequence[Path]], None] = lambda _files: None,
+    confirm: Callable[[Sequence[Path]], None],
 ) -> list[Path]:
     """Delete a key's files and retired shares from the home, and return their paths.
 

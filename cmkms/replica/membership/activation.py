@@ -17,8 +17,8 @@ from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.names import KeyId, chain_of, keys_of
 from cmkms.keys.guard_files import last_known_signature, missing_state
 from cmkms.monitoring.logs import Log
-from cmkms.replica.chain_state import ChainState
 from cmkms.replica.membership.activation_rules import Activated, Announce, Arm, Bind, Blocked, NextStep, Wait, next_step
+from cmkms.replica.membership.guard_set import GuardSet
 
 _MAX_STEPS: Final = 8
 """An activation takes three steps at one replica. More at once would be an endless loop."""
@@ -56,38 +56,58 @@ class HighestRequest:
 
 
 class Activation:
-    """`never_signed`: the operator's statement for this start. `waiting`: what the activation waits for, for people."""
+    """The activation of one key at one replica.
 
-    def __init__(self, chain: ChainState, log: Log, *, never_signed: bool, waiting: str) -> None:
-        guard = chain.guard
-        self._chain = chain
-        self._others = chain.others
+    Args:
+        guards: The key's guards.
+        log: The log.
+        on_waiting: Called with each new reason to wait.
+        on_activated: Called once, when the local guard is armed.
+        never_signed: The operator's statement for this start.
+        is_rotated: Whether a rotation created the key.
+        in_shares: Whether the key is in shares.
+    """
+
+    def __init__(
+        self,
+        guards: GuardSet,
+        log: Log,
+        on_waiting: Callable[[str], None],
+        on_activated: Callable[[], None],
+        *,
+        never_signed: bool,
+        is_rotated: bool,
+        in_shares: bool,
+    ) -> None:
+        guard = guards.local
+        self._guards = guards
+        self._others = guards.others
+        self._said = guards.announcement
         self._log = log
+        self._on_waiting = on_waiting
+        self._on_activated = on_activated
+        self._is_rotated = is_rotated
+        self._in_shares = in_shares
         self._takes_part = not guard.joins and guard.phase not in {GuardPhase.REFUSED, GuardPhase.ARMED}
-        self.initial = NEVER_SIGNED if never_signed and self._takes_part else UNKNOWN
-        """Where the key starts, if this replica's operator has set it."""
+        if never_signed and self._takes_part:
+            self._said.initial = NEVER_SIGNED
         self._predecessor: Guard | None = None
         """For a rotated key, the guard of the key in use. A first key has only the peer list to go by."""
-        self.members = chain.others.members
+        self.members = guards.others.members
         """The replicas whose guards start together: the predecessor's members, or all peers not left out."""
         self.is_blocked = False
         """Whether the activation cannot finish without an operator."""
-        self.refused = ""
-        """Why the state file excludes this guard from the activation; empty if it does not."""
-        self.beyond = UNKNOWN
-        """A later signature in this home that the own guard does not have."""
-        self.agrees = b""
-        """The digest of the proposal that this replica announces; empty if there is none."""
-        self.waiting = waiting
+        self.waiting = guard.refused or "it starts"
+        """What the activation waits for."""
 
     def begin(self, initial: InitialWatermark, members: tuple[str, ...]) -> str:
         """Set where the key starts, and which guards start. Returns why not."""
-        guard = self._chain.guard
-        if self.refused or guard.phase is not GuardPhase.UNBOUND or not self._takes_part:
-            return self.refused or f"the guard of this replica has no part in it: {self.waiting}"
+        guard = self._guards.local
+        if self._said.refused or guard.phase is not GuardPhase.UNBOUND or not self._takes_part:
+            return self._said.refused or f"the guard of this replica has no part in it: {self.waiting}"
         if not self._is_majority_with_me(members):
             return f"{', '.join(members)} are no majority of the replicas with this one"
-        self.initial, self.members = initial, members
+        self._said.initial, self.members = initial, members
         return ""
 
     def begin_with(self, members: tuple[str, ...]) -> None:
@@ -96,7 +116,7 @@ class Activation:
         With key shares each operator has to confirm that, because the excluded replicas have shares, too.
         """
         together = tuple(member for member in self.members if member in members)
-        if self._chain.sharing is None and not self._chain.config.is_rotated and self._is_majority_with_me(together):
+        if not self._in_shares and not self._is_rotated and self._is_majority_with_me(together):
             self.members = together
 
     def _is_majority_with_me(self, members: tuple[str, ...]) -> bool:
@@ -107,7 +127,7 @@ class Activation:
 
     def step(self, predecessor: Guard | None) -> bool:
         """Continue as far as the reports of the others allow. Returns whether the own status changed."""
-        guard = self._chain.guard
+        guard = self._guards.local
         if not self._takes_part:
             return False
         self._predecessor = predecessor
@@ -117,54 +137,58 @@ class Activation:
                 return self._wait("the guard of the key in use does not sign here", b"")
         changed = self.read_home(guard)
         for _ in range(_MAX_STEPS):
-            if self.refused or self._chain.is_active or not self._execute(guard, self._next_step(guard)):
+            if self._said.refused or self._guards.is_active or not self._execute(guard, self._next_step(guard)):
                 break
             changed = True
         return changed
 
     def cancel(self) -> None:
         """The others are activated, and the own guard joins them later. So its starting height does not matter."""
-        self._takes_part, self.initial, self.beyond, self.refused, self.agrees = False, UNKNOWN, UNKNOWN, "", b""
-        self.is_blocked = False
+        said = self._said
+        said.initial, said.beyond, said.refused, said.agrees = UNKNOWN, UNKNOWN, "", b""
+        self._takes_part = self.is_blocked = False
 
     def report(self, why: str, *, progress: bool) -> None:
         """Log a new reason to wait. One that ends without an operator is logged only for debugging."""
         if why != self.waiting:
             self.waiting = why
-            self._chain.signer.pause(why)
+            self._on_waiting(why)
             # The key in use signs meanwhile, and `cmkms key rotate` shows what its successor waits for.
-            log = self._log.debug if progress or self._chain.config.is_rotated else self._log.warning
-            log("nothing is signed yet", chain=self._chain.key_id, waiting_for=why)
+            log = self._log.debug if progress or self._is_rotated else self._log.warning
+            log("nothing is signed yet", chain=self._guards.key_id, waiting_for=why)
 
     def read_home(self, guard: Guard) -> bool:
         """Read the files of this home again. Returns whether the own status changed.
 
         The height only rises, because a file may be missing for a moment while it is replaced.
         """
-        record, before = guard.record, (self.beyond, self.refused)
+        record, before = guard.record, (self._said.beyond, self._said.refused)
         if record is None or not self._takes_part:
             return False
         try:
-            self.beyond, self.refused = joined((self.beyond, last_known_signature(self._chain.files, record))), ""
-            if guard.phase is GuardPhase.UNBOUND and self.beyond == UNKNOWN:
-                self.refused = missing_state(self._chain.files)
+            self._said.beyond, self._said.refused = (
+                joined((self._said.beyond, last_known_signature(self._guards.files, record))),
+                "",
+            )
+            if guard.phase is GuardPhase.UNBOUND and self._said.beyond == UNKNOWN:
+                self._said.refused = missing_state(self._guards.files)
         except OperatorError as error:
-            self.refused = str(error)
-        if self.refused:
-            self._wait(self.refused, b"", progress=False)
-        if self.beyond != before[0]:
-            self._log.info("found in this home", chain=self._chain.key_id, signed_at=str(self.beyond.hrs))
-        return (self.beyond, self.refused) != before
+            self._said.refused = str(error)
+        if self._said.refused:
+            self._wait(self._said.refused, b"", progress=False)
+        if self._said.beyond != before[0]:
+            self._log.info("found in this home", chain=self._guards.key_id, signed_at=str(self._said.beyond.hrs))
+        return (self._said.beyond, self._said.refused) != before
 
     def _next_step(self, guard: Guard) -> NextStep:
-        key_id = self._chain.key_id
-        others, missing = self._chain.peer_guards, absent(self._others, key_id)
+        key_id = self._guards.key_id
+        others, missing = self._guards.peers, absent(self._others, key_id)
         if self._predecessor is not None and not guard.members:
             founders = self._predecessor.founders
             others = {member: other for member, other in others.items() if (member, other.identity) in founders}
         if guard.members:
             self.members = tuple(member.id for member in guard.members)
-        return next_step(key_id, self.members, self._chain.own_guard, others, known=guard.members, absent=missing)
+        return next_step(key_id, self.members, self._guards.own, others, known=guard.members, absent=missing)
 
     def _execute(self, guard: Guard, step: NextStep) -> bool:
         """Take one step. Returns whether the own status changed, so that another step may follow."""
@@ -182,22 +206,22 @@ class Activation:
                     self.report(why, progress=True)
                     return True
                 case Arm(members=members, above=above):
-                    guard.activate(members, [other.claim for other in self._chain.all_guards.values()])
+                    guard.activate(members, [other.claim for other in self._guards.all.values()])
                     # A guard that is armed later may not receive it from the replica that found it.
-                    self.beyond = joined((self.beyond, above))
-                    hrs, replicas = self._chain.own_guard.claim.hrs, ", ".join(self.members)
-                    self._log.info("this key begins", chain=self._chain.key_id, after=hrs.words, replicas=replicas)
-                    self._chain.activated()
+                    self._said.beyond = joined((self._said.beyond, above))
+                    hrs, replicas = self._guards.own.claim.hrs, ", ".join(self.members)
+                    self._log.info("this key begins", chain=self._guards.key_id, after=hrs.words, replicas=replicas)
+                    self._on_activated()
                     return True
                 case Activated():
-                    self._chain.activated()
+                    self._on_activated()
                     return False
         except DiskError as error:
             return self._wait(str(error), b"")
 
     def _wait(self, why: str, agrees: bytes, *, progress: bool = True) -> bool:
-        bound = self._chain.own_guard.claim.phase is GuardPhase.BOUND
+        bound = self._guards.own.claim.phase is GuardPhase.BOUND
         self.report(why, progress=progress and (bool(agrees) or bound))
-        changed = agrees != self.agrees
-        self.agrees = agrees
+        changed = agrees != self._said.agrees
+        self._said.agrees = agrees
         return changed

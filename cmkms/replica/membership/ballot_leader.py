@@ -25,10 +25,11 @@ from cmkms.core.membership.signed_statements import (
     statements,
 )
 from cmkms.core.votes.hrs import NEVER
-from cmkms.replica.chain_state import ChainState
+from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.membership.messages import AskToAgree, AskToClose, AskToVote, Message, Prepare, Ready, Rejected, Said
 from cmkms.replica.membership.operator_approvals import UNUSABLE, Approvals, readable
 from cmkms.replica.ports import Environment, ReplicaInfo
+from cmkms.signing.released_signatures import Signatures
 
 _TURN_LEASES: Final = 2.0
 """How long a member leads, in leases. A ballot takes a few round trips and disk writes."""
@@ -97,7 +98,8 @@ class Election:
     """
 
     _roster: Roster
-    _chain: ChainState
+    _guards: GuardSet
+    _signatures: Signatures
     _info: ReplicaInfo
     _environment: Environment
     _approvals: Approvals
@@ -134,14 +136,14 @@ class Election:
 
         `approved`: the current plan. Without one, the plan for which the own guard closed, or `offered`.
         """
-        ballot, now, closed = self._ballot, self._environment.clock(), self._chain.guard.closed
+        ballot, now, closed = self._ballot, self._environment.clock(), self._guards.local.closed
         try:
             if ballot is not None and self._may_succeed(ballot, now):
                 if isinstance(ballot.step, _Closing) and now >= ballot.step.until:
                     self._choose(ballot, ballot.step.closes)
                 return
             self._ballot = None
-            if self.leads(self._info.me) and self._chain.claim.phase not in UNUSABLE:
+            if self.leads(self._info.me) and self._guards.claim.phase not in UNUSABLE:
                 self._start_ballot(approved or (self.offered if closed is None else closed.approved), available, now)
         except RosterError as error:
             self.why = str(error)
@@ -155,7 +157,7 @@ class Election:
 
     def _start_ballot(self, approved: ApprovedPlan | None, available: Collection[str], now: float) -> None:
         """Ask which members can take part. Raises RosterError if too few can."""
-        roster, reachable, closed = self._roster, self._reachable, self._chain.guard.closed
+        roster, reachable, closed = self._roster, self._reachable, self._guards.local.closed
         asked = [member for member in reachable if member in available]
         if len(asked) < roster.needed:
             silent = ", ".join(member for member in reachable if member not in available)
@@ -173,7 +175,7 @@ class Election:
     @property
     def _reachable(self) -> list[str]:
         """The members that can be asked. They are found by identity, because another machine may have the same id."""
-        others = {other.member: other.identity for other in self._chain.others} | {self._info.me: self._info.identity}
+        others = {other.member: other.identity for other in self._guards.others} | {self._info.me: self._info.identity}
         return [member.id for member in self._roster.members if others.get(member.id) == member.identity]
 
     def handle_reply(self, member: str, answer: Ready | Said | Rejected) -> MembershipProof | None:
@@ -185,7 +187,7 @@ class Election:
                 self._promised[member] = min(promised, self._last_ballot + MOST_BALLOTS_AT_ONCE)
                 if why and ballot is not None:
                     self.why = f"{member} says: {quoted(why)}"
-            case Ready(agrees=False) if not self._chain.is_closed:
+            case Ready(agrees=False) if not self._guards.is_closed:
                 # If they closed now, they would wait for each other until the approval is too old by both clocks.
                 self.why = f"{member} has another date than {self._info.me}: set their clocks"
             case Ready(ballot=number) if ballot is not None and ballot.number == number and member in identities:
@@ -245,7 +247,7 @@ class Election:
 
     def _choose(self, ballot: _Ballot, closes: dict[str, SignedStatement]) -> None:
         """Propose the member list that follows from enough statements. Raises RosterError if none does."""
-        roster, released, signed, proof = self._roster, self._chain.signatures.last, NEVER, None
+        roster, released, signed, proof = self._roster, self._signatures.last, NEVER, None
         if released and released.sign_bytes and released.signature and released.roster_number >= roster.number:
             signed, proof = released.hrs, (released.sign_bytes, released.signature)
         reported = statements(closes.values(), roster, ballot.number)

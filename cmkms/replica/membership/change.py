@@ -19,11 +19,12 @@ import msgspec
 from msgspec.structs import replace
 
 from cmkms.cluster.peers.messages import RosterMessage
-from cmkms.core.errors import DiskError, PeerError
+from cmkms.core.errors import DiskError, OperatorError, PeerError
+from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.json_text import unpack
-from cmkms.core.membership.files import keep_rosters
+from cmkms.core.membership.files import keep_rosters, read_rosters
 from cmkms.core.membership.rules import RosterError, bound_to, plan_of
 from cmkms.core.membership.signed_statements import (
     ApprovedPlan,
@@ -37,8 +38,8 @@ from cmkms.core.membership.signed_statements import (
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import HRS, NEVER, place_of
 from cmkms.monitoring.rate_limit import RepeatFilter
-from cmkms.replica.chain_state import ChainState
 from cmkms.replica.membership.ballot_leader import Election
+from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.membership.messages import (
     LONGEST_REASON,
     MESSAGE,
@@ -54,35 +55,61 @@ from cmkms.replica.membership.messages import (
     Said,
 )
 from cmkms.replica.membership.operator_approvals import Approvals
-from cmkms.replica.ports import Environment, ReplicaInfo
+from cmkms.replica.ports import Environment, ReplicaInfo, Send
+from cmkms.signing.released_signatures import Signatures
+from cmkms.signing.shares.sharing import Sharing
 
 
 class RosterChange:
-    """One replica's part in changes of the members of a chain. `proofs`: the member lists in its home."""
+    """One replica's part in changes of the members of a key.
 
-    def __init__(
+    `on_closed` is called when the local guard stops accepting votes for a change, and `on_roster` with the roster that
+    follows.
+    """
+
+    def __init__(  # noqa: PLR0913 - one argument for each collaborator
         self,
-        chain: ChainState,
+        guards: GuardSet,
+        *,
+        signatures: Signatures,
+        sharing: Sharing | None,
+        disk: Disk,
         info: ReplicaInfo,
         environment: Environment,
+        send: Send,
         sign: Sign,
-        proofs: tuple[MembershipProof, ...],
+        on_closed: Callable[[], None],
+        on_roster: Callable[[Roster], None],
     ) -> None:
-        self._chain = chain
+        self._guards = guards
+        self._signatures = signatures
+        self._sharing = sharing
+        self._disk = disk
         self._info = info
         self._environment = environment
+        self._send_to = send
         self._sign = sign
+        self._on_closed = on_closed
+        self._on_roster = on_roster
         self._log = environment.log
-        self.proofs = proofs
+        self.proofs = self._read_rosters()
         """All member lists that were in force, oldest first, with their proofs."""
-        self.approvals: Final = Approvals(chain, info, environment, sign)
+        self.approvals: Final = Approvals(guards, signatures, sharing, info, environment, sign)
         self._rejected_rosters: Final = RepeatFilter()
         self._peer_rosters: dict[str, Roster | None] = {}
         """The member list that each connected replica reports. An older release reports none."""
         self._state: Election | str = ""
         """The running election. Before it, what an approved change waits for; empty if there is none."""
-        self.on_roster: Callable[[], None] = lambda: None
-        """Called when a new member list is in force."""
+
+    def _read_rosters(self) -> tuple[MembershipProof, ...]:
+        try:
+            return read_rosters(self._guards.files)
+        except OperatorError as error:
+            about = {"chain": self._guards.key_id, "why": str(error)}
+            self._log.warning(
+                "the member lists of this home are lost", formerly="the rosters of this home are lost", **about
+            )
+            return ()
 
     @property
     def under_way(self) -> bool:
@@ -97,7 +124,7 @@ class RosterChange:
 
     def approve(self, machines: tuple[Machine, ...], needed: int, lowers_to: HRS | None = None) -> str:
         """Approve these machines as members, for this replica's operator. Returns why not."""
-        roster = self._chain.roster
+        roster = self._guards.roster
         if roster is None or all(member.identity != self._info.identity for member in roster.members):
             return "this replica does not sign, and approves nothing: run this at one that does"
         self.approvals.approve(roster, machines, needed, lowers_to)
@@ -148,14 +175,14 @@ class RosterChange:
         self.step()
 
     def step(self) -> None:
-        roster, state = self._chain.roster, self._state
+        roster, state = self._guards.roster, self._state
         if roster is None:
             return
         if (wanted := self.approvals.wanted) is not None and self.approvals.sign_join(roster, wanted):
             self._send_news()
         plan = self.approvals.plan(roster)
         is_offered = isinstance(state, Election) and state.offered is not None
-        if isinstance(plan, str) and not is_offered and not self._chain.is_closed:
+        if isinstance(plan, str) and not is_offered and not self._guards.is_closed:
             self._state = plan
         else:
             self._election(roster).step(None if isinstance(plan, str) else plan, {*self._peer_rosters, self._info.me})
@@ -164,7 +191,15 @@ class RosterChange:
         if isinstance(self._state, str):
             environment = self._environment
             self._state = Election(
-                roster, self._chain, self._info, environment, self.approvals, self._send, self.step, environment.clock()
+                roster,
+                self._guards,
+                self._signatures,
+                self._info,
+                environment,
+                self.approvals,
+                self._send,
+                self.step,
+                environment.clock(),
             )
         return self._state
 
@@ -172,17 +207,17 @@ class RosterChange:
         if member == self._info.me:
             self._environment.call_soon(lambda: self._handle_message(member, message))
         else:
-            self._environment.send(member, RosterMessage(self._chain.key_id, msgspec.msgpack.encode(message)))
+            self._send_to(member, RosterMessage(self._guards.key_id, msgspec.msgpack.encode(message)))
 
     def _send_news(self) -> None:
         news = self.approvals.news
-        for member in self._chain.others.names:
+        for member in self._guards.others.names:
             self._send(member, news)
 
     # ------------------------------------------------------------------------------------------------------------- news
 
     def _handle_news(self, member: str, news: News) -> None:
-        mine, theirs = self._chain.roster, news.roster
+        mine, theirs = self._guards.roster, news.roster
         self._peer_rosters[member] = theirs
         if mine is not None and (theirs is None or theirs.number < mine.number):
             # A new machine gets the last list, which may name it.
@@ -196,23 +231,22 @@ class RosterChange:
             return
         if (mine is None or mine.id != theirs.id) and not self._learn_roster(member, theirs):
             return
-        other = self._chain.others.get(member)
+        other = self._guards.others.get(member)
         wanted = None if other is None else self.approvals.store_news(other.identity, theirs, news)
         if wanted is not None and self.approvals.sign_join(theirs, wanted):
             self._send_news()
 
     def _learn_roster(self, member: str, theirs: Roster) -> bool:
         """Follow a reported member list if the local guard is new. Returns whether news about that list counts."""
-        mine = self._chain.roster
+        mine = self._guards.roster
         # A renewed guard remembers the members, but perhaps from a backup that no proof at hand connects to.
-        is_renewed = self._chain.guard.joins and self._chain.phase is GuardPhase.UNBOUND
+        is_renewed = self._guards.local.joins and self._guards.local.phase is GuardPhase.UNBOUND
         is_open = mine is None or (is_renewed and theirs.number >= mine.number)
         if not is_open or not self._introduces(member, theirs):
             return False
         if not self._is_reported_by_most(theirs):
             return mine is None
-        self._chain.follow(theirs)
-        self.on_roster()
+        self._on_roster(theirs)
         return True
 
     def _introduces(self, member: str, roster: Roster) -> bool:
@@ -221,7 +255,7 @@ class RosterChange:
         That replica must be a member itself, and one member must be in the peer list of this machine. The rest of the
         peer list may be outdated.
         """
-        other, named = self._chain.others.get(member), roster.member(member)
+        other, named = self._guards.others.get(member), roster.member(member)
         if other is None or named is None or named.identity != other.identity:
             return False
         typed = {member.id: member.identity for member in self._info.members if member.id != self._info.me}
@@ -238,20 +272,20 @@ class RosterChange:
             others = {*replicas} - {self._info.me}
             return 2 * sum(self.is_followed_by(other, roster) for other in others) > len(others)
 
-        is_whole = self._chain.sharing is None
-        is_reported = report_it(self._info.ids) or (is_whole and report_it(self._chain.others.leadership.members))
-        return is_reported and not roster.has(self._chain.own_guard.member)
+        is_whole = self._sharing is None
+        is_reported = report_it(self._info.ids) or (is_whole and report_it(self._guards.others.leadership.members))
+        return is_reported and not roster.has(self._guards.own.member)
 
     def is_foreign(self, member: str) -> bool:
         """Return whether a connected replica has another member list that this one cannot verify."""
-        mine, theirs = self._chain.roster, self._peer_rosters.get(member)
+        mine, theirs = self._guards.roster, self._peer_rosters.get(member)
         return mine is not None and theirs is not None and theirs.id != mine.id
 
     # -------------------------------------------------------------------------------------------------------- answering
 
     def _answer(self, member: str, message: Prepare | AskToClose | AskToAgree | AskToVote) -> Ready | Said | Rejected:
         """Let the own guard take the step that a leader requests. It answers after the step is on disk."""
-        guard, roster = self._chain.guard, self._chain.roster
+        guard, roster = self._guards.local, self._guards.roster
         promised = 0 if guard.closed is None else guard.closed.promised
         if guard.record is None or guard.disabled or roster is None:
             return Rejected(promised, "its guard cannot be used")
@@ -263,7 +297,7 @@ class RosterChange:
                     return Ready(ballot, self.approvals.is_recent(message.approved, roster))
                 case AskToClose(ballot=ballot):
                     promise = guard.promise(roster, ballot, self._may_close(member, message, roster), self._sign)
-                    self._chain.signer.pause("who signs is being changed")
+                    self._on_closed()
                     return Said(promise)
                 case AskToAgree():
                     return Said(self._agree(message, roster))
@@ -291,8 +325,8 @@ class RosterChange:
 
     def _agree(self, message: AskToAgree, roster: Roster) -> SignedStatement:
         """Let the own guard agree. It does not agree to the same members while the new ones are connected."""
-        guard, signed = self._chain.guard, NEVER
-        if message.signed is not None and self._chain.files.verify(*message.signed):
+        guard, signed = self._guards.local, NEVER
+        if message.signed is not None and self._guards.files.verify(*message.signed):
             with suppress(SignBytesError):
                 signed = place_of(message.signed[0])[1]
         before, choice = None if guard.closed is None else guard.closed.approved, message.choice
@@ -303,43 +337,42 @@ class RosterChange:
             and bound_to(statements(message.statements, roster, choice.ballot)) is None
         ):
             raise RosterError("the new members are there")
-        in_shares = self._chain.sharing is not None
+        in_shares = self._sharing is not None
         return guard.agree(choice, message.statements, message.approved, self._sign, signed=signed, in_shares=in_shares)
 
     # ------------------------------------------------------------------------------------------------ a roster in force
 
     def _install(self, rosters: tuple[MembershipProof, ...]) -> None:
         """Apply member lists with a valid proof, if they are newer than the one in force here."""
-        known = self._chain.roster
+        known = self._guards.roster
         try:
             newest = self._newest(known, rosters)
         except RosterError as error:
-            own = self._chain.own_guard.member
+            own = self._guards.own.member
             matters = any(it.roster.has(own) if known is None else it.roster.number > known.number for it in rosters)
             if matters and self._rejected_rosters.should_log(str(error), self._environment.clock()):
-                about = {"chain": self._chain.key_id, "why": str(error)}
+                about = {"chain": self._guards.key_id, "why": str(error)}
                 self._log.warning("a member list is not taken", formerly="a roster is not taken", **about)
             return
-        guard = self._chain.guard
+        guard = self._guards.local
         proofs = tuple(proof.counted() for proof in rosters if proof.roster.number <= newest.number)
         self.proofs = tuple({proof.roster.number: proof for proof in (*self.proofs, *proofs)}.values())
         try:
-            if not (guard.refused or guard.disabled) and newest.has(self._chain.own_guard.member):
+            if not (guard.refused or guard.disabled) and newest.has(self._guards.own.member):
                 guard.install(known, self.proofs)
             else:
-                keep_rosters(self._chain.files, self._chain.disk, self.proofs)
+                keep_rosters(self._guards.files, self._disk, self.proofs)
         except (DiskError, RosterError) as error:
-            about = {"chain": self._chain.key_id, "why": str(error)}
+            about = {"chain": self._guards.key_id, "why": str(error)}
             self._log.error("a member list could not be written", formerly="a roster could not be written", **about)
         self.approvals.clear()
         self._state = ""
         members = ", ".join(member.id for member in newest.members)
-        self._log.warning("who signs has changed", chain=self._chain.key_id, roster=newest.number, members=members)
-        self._chain.follow(newest)
-        for member in self._chain.others.names:
+        self._log.warning("who signs has changed", chain=self._guards.key_id, roster=newest.number, members=members)
+        self._on_roster(newest)
+        for member in self._guards.others.names:
             self._send(member, Install(proofs))
         self._send_news()
-        self.on_roster()
 
     def _newest(self, known: Roster | None, rosters: tuple[MembershipProof, ...]) -> Roster:
         """Return the newest member list that follows. Raises RosterError."""
@@ -350,11 +383,11 @@ class RosterChange:
         named = (member for member, roster in self._peer_rosters.items() if roster is not None and roster.id in ids)
         if not any(self._introduces(member, last.before) for member in named):
             raise RosterError("nobody whom its operator typed knows it")
-        if not last.roster.has(self._chain.own_guard.member):
+        if not last.roster.has(self._guards.own.member):
             raise RosterError("it does not name the guard of this replica")
-        if (sharing := self._chain.sharing) is not None:
+        if (sharing := self._sharing) is not None:
             # This machine knows no earlier members, so only identities prove anything that an operator typed here.
             typed = {sharing.listed.identity_of(member.id) for member in last.before.members}
             last = replace(last, votes=tuple(vote for vote in last.votes if vote.identity in typed))
-        last.introduce(self._chain.files.typed)
+        last.introduce(self._guards.files.typed)
         return last.roster

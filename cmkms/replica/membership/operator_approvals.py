@@ -30,10 +30,12 @@ from cmkms.core.membership.signed_statements import (
     read_all,
 )
 from cmkms.core.votes.hrs import HRS, NEVER
-from cmkms.replica.chain_state import ChainState
+from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.membership.messages import News
 from cmkms.replica.ports import Environment, ReplicaInfo
+from cmkms.signing.released_signatures import Signatures
 from cmkms.signing.shares.shamir import usual_threshold
+from cmkms.signing.shares.sharing import Sharing
 
 _Kind = TypeVar("_Kind", Approval, JoinStatement, Promise, Agreement, MembershipVote)
 UNUSABLE: Final = {GuardPhase.REFUSED, GuardPhase.FUSED}
@@ -42,10 +44,20 @@ UNUSABLE: Final = {GuardPhase.REFUSED, GuardPhase.FUSED}
 class Approvals:
     """The approvals for one chain that one replica has received."""
 
-    def __init__(self, chain: ChainState, info: ReplicaInfo, environment: Environment, sign: Sign) -> None:
-        self._chain = chain
+    def __init__(
+        self,
+        guards: GuardSet,
+        signatures: Signatures,
+        sharing: Sharing | None,
+        info: ReplicaInfo,
+        environment: Environment,
+        sign: Sign,
+    ) -> None:
+        self._guards = guards
+        self._signatures = signatures
+        self._sharing = sharing
         self._info = info
-        self._others = chain.others
+        self._others = guards.others
         self._environment = environment
         self._sign = sign
         self._approvals: dict[bytes, SignedStatement] = {}
@@ -56,12 +68,12 @@ class Approvals:
         """This replica's own statements, which it sends to the others. It forwards no others."""
         own = self._info.identity
         approval, joins = self._approvals.get(own), self._joins.get(own)
-        return News(self._chain.roster, (approval,) if approval else (), (joins,) if joins else ())
+        return News(self._guards.roster, (approval,) if approval else (), (joins,) if joins else ())
 
     @property
     def wanted(self) -> Approval | None:
         """The change that most operators approved last; None if there is none."""
-        roster = self._chain.roster
+        roster = self._guards.roster
         if roster is None or not self._approvals:
             return None
         approvals = list(self._recent_approvals(roster).values())
@@ -69,13 +81,13 @@ class Approvals:
         return max(approvals, key=lambda approval: (counts[approval.change], approval.at, repr(approval)), default=None)
 
     def approved_by(self, wanted: Approval) -> list[str]:
-        roster = self._chain.roster
+        roster = self._guards.roster
         approvals = {} if roster is None else self._recent_approvals(roster)
         return [member for member, approval in approvals.items() if approval.change == wanted.change]
 
     def needed_for(self, machines: tuple[Machine, ...]) -> int:
         """Return how many of these machines must sign together: a majority, or the chosen threshold of key shares."""
-        roster, sharing, count = self._chain.roster, self._chain.sharing, len(machines)
+        roster, sharing, count = self._guards.roster, self._sharing, len(machines)
         if sharing is None:
             return majority(count)
         if roster is None or count != len(roster.members):
@@ -83,7 +95,7 @@ class Approvals:
         return roster.needed if roster.epoch or _are_members(machines, roster) else sharing.listed.threshold(count)
 
     def needed_approvals(self, roster: Roster, machines: tuple[Machine, ...], needed: int, *, lowers: bool) -> int:
-        return approvals_needed(roster, machines, needed, lowers=lowers, in_shares=self._chain.sharing is not None)
+        return approvals_needed(roster, machines, needed, lowers=lowers, in_shares=self._sharing is not None)
 
     def approvals_required_at(self, roster: Roster, machines: tuple[Machine, ...], needed: int, *, lowers: bool) -> int:
         """Return on how many members the command has to be typed. Key shares only go to identities that were typed
@@ -91,7 +103,7 @@ class Approvals:
         """
         approvals = self.needed_approvals(roster, machines, needed, lowers=lowers)
         stay = {Machine(member.id, member.identity) for member in roster.members} & {*machines}
-        return approvals if approvals == 1 or self._chain.sharing is None else max(approvals, len(stay))
+        return approvals if approvals == 1 or self._sharing is None else max(approvals, len(stay))
 
     def approved_at(self, roster: Roster) -> int | None:
         """Return when enough had approved the wanted change, in Unix seconds; None without a recent approval."""
@@ -110,7 +122,7 @@ class Approvals:
     # ------------------------------------------------------------------------------------------------------- statements
 
     def approve(self, roster: Roster, machines: tuple[Machine, ...], needed: int, lowers_to: HRS | None) -> None:
-        guard = self._chain.guard
+        guard = self._guards.local
         watermark = None if guard.record is None or lowers_to is None else guard.record.hrs
         before = self._recent_approvals(roster).get(self._info.me)
         at = max(int(self._environment.wall()), 0 if before is None else before.at + 1)
@@ -147,7 +159,7 @@ class Approvals:
 
     def sign_join(self, roster: Roster, wanted: Approval) -> bool:
         """Sign that the own guard is ready to join, if it or its key share is new. Returns whether `news` changed."""
-        own, guard = self._chain.own_guard, self._chain.guard
+        own, guard = self._guards.own, self._guards.local
         if Machine(own.member_id, own.identity) not in wanted.machines or guard.refused or guard.disabled:
             return False
         if guard.record is None or (guard.phase is GuardPhase.BOUND and guard.closed is None):
@@ -162,7 +174,7 @@ class Approvals:
 
     def _epoch(self, roster: Roster, wanted: Approval) -> tuple[bytes, str]:
         """Return the epoch of key shares of these machines, or what it waits for. The same machines keep theirs."""
-        sharing = self._chain.sharing
+        sharing = self._sharing
         if sharing is None or (_are_members(wanted.machines, roster) and wanted.needed == roster.needed):
             return roster.epoch, ""
         ids = tuple(machine.id for machine in wanted.machines)
@@ -183,7 +195,7 @@ class Approvals:
             others = ", ".join(member.id for member in roster.members if member.id not in approved)
             return f"{missing} more approval{'s' * (missing > 1)} needed: run the same command on {missing} of {others}"
         epoch, why = self._epoch(roster, wanted)
-        if why and (sharing := self._chain.sharing) is not None:
+        if why and (sharing := self._sharing) is not None:
             typed = {machine.id: machine.identity for machine in wanted.machines}
             return (sharing.deal_to_list() if sharing.listed.is_typed(typed, wanted.needed) else "") or why
         members = [self._member(roster, machine, epoch) for machine in wanted.machines]
@@ -216,7 +228,7 @@ class Approvals:
         return joins.member
 
     def guard_of(self, member: str) -> ObservedGuard | None:
-        return self._chain.own_guard if member == self._info.me else self._chain.peer_guards.get(member)
+        return self._guards.own if member == self._info.me else self._guards.peers.get(member)
 
     def _too_few(self, roster: Roster, plan: Plan) -> str:
         """Return which members are missing to start; empty if enough are connected."""
@@ -236,15 +248,15 @@ class Approvals:
         sure = sum((guard := self.guard_of(member)) is not None and roster.has(guard.member) for member in ready)
         unsure = min(len(ready) - sure, most_false(len(roster.members), roster.needed, len(ready)))
         # A closed guard signs nothing.
-        chooses = self._chain.is_closed or approved is None or roster.chooses(approved.plan, ready)
+        chooses = self._guards.is_closed or approved is None or roster.chooses(approved.plan, ready)
         return chooses and sure + unsure >= roster.needed
 
     def check_start_height(self, roster: Roster, plan: Plan) -> None:
         """Raise RosterError if the members' heights differ so much that the next starting height is not certain."""
-        if plan.lowers_to is None and not roster.keeps_watermarks(plan) and not self._chain.is_closed:
+        if plan.lowers_to is None and not roster.keeps_watermarks(plan) and not self._guards.is_closed:
             guards = [self.guard_of(member.id) for member in roster.members if self.is_available(member)]
             watermarks = [Watermark(guard.claim.hrs) for guard in guards if guard is not None]
-            released = self._chain.signatures.last
+            released = self._signatures.last
             signed = NEVER if released is None or released.roster_number < roster.number else released.hrs
             where_it_begins(len(roster.members), roster.fewest, watermarks, signed)
 
@@ -267,9 +279,9 @@ class Approvals:
 
     def check(self, approved: ApprovedPlan, roster: Roster, now: float | None) -> None:
         """See `check_approved`: no guard is lowered that has signed since its operator approved."""
-        record = self._chain.guard.record
+        record = self._guards.local.record
         watermarks = {} if record is None else {self._info.me: record.hrs}
-        check_approved(approved, roster, now, watermarks, in_shares=self._chain.sharing is not None)
+        check_approved(approved, roster, now, watermarks, in_shares=self._sharing is not None)
 
 
 def _are_members(machines: tuple[Machine, ...], roster: Roster) -> bool:

@@ -15,7 +15,7 @@ from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import KeyId, chain_of, number_of
-from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.replica.chain.chain import Chain
 
 LOOK_SECONDS: Final = 0.4
 """How often a leader without a node compares where requests come from. A transfer takes one or two round trips."""
@@ -32,11 +32,11 @@ class LeaderPlacement:
 
     def __init__(
         self,
-        chains: Mapping[KeyId, ReplicaChain],
+        chains: Mapping[KeyId, Chain],
         others: OtherReplicas,
         clock: Callable[[], float],
         nodes: Callable[[], int],
-        unserved: frozenset[KeyId] = frozenset(),
+        unserved: Collection[KeyId],
     ) -> None:
         """`nodes` counts the nodes that are served here. `unserved`: the chains that could not be opened here."""
         self._unserved = unserved
@@ -49,7 +49,6 @@ class LeaderPlacement:
         self._left = False
         self._next = ""
         """The next leader, if an operator chose it."""
-        others.leadership.on_request = self.hand_over
 
     # ------------------------------------------------------------------------------------------ what is done about it
 
@@ -94,7 +93,7 @@ class LeaderPlacement:
     def yield_leadership(self) -> None:
         """Offer the leadership to another replica if that is better."""
         # During a change of members every replica looks unfit for a moment. So only a lasting difference counts.
-        changing = any(chain.is_closed for chain in self._chains.values())
+        changing = any(chain.guards.is_closed for chain in self._chains.values())
         fitter = "" if changing else self.better_leader()
         self._others.leadership.yield_leadership(
             aside=self._resigned or bool(fitter), to=None if self._resigned else fitter or None
@@ -154,7 +153,9 @@ class LeaderPlacement:
     def _without_replaced(self, key_ids: Iterable[KeyId]) -> set[KeyId]:
         """Drop the keys that signed before the present one of their chain: replicas retire them at different times."""
         later = [
-            key_id for key_id, chain in self._chains.items() if number_of(key_id) > 1 and chain.highest_vote > NEVER
+            key_id
+            for key_id, chain in self._chains.items()
+            if number_of(key_id) > 1 and chain.guards.highest_vote > NEVER
         ]
         signed = {chain_of(key_id): number_of(key_id) for key_id in sorted(later, key=number_of)}
         return {key_id for key_id in key_ids if not later or number_of(key_id) >= signed.get(chain_of(key_id), 1)}

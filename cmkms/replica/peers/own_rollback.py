@@ -15,14 +15,14 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.membership.rules import RosterError
 from cmkms.core.membership.signed_statements import GuardProgress, Sign, SignedStatement, progress_in, read
 from cmkms.core.votes.names import KeyId
-from cmkms.replica.chain_state import ChainState
+from cmkms.replica.chain.chain import Chain
 from cmkms.replica.peers.peer_rollbacks import MOST_FILES
 
 
 class SignedSequences:
     """The statements of this replica about its guards, and those that it keeps for the others."""
 
-    def __init__(self, chains: Mapping[KeyId, ChainState], identity: bytes, boot: bytes, sign: Sign) -> None:
+    def __init__(self, chains: Mapping[KeyId, Chain], identity: bytes, boot: bytes, sign: Sign) -> None:
         """`identity` is that of this replica; `boot` names its process."""
         self._chains, self._identity, self._boot, self._sign = chains, identity, boot, sign
         self._own: dict[KeyId, tuple[GuardProgress, SignedSequence]] = {}

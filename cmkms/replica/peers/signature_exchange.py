@@ -10,23 +10,28 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cmkms.cluster.replicated_state import View
+from cmkms.cluster.replicated_state import LocalView, View
 from cmkms.core.guard.roster_id import FIRST_ROSTER
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import place_of
 from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.keys.state_file import SignState
-from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.replica.chain.chain import Chain
 
 
 class SignatureExchange:
     """The last released signature of each chain, as this replica and the replicated state have it."""
 
-    def __init__(self, chains: Mapping[KeyId, ReplicaChain], known: Mapping[KeyId, SignState]) -> None:
-        """`chains` may still be empty. `known`: the signatures on this replica's disk."""
+    def __init__(self, chains: Mapping[KeyId, Chain]) -> None:
+        """`chains` may still be empty."""
         self._chains = chains
         self._published: dict[KeyId, SignState | None] = {}
-        self.view: Final = View(known, risen=self._risen, admit=self._admit)
+        self.view: Final = LocalView(self._admit, self._risen)
+
+    def start_from(self, chain: Chain) -> None:
+        """Begin with the signature on this replica's disk, before any peer is connected."""
+        if chain.signatures.last is not None:
+            self.view.states[chain.key_id] = chain.signatures.last
 
     def publish_new(self, release: Callable[[View], None]) -> None:
         """Publish signatures that were released here and are not published yet."""
@@ -47,7 +52,11 @@ class SignatureExchange:
             signed_on, hrs = place_of(state.sign_bytes)
         except SignBytesError:
             return None
-        if hrs != state.hrs or not signs_for(key_id, signed_on) or not chain.verify(state.sign_bytes, state.signature):
+        if (
+            hrs != state.hrs
+            or not signs_for(key_id, signed_on)
+            or not chain.files.verify(state.sign_bytes, state.signature)
+        ):
             return None
         # A signature does not contain the member list. With a future one it would take precedence over all later
         # signatures.

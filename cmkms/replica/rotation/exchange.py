@@ -27,8 +27,8 @@ from cmkms.core.votes.names import ChainId, KeyId, number_of
 from cmkms.keys.consensus import KeyInShares, signs_of
 from cmkms.keys.file import encode_key, parse_key
 from cmkms.keys.types import ED25519, WholeKey, signed_by
-from cmkms.replica.ports import Environment
-from cmkms.replica.rotation.keys import KeyHome, ValidatorKeys
+from cmkms.replica.ports import KeyHome, Send
+from cmkms.replica.rotation.keys import ValidatorKeys
 from cmkms.replica.rotation.retirement import Retirement
 from cmkms.signing.shares.sharing import Sharing
 
@@ -47,13 +47,13 @@ class KeyExchange:
         retirement: Retirement,
         sharings: Mapping[KeyId, Sharing],
         others: OtherReplicas,
-        environment: Environment,
+        send: Send,
     ) -> None:
         self._home = home
         self._retirement = retirement
         self._sharings = sharings
         self._others = others
-        self._send = environment.send
+        self._send = send
         self._tables: dict[ChainId, KeyTable] = {}
         """The table that the others last received for each chain."""
 
@@ -130,13 +130,13 @@ class KeyExchange:
     def _adopt_id(self, keys: ValidatorKeys) -> None:
         """Learn the id of the key that a new machine was set up with. Its operator gave only the chain id."""
         own = keys.in_use
-        if len(keys.served) > 1 or own.phase is not GuardPhase.UNBOUND or own.guard.joins:
+        if len(keys.served) > 1 or own.guard.phase is not GuardPhase.UNBOUND or own.guard.joins:
             return
         for other in self._others:
             for report in other.key_table(keys.chain).keys:
                 is_own = report.is_active and report.pub_key == own.key.pub_key
                 if is_own and report.key_id not in keys.states and report.chain_id == keys.chain:
-                    self._home.rename(own, report.key_id)
+                    self._home.rename(own.loaded, report.key_id)
                     return
 
     def _why_discarded(self, keys: ValidatorKeys, key_id: KeyId) -> str:
@@ -177,7 +177,7 @@ class KeyExchange:
                     self._send(other.member, KeyRequest(key_id, proof))
 
         if own.sharing is None:
-            signs_of(own.key)(_request_text(own.own_guard.identity, key_id), request)
+            signs_of(own.key)(_request_text(own.guards.own.identity, key_id), request)
         else:
             request(b"")
 
@@ -201,7 +201,7 @@ class KeyExchange:
             return "its config.toml has no `rpc`, where it would read which key votes. Add one"
         report = pending.on_chain.newest_report
         if report is None or report.trouble:
-            pending.on_chain.ask_nodes(0)
+            pending.rpc.ask(0)
             return f"no node in its `rpc` is current{'' if report is None else f' ({report.trouble})'}"
         return ""
 
@@ -245,7 +245,7 @@ class KeyExchange:
         if key is None or not isinstance(key.key, WholeKey) or other not in self.members(keys):
             return
         # Where the key in use is in shares, no replica can give a proof, and a whole key has never signed.
-        is_unused = keys.in_use.sharing is not None and not key.voted_height
+        is_unused = keys.in_use.sharing is not None and not key.guards.voted_height
         if is_unused or _is_proven(keys, _request_text(other.identity, request.chain_id), request.proof):
             self._send(other.member, NewKey(request.chain_id, key=encode_key(key.key)))
 

@@ -13,18 +13,13 @@ from cmkms.config.key_reference import KeyReference
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.config.rotation import IN_SHARES, RotatedKey, editing_rotated_keys, read_rotated_keys
 from cmkms.core.files import make_private_dir
-from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.record_file import readable_record
-from cmkms.core.guard.roster_id import NO_ROSTER
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
 from cmkms.keys.consensus import KeyInShares
-from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.types import WholeKey, address_of
 from cmkms.nodes.rpc.client import evidence_age
-from cmkms.replica.home.guard_recovery import set_guard_aside
 from cmkms.replica.home.key_life import stored_key_in_use
-from cmkms.replica.rotation.keys import NewKeyMaterial
+from cmkms.replica.ports import NewKeyMaterial
 from cmkms.signing.shares.store import KeyMarker, read_key_marker, write_key_marker
 
 _SUFFIX_LENGTH: Final = 8
@@ -83,15 +78,6 @@ def store_renamed_key(home: Home, key: ChainConfig, key_id: KeyId) -> None:
     with editing_rotated_keys(home) as keys:
         keys[key.id] = RotatedKey(is_deleted=True)
         keys[key_id] = RotatedKey(key.key.written(home.path) if marker is None else IN_SHARES)
-
-
-def set_unused_guards_aside(files: GuardFiles, disk: Disk) -> None:
-    """Remove the never-activated guard that a renamed key had under its former id, since a key has only one guard."""
-    entries = read_rotated_keys(files.home)
-    for key_id in keys_of(files.chain_id, entries):
-        record = readable_record(files.home.guard_file(key_id)) if entries[key_id].is_deleted else None
-        if record is not None and record.key_hash == files.key_hash and record.roster_id == NO_ROSTER:
-            set_guard_aside(replace(files, key_id=key_id), disk)
 
 
 def retired_addresses(home: Home, chain: ChainId) -> set[str]:

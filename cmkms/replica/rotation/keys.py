@@ -1,48 +1,20 @@
-"""A snapshot of a validator's keys on one chain, and the interface to the home that stores them."""
+"""A snapshot of a validator's keys on one chain."""
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping, Sequence
-from typing import Final, Protocol
+from typing import Final
 
 from cmkms.common.reports import KeyState
 from cmkms.config.rotation import IN_SHARES, RotatedKey
 from cmkms.core.guard.roster import Roster
-from cmkms.core.votes.names import ChainId, KeyId
-from cmkms.keys.consensus import KeyInShares
-from cmkms.keys.types import WholeKey
-from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.core.votes.names import KeyId
+from cmkms.replica.chain.chain import Chain
 from cmkms.replica.home.key_life import key_in_use, key_states
 
 MAX_LIVE_KEYS: Final = 8
 """For each chain. Every live key has its own guards, and a hostile replica could otherwise add keys without end."""
-
-NewKeyMaterial = WholeKey | KeyInShares | None
-"""A whole key, the public key of existing shares, or None for a key that the replicas have yet to generate."""
-
-
-class KeyHome(Protocol):
-    """Stores keys and their states. A change takes effect later, and may be requested again until it has."""
-
-    @property
-    def stored(self) -> Mapping[KeyId, RotatedKey]:
-        """The content of `keys.json`."""
-
-    def add(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
-        """Store a key where the chain's other keys are, and serve it."""
-
-    def discard(self, key_id: KeyId, reason: str, *, is_foreign: bool = False) -> None:
-        """Record that a key must not be offered again."""
-
-    def retire(self, key: ReplicaChain, last_height: int, successor: KeyId) -> None:
-        """Stop serving a key."""
-
-    def rename(self, key: ReplicaChain, key_id: KeyId) -> None:
-        """Serve a key whose guard was never activated under the id that the members use for it."""
-
-    def problem(self, chain: ChainId) -> str:
-        """Return why a key of this chain cannot be stored or loaded, or an empty string."""
 
 
 class ValidatorKeys:
@@ -56,11 +28,11 @@ class ValidatorKeys:
         stale: The pending keys that are discarded because the members have changed, until that is stored.
     """
 
-    def __init__(self, served: Sequence[ReplicaChain], stored: Mapping[KeyId, RotatedKey]) -> None:
+    def __init__(self, served: Sequence[Chain], stored: Mapping[KeyId, RotatedKey]) -> None:
         self._stored = stored
         self.chain: Final = served[0].chain_id
         self.served: Final = {key.key_id: key for key in served}
-        self.heights: Final = {key_id: key.voted_height for key_id, key in self.served.items()}
+        self.heights: Final = {key_id: key.guards.voted_height for key_id, key in self.served.items()}
         self.states: Final = key_states(self.chain, self.heights, stored)
         self.in_use: Final = self.served[key_in_use(self.heights, self.states)]
         self.stale: Final = [key_id for key_id in self.having(KeyState.PENDING) if self._has_other_members(key_id)]

@@ -14,8 +14,9 @@ from cmkms.common.reports import KeyState
 from cmkms.core.errors import DiskError
 from cmkms.core.votes.names import KeyId
 from cmkms.nodes.voting_key import KeyStanding
-from cmkms.replica.chain.chain import ReplicaChain
-from cmkms.replica.rotation.keys import KeyHome, ValidatorKeys
+from cmkms.replica.chain.chain import Chain
+from cmkms.replica.ports import KeyHome
+from cmkms.replica.rotation.keys import ValidatorKeys
 
 RETIRED_AFTER_HEIGHTS: Final = 10
 """Another node of the validator may be a few blocks behind, and still ask for votes by the old key."""
@@ -35,10 +36,10 @@ class Retirement:
         """Return whether a key's successor is in a block."""
         return key_id in self._replaced
 
-    def standing(self, key: ReplicaChain) -> KeyStanding:
+    def standing(self, key: Chain) -> KeyStanding:
         entry = self._home.stored.get(key.key_id)
         is_foreign = entry is not None and entry.is_foreign
-        height = 0 if is_foreign else key.voted_height
+        height = 0 if is_foreign else key.guards.voted_height
         return KeyStanding(key.key.address, height, self.is_replaced(key.key_id), is_foreign)
 
     def step(self, keys: ValidatorKeys) -> None:
@@ -57,7 +58,7 @@ class Retirement:
                 if record is not None and record.armed and not record.is_exported and not old.guard.disabled:
                     with suppress(DiskError):  # That disables the guard, which has the same effect.
                         old.guard.give_away()
-                self._home.retire(old, _last_height(keys, key_id), successor)
+                self._home.retire(old.loaded, _last_height(keys, key_id), successor)
 
     def _find_foreign(self, keys: ValidatorKeys) -> None:
         """A true successor first signs after its predecessor's last vote. One that signs earlier is someone else's."""
@@ -72,18 +73,18 @@ class Retirement:
 
 def _last_height(keys: ValidatorKeys, key_id: KeyId) -> int:
     """Return where a replaced key stopped. A replica that missed its last votes takes that from the others."""
-    own, others = keys.heights[key_id], keys.served[key_id].others
+    own, others = keys.heights[key_id], keys.served[key_id].guards.others
     if any(key_id in other.guards for other in others):
         return own
     reported = (other.key_table(keys.chain).retired_at for other in others)
-    return max([own, *(height for height in reported if height < keys.in_use.voted_height)])
+    return max([own, *(height for height in reported if height < keys.in_use.guards.voted_height)])
 
 
-def _chain_shows_change(old: ReplicaChain, new: ReplicaChain) -> bool:
+def _chain_shows_change(old: Chain, new: Chain) -> bool:
     """Return whether the RPC shows the new key in a block and the old one outside the set; if not, ask it again."""
     of_old, of_new = old.on_chain.newest_report, new.on_chain.newest_report
-    if of_old is not None and of_new is not None and of_old.is_outside and of_new.signed > old.voted_height:
+    if of_old is not None and of_new is not None and of_old.is_outside and of_new.signed > old.guards.voted_height:
         return True
-    old.on_chain.ask_nodes(0)
-    new.on_chain.ask_nodes(0)
+    old.rpc.ask(0)
+    new.rpc.ask(0)
     return False

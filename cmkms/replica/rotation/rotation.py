@@ -23,10 +23,10 @@ from cmkms.core.votes.hrs import place_of
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, keys_of, number_of
 from cmkms.keys.file import generate_key
 from cmkms.keys.types import KEY_TYPES, WholeKey
-from cmkms.replica.chain.chain import ReplicaChain
-from cmkms.replica.ports import Environment
+from cmkms.replica.chain.chain import Chain
+from cmkms.replica.ports import KeyHome, Send
 from cmkms.replica.rotation.exchange import KeyExchange
-from cmkms.replica.rotation.keys import KeyHome, ValidatorKeys, members_digest
+from cmkms.replica.rotation.keys import ValidatorKeys, members_digest
 from cmkms.replica.rotation.retirement import Retirement
 from cmkms.signing.shares.sharing import Sharing
 
@@ -63,11 +63,11 @@ class KeyRotation:
 
     def __init__(
         self,
-        chains: Mapping[KeyId, ReplicaChain],
+        chains: Mapping[KeyId, Chain],
         sharings: Mapping[KeyId, Sharing],
         home: KeyHome,
         others: OtherReplicas,
-        environment: Environment,
+        send: Send,
         on_eligibility: Callable[[], None],
     ) -> None:
         """`on_eligibility` is called when `ineligible` changes."""
@@ -79,7 +79,7 @@ class KeyRotation:
         self.home: Final = home
         self._others = others
         self.retirement: Final = Retirement(home, others.me)
-        self.exchange: Final = KeyExchange(home, self.retirement, sharings, others, environment)
+        self.exchange: Final = KeyExchange(home, self.retirement, sharings, others, send)
         self._unstored: dict[KeyId, WholeKey] = {}
         """A new key stays the same until it is stored, so that a failing store is not filled with keys."""
 
@@ -110,7 +110,7 @@ class KeyRotation:
             self.ineligible.symmetric_difference_update({keys.chain})
             self._on_eligibility()
 
-    def predecessor(self, key: ReplicaChain) -> Guard | None:
+    def predecessor(self, key: Chain) -> Guard | None:
         """Return the guard whose members activate a rotated key: that of the key in use."""
         keys = self.keys(key.chain_id) if key.config.is_rotated and not key.is_active else None
         return None if keys is None or keys.in_use is key else keys.in_use.guard
@@ -167,7 +167,7 @@ class KeyRotation:
         self._unstored.pop(key_id, None)
         new = keys.served.get(key_id)
         if new is not None and not new.is_active and _is_unknown_to_chain(new) and not self.exchange.missing(keys):
-            new.begin(NEVER_SIGNED, tuple(sorted(member for member, _ in keys.in_use.guard.founders)))
+            new.activation.begin(NEVER_SIGNED, tuple(sorted(member for member, _ in keys.in_use.guard.founders)))
         self.exchange.step(keys)
         return self.obstacle(keys, key_id)
 
@@ -189,7 +189,7 @@ class KeyRotation:
         new, sharing = keys.served.get(key_id), self._sharings.get(key_id)
         if new is None:
             return Obstacle((sharing and sharing.why) or "the replicas are generating it", needs_operator=False)
-        if new.is_blocked:
+        if new.activation.is_blocked:
             return Obstacle("its guards cannot be activated. Run `cmkms key rotate --abort`, and start again")
         if not new.is_active:
             return _why_degraded(keys.in_use) or Obstacle("its guards are not activated yet", needs_operator=False)
@@ -243,16 +243,17 @@ class KeyRotation:
         return Obstacle(text) if text else None
 
 
-def _why_degraded(key: ReplicaChain) -> Obstacle | None:
+def _why_degraded(key: Chain) -> Obstacle | None:
     """Apply the test for CAN SIGN, and require in addition that every member takes part."""
     verdict = key.verdict
     reason = verdict.waiting_for or "; ".join(verdict.lacking)
     return Obstacle(reason) if reason else None
 
 
-def _check_signing_key(signing: ReplicaChain) -> None:
+def _check_signing_key(signing: Chain) -> None:
     chain, record = signing.chain_id, signing.guard.record
-    signed = signing.released or (record.sign_bytes if record else None)
+    last = signing.signatures.last
+    signed = (last and last.sign_bytes) or (record.sign_bytes if record else None)
     if signed and place_of(signed)[0] != chain:
         raise OperatorError(
             f"cannot rotate the key of {signing.key_id}: its chain id ends in the suffix that numbers rotated keys"
@@ -264,7 +265,7 @@ def _check_signing_key(signing: ReplicaChain) -> None:
         )
 
 
-def _check_new_key(signing: ReplicaChain, *, shares: bool) -> None:
+def _check_new_key(signing: Chain, *, shares: bool) -> None:
     chain = signing.chain_id
     if shares and (reason := KEY_TYPES[signing.key.type_name].why_not_in_shares):
         raise OperatorError(reason)
@@ -277,7 +278,7 @@ def _check_new_key(signing: ReplicaChain, *, shares: bool) -> None:
         )
 
 
-def _is_unknown_to_chain(new: ReplicaChain) -> bool:
+def _is_unknown_to_chain(new: Chain) -> bool:
     """Return whether the RPC confirms that a key is no validator, so that its guards may start from nothing."""
     report = new.on_chain.newest_report
     return report is not None and report.is_outside

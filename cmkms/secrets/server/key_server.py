@@ -201,7 +201,17 @@ class Server:
         self._by_developers = self.published.releases(self.service.developers)
         self._saved: Mapping[str, Operator] = self._read_known()
         self.known_operators: Mapping[str, Operator] = {**self._saved, **self.service.operators}
-        ports = SharingPorts(self._send, time.monotonic, time.time, os.urandom, log)
+        # The holders come from a file or a registry, and each request reads the key anew, so no event matters here.
+        ports = SharingPorts(
+            self._send,
+            time.monotonic,
+            time.time,
+            os.urandom,
+            log,
+            save_peers=lambda _members: None,
+            on_key=lambda _is_new: None,
+            on_dealt=lambda _text: None,
+        )
         store = open_shares(home, self.id, options.passphrase)
         self.master = MasterKey(
             self.id,

@@ -43,13 +43,27 @@ shares renew` here, restart, or remove the liar.
 
 
 class SharingPorts(Struct, frozen=True):
-    """I/O functions. `send` is to one replica; `clock` never jumps; `wall`: Unix seconds."""
+    """What the shares of one key need from their process.
+
+    Attributes:
+        send: Sends to one replica.
+        clock: Seconds that never jump.
+        wall: Unix seconds.
+        random: Returns so many secret bytes.
+        log: The log.
+        save_peers: Stores these ids as this machine's peer list. Raises CmkmsError.
+        on_key: Called when the public key becomes known, with `Sharing.is_new`.
+        on_dealt: Called with a sentence about every session in which this replica deals.
+    """
 
     send: Callable[[str, bytes], object]
     clock: Callable[[], float]
     wall: Callable[[], float]
     random: Callable[[int], bytes]
     log: Log
+    save_peers: Callable[[tuple[str, ...]], None]
+    on_key: Callable[[bool], None]
+    on_dealt: Callable[[str], None]
 
 
 class Dealing:
@@ -68,8 +82,6 @@ class Dealing:
         self._counted_from = 0
         """Only epochs above this number count for `MOST_KEPT`."""
         self._make_room()
-        self.keep_list: Callable[[tuple[str, ...]], str] = lambda _members: ""
-        """Store these ids as this machine's peer list. Returns why not."""
         self.leaves_whole_key = False
         """Whether an operator has ordered here, since the start, to split the whole key."""
 
@@ -88,8 +100,7 @@ class Dealing:
 
         Only a command on this machine may call this.
         """
-        if why := self.keep_list(tuple(sorted(machines))):
-            return why
+        self._ports.save_peers(tuple(sorted(machines)))
         if self.listed.threshold(len(machines)) != needed and (
             why := self._write(lambda: self._store.mark(replace(self._store.marker, threshold=needed, why="")))
         ):

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -109,10 +109,6 @@ class Sharing(Dealing):
         """See `Epochs.roster`."""
         self.why = ""
         """Why there is no next epoch, for people."""
-        self.on_key: Callable[[], None] = lambda: None
-        """Called when the key becomes known."""
-        self.on_dealt: Callable[[str], None] = lambda _text: None
-        """Called with a text for people about every session in which this replica deals."""
 
     # ----------------------------------------------------------------------------------------------------------- status
 
@@ -413,7 +409,7 @@ class Sharing(Dealing):
         if not self._store.look_for_key():
             return self.plan_first_shares()
         self._announce()
-        self.on_key()
+        self._ports.on_key(self.is_new)
         return ""
 
     def _forget_unused_key(self) -> str:
@@ -486,7 +482,9 @@ class Sharing(Dealing):
         if self._dealings.should_log((who, holders, plan.threshold), now):
             needed = f"{plan.threshold} of {len(plan.members)}"
             self._log.info("shares are renewed", chain=self.key_id, holders=holders, needed=needed, asked=asked)
-            self.on_dealt(f"{holders} get new shares of the key of {self.key_id}, {needed} sign: asked for by {asked}")
+            self._ports.on_dealt(
+                f"{holders} get new shares of the key of {self.key_id}, {needed} sign: asked for by {asked}"
+            )
 
     def _finish(self, outcome: Made | Failed) -> None:
         if isinstance(outcome, Failed):
@@ -554,7 +552,7 @@ class Sharing(Dealing):
         self._announce()
         self._send_sealed(self._connected)
         if is_new:
-            self.on_key()
+            self._ports.on_key(self.is_new)
 
     def _send_sealed(self, members: Iterable[str]) -> None:
         """Let others store this replica's share, encrypted for the recovery key."""

@@ -13,10 +13,10 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import read_expected_guard
 from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import PromiseRecord
-from cmkms.replica.home.guard_opening import open_guard
 from cmkms.replica.home.key_loading import load_key
 from judge.signer_process import SignerProcessError
 from tests.faults.cluster.replicas import CHAIN, READY, eventually, warnings
+from tests.guards import open_offline
 from tests.unit.cli.conftest import config_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -54,7 +54,7 @@ def close_guard(home):
     """Leave a guard as it is after its first promise in a membership change."""
     config = config_of(home)
     files = load_key(config, config.chains[0]).files
-    with closing(open_guard(files, Disk())) as guard:
+    with closing(open_offline(files, Disk())) as guard:
         roster = roster_of(files, read_expected_guard(files.marker_file), ())
         guard._keep(PromiseRecord(roster))
 

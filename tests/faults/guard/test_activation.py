@@ -20,9 +20,8 @@ from cmkms.core.guard.roster_id import NO_ROSTER, Member, next_roster
 from cmkms.core.votes.hrs import NEVER
 from cmkms.keys.guard_files import load_released, store_released
 from cmkms.keys.state_file import SignState, StateFileError
-from cmkms.replica.home.guard_opening import open_guard
 from tests.faults.guard.homes import DISK, OTHER, STORED, accept, ask, started
-from tests.guards import ACTIVATED, UNBORN, kind_of, open_alone
+from tests.guards import ACTIVATED, UNBORN, kind_of, open_alone, open_offline
 from tests.unit.core.guard.world import (
     CHAIN,
     CLOCKS,
@@ -145,7 +144,7 @@ def expected(state, *, marker, guard):
 def start(files):
     """Return the outcome of a start, and the answer to another vote at 50/0/3."""
     try:
-        opened = open_guard(files, DISK, clocks=CLOCKS)
+        opened = open_offline(files, DISK, clocks=CLOCKS)
     except (GuardRefusedError, StateFileError, ExpectedGuardError):
         return Outcome.REFUSED, None
     with closing(opened):
@@ -217,4 +216,4 @@ class TestAfterActivation:
         store_released(files, DISK, signed(STORED))
         files.path.write_bytes(copy)
         with pytest.raises(GuardRefusedError, match=r"signature at 50/0/3.*guard replace .*--above HEIGHT"):
-            open_guard(files, DISK)
+            open_offline(files, DISK)

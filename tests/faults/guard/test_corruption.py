@@ -13,9 +13,8 @@ from cmkms.core.guard.decide import Conflict, Refused
 from cmkms.core.guard.record_file import BLOCK_BYTES, FILE_BYTES, survey
 from cmkms.core.guard.record_format import RECORD_BYTES, encode_record
 from cmkms.core.guard.roster_id import NO_ROSTER, RosterId
-from cmkms.replica.home.guard_opening import open_guard
 from tests.faults.guard.homes import DISK, accept, ask
-from tests.guards import ACTIVATED, kind_of
+from tests.guards import ACTIVATED, kind_of, open_offline
 from tests.unit.core.guard.world import CLOCKS, hrs, make_guard_files, precommit, record
 
 STORED = precommit(52)
@@ -94,7 +93,7 @@ def test_a_start_with_a_damaged_file_keeps_the_watermark_or_disables_the_guard(h
     home.home.fuse_file(home.chain_id).unlink(missing_ok=True)
     healthy = not survey(bytes(data)).rot
     for _ in range(2):
-        with closing(open_guard(home, DISK, clocks=CLOCKS)) as opened:
+        with closing(open_offline(home, DISK, clocks=CLOCKS)) as opened:
             assert kind_of(opened) == ACTIVATED
             verdict = ask(opened, precommit(52, number=2))
             assert verdict == Conflict(STORED) if healthy else isinstance(verdict, Refused)
@@ -120,7 +119,7 @@ def test_a_home_with_a_damaged_file_is_refused_or_keeps_its_watermark(home, soun
             file.seek(at)
             file.write(bytes([whole[damaged][at] ^ 0xFF]))
         try:
-            opened = open_guard(home, DISK, clocks=CLOCKS)
+            opened = open_offline(home, DISK, clocks=CLOCKS)
         except CmkmsError:
             outcomes["refused"] += 1
             continue

@@ -18,8 +18,8 @@ from cmkms.config.home import HomeLock, HomeLockedError
 from cmkms.core.guard.decide import Accepted, Conflict, Refused, RefusedBecause
 from cmkms.core.guard.record_file import FILE_BYTES, GuardBusyError, GuardUnopenedError
 from cmkms.replica.doctor.home import untrusted_file_system
-from cmkms.replica.home.guard_opening import open_guard
 from tests.faults.guard.homes import DISK, OTHER, STORED, accept, ask, started
+from tests.guards import open_offline
 from tests.unit.core.guard.world import CLOCKS, make_guard_files, precommit
 
 HOLDS_A_GUARD = """
@@ -89,7 +89,7 @@ class TestTwoProcesses:
         try:
             assert holder.stdout.readline() == b"held\n"
             with pytest.raises(GuardBusyError, match=f"in use by process {holder.pid}:.*Stop it first"):
-                open_guard(files, DISK, clocks=CLOCKS)
+                open_offline(files, DISK, clocks=CLOCKS)
             assert not files.home.fuse_file(files.key_id).exists()
         finally:
             holder.communicate(b"")

@@ -13,7 +13,7 @@ from cmkms.core.guard.roster_id import NO_ROSTER, Member
 from cmkms.core.votes.hrs import NEVER
 from cmkms.keys.guard_files import set_state_file_aside
 from cmkms.keys.state_file import SignState, initial_watermark
-from cmkms.replica.home.guard_opening import inspect_guard, open_guard
+from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.home.guard_recovery import (
     explain_limits,
     give_up_guard,
@@ -22,7 +22,7 @@ from cmkms.replica.home.guard_recovery import (
     restart_activation,
 )
 from tests.faults.guard.homes import DISK, STORED, ask, exported, state_file
-from tests.guards import ACTIVATED, JOINS, UNBORN, all_bound, kind_of, open_alone, vote_of
+from tests.guards import ACTIVATED, JOINS, UNBORN, all_bound, kind_of, open_alone, open_offline, vote_of
 from tests.unit.core.guard.world import (
     CHAIN,
     CLOCKS,
@@ -43,7 +43,7 @@ def files(tmp_path):
 
 def opened_as(kind, files):
     """Open the guard for a `with` block, and check how it starts."""
-    guard = open_guard(files, DISK, clocks=CLOCKS)
+    guard = open_offline(files, DISK, clocks=CLOCKS)
     assert kind_of(guard) == kind
     return closing(guard)
 
@@ -132,7 +132,7 @@ class TestThePeerListIsNoWayToChangeWhoTheGuardsAre:
         be_activated(files)
         alone, why = replace(files, members=("node-0",)), r"names node-0 only, and node-1, node-2 may sign"
         with pytest.raises(GuardRefusedError, match=f"{why}.*cmkms cluster change"):
-            open_guard(alone, DISK, clocks=CLOCKS)
+            open_offline(alone, DISK, clocks=CLOCKS)
         assert inspect_guard(alone).problems, "`guard verify` must report what a start refuses"
         assert self.members_of(files) == MEMBERS
 
@@ -142,7 +142,7 @@ class TestLost:
         be_activated(files)
         files.path.unlink()
         with pytest.raises(GuardRefusedError, match=r"lost.*cmkms cluster renew-guard.*the others go on"):
-            open_guard(files, DISK)
+            open_offline(files, DISK)
         with pytest.raises(GuardRefusedError, match="for a replica that signs alone"):
             plan_replacement(files, 100)
 

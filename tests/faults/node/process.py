@@ -25,6 +25,7 @@ from judge.errors import RemoteSignerError
 from judge.signer_process import CMKMS, RunningProgram, run_cmkms
 from judge.values import MessageType, Time, Vote
 from tests.patience import within
+from tests.ports import free_port
 
 SEED = bytes(range(100, 132))
 """The seed of the consensus key in every home, so that tests can search logs for it."""
@@ -56,6 +57,7 @@ class Replica:
     folder: Path
     chains: dict[str, list[str]]
     log_level: str = "debug"
+    raft_addr: str = field(default_factory=lambda: f"127.0.0.1:{free_port()}")
     process: RunningProgram | None = None
     environment: dict[str, str] = field(default_factory=dict)
     _read_from: int = 0
@@ -93,7 +95,7 @@ class Replica:
 
     def configure(self):
         """Write the configuration again."""
-        lines = ['id = "node-0"', 'raft_addr = "127.0.0.1:9430"', 'peer = ["node-0=127.0.0.1:9430"]']
+        lines = ['id = "node-0"', f'raft_addr = "{self.raft_addr}"', f'peer = ["node-0={self.raft_addr}"]']
         lines += ['http_addr = "127.0.0.1:0"', 'log_format = "json"', f'log_level = "{self.log_level}"']
         for chain, addresses in self.chains.items():
             lines += ["[[chain]]", f'id = "{chain}"', f"validator_addr = {json.dumps(addresses)}"]

@@ -12,12 +12,12 @@ from cmkms.replica.daemon import process
 from cmkms.cluster.peers.frames import with_length
 
 async def remind(self):
-    while not self.status().can_sign:
+    while not self._can_sign():
         await asyncio.sleep(0.05)
     asyncio.get_running_loop().call_soon({call})
     await asyncio.Future()
 
-process._Replica._remind = remind
+process._Daemon._remind = remind
 """
 """Python first runs a `sitecustomize` in its path."""
 

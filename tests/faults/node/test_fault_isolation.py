@@ -44,12 +44,12 @@ LOADING = {
     "key": ("cmkms.keys.loading:KeyStores.load", f"owner.key_id == {OTHER!r}"),
     "guard": ("cmkms.core.guard.guard:Guard.load_liveness", f"{OTHER!r} in str(self.path)"),
     "signer": ("cmkms.signing.signer:Signer.__init__", f"key_id == {OTHER!r}"),
-    "nodes": ("cmkms.replica.daemon.chain_nodes:ChainNodes.use", f"served and served[0].name == {OTHER!r}"),
+    "nodes": ("cmkms.replica.daemon.chain_nodes:ChainNodes.use", f"served and served[0].chain_id == {OTHER!r}"),
 }
 """The stages of loading a chain, in order."""
 RUNNING = {
     "reload": ("cmkms.config.load:read_values", "True"),
-    "status": ("cmkms.replica.daemon.served_chain:ServedChain.status", f"self.name == {OTHER!r}"),
+    "status": ("cmkms.replica.status.chain:ChainStatuses.status", f"chain.chain_id == {OTHER!r}"),
     "history": ("cmkms.monitoring.history:History.record_changes", "True"),
     "command": ("cmkms.replica.commands.dispatch:_progress", "True"),
     "request": ("cmkms.signing.signer:Signer.submit", f"pending.request.chain_id == {OTHER!r}"),

@@ -122,7 +122,8 @@ class TestService:
             manager.settimeout(0)
             replica.environment["NOTIFY_SOCKET"] = str(tmp_path / "notify")
             await replica.start(never_signed=True)
-            assert await _datagram(manager) == b"EXTEND_TIMEOUT_USEC=30000000"
+            for _step in ("loading the key", "opening the guard"):
+                assert await _datagram(manager) == b"EXTEND_TIMEOUT_USEC=30000000"
             assert await _datagram(manager) == b"READY=1"
             await replica.stop()
             assert await _datagram(manager) == b"STOPPING=1"

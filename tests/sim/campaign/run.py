@@ -176,7 +176,11 @@ def _end(cluster):
 def _left(process):
     """Requests of nodes and replicas, forwarded requests, ballots and questions that are pending."""
     chain = process.chain
-    ballots = (0, 0) if chain.majority is None else (len(chain.majority._votes), len(chain.majority._by_rpc))
+    ballots = (
+        (0, 0)
+        if chain.transport.quorum is None
+        else (len(chain.transport.quorum._votes), len(chain.transport.quorum._by_rpc))
+    )
     return (chain.signer.waiting, chain.signer.serving, chain.signer.signing, *ballots)
 
 

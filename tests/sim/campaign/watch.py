@@ -8,7 +8,7 @@ from itertools import combinations
 
 from cmkms.cluster.peers.session import SILENCE_SECONDS
 from cmkms.cluster.timing import Timing
-from tests.sim.cluster.lives import TTL_SECONDS
+from tests.sim.cluster.hosts import TTL_SECONDS
 
 _TIMES = Timing.of(TTL_SECONDS)
 
@@ -94,7 +94,7 @@ class Watch:
             return
         name, verdict = asked.of.host.name, asked.of.chain.verdict
         if asked.answer is not None:
-            others = asked.of.chain.others
+            others = asked.of.chain.guards.others
             is_heard = others.leader()[0] in {name, *others.names}
             if now < asked.answered_at + (TOLD_SECONDS if is_heard else PASSED_ON_SECONDS):
                 return

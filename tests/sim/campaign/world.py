@@ -90,7 +90,11 @@ class World:
     def armed(self, name):
         """Whether its guard answers for the newest roster that any guard answers for."""
         chains = {process.host.name: process.chain for process in self.cluster.running}
-        armed = {name: chain.claim.roster_id for name, chain in chains.items() if chain.phase is GuardPhase.ARMED}
+        armed = {
+            name: chain.guards.claim.roster_id
+            for name, chain in chains.items()
+            if chain.guard.phase is GuardPhase.ARMED
+        }
         newest = max((roster_id.number for roster_id in armed.values()), default=0)
         return name in armed and armed[name].number == newest
 

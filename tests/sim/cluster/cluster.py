@@ -8,7 +8,7 @@ from random import Random
 
 from cmkms.config.home import Home
 from cmkms.core.guard.status import GuardPhase
-from cmkms.replica.daemon.replica_runner import FINISH_SECONDS, HAND_OVER_SECONDS
+from cmkms.replica.daemon.process import FINISH_SECONDS, HAND_OVER_SECONDS
 from tests.sim.cluster.events import Events
 from tests.sim.cluster.hosts import Host
 from tests.sim.cluster.judge import Judge
@@ -136,7 +136,7 @@ class Cluster:
             self.events.later(0.0, lambda: self._died(process))
 
         def begin():
-            replica.close()
+            replica.stop_accepting()
             self._when(process, lambda: not replica.busy, FINISH_SECONDS, hand_over)
 
         process.run(begin)
@@ -237,9 +237,9 @@ class Cluster:
 
     @property
     def activated(self):
-        return all(process.chain.phase is GuardPhase.ARMED for process in self.running) and len(self.running) == len(
-            self.hosts
-        )
+        return all(process.chain.guard.phase is GuardPhase.ARMED for process in self.running) and len(
+            self.running
+        ) == len(self.hosts)
 
     # ------------------------------------------------------------------------------------------------------ shorthands
 

@@ -1,18 +1,14 @@
 """A simulated replica's `KeyHome`: it stores rotated keys in memory, and serves them as the daemon does."""
 
 from dataclasses import dataclass, field
-from functools import partial
 
 from msgspec.structs import replace
 
 from cmkms.config.rotation import RotatedKey
-from cmkms.core.guard.doubts import GuardClocks
-from cmkms.core.guard.expected_guard import read_expected_guard
 from cmkms.core.votes.hrs import place_of
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.replica.chain_state import OpenedChain
-from cmkms.replica.home.guard_opening import open_guard
+from cmkms.replica.home.key_loading import LoadedKey
 from tests.unit.signing.messages import CHAIN, KEY
 
 _LOAD_SECONDS = 0.01
@@ -58,10 +54,32 @@ class LedgerKey(Ed25519Key):
         return super().sign(sign_bytes)
 
 
+class LedgerRpc:
+    """The `RpcNodes` of a simulated key: polls read the ledger, if there is one, and no node shows votes."""
+
+    names = ()
+
+    def __init__(self, process, key):
+        self._address, self._ledger = key.key.address, process.host.keyring.ledger
+
+    def start(self, listener):
+        self._listener = listener
+        self.ask(0)
+
+    def ask(self, height):
+        if self._ledger is not None and not height:
+            self._listener.report("node", self._ledger.report(self._address), ())
+
+    def problems(self, **_):
+        return ()
+
+    def close(self):
+        self._ledger = None
+
+
 class SimulatedKeyHome:
-    def __init__(self, process, note):
-        """`note` creates the liveness note of a guard."""
-        self._process, self._note, self._keyring = process, note, process.host.keyring
+    def __init__(self, process):
+        self._process, self._keyring = process, process.host.keyring
         self.stored = self._keyring.entries
         if self._keyring.ledger is not None:
             process.later(0.0, self.load)
@@ -76,29 +94,18 @@ class SimulatedKeyHome:
         self.stored[key_id] = replace(self.stored[key_id], is_discarded=True, is_foreign=is_foreign)
 
     def retire(self, key, last_height, successor):
-        self.stored[key.key_id] = RotatedKey(pub_key=key.key.pub_key.hex(), last_height=last_height)
+        self.stored[key.config.id] = RotatedKey(pub_key=key.key.pub_key.hex(), last_height=last_height)
         self.stored[successor] = replace(self.stored[successor], made_for="", is_discarded=False)
 
     def problem(self, _chain):
         return self._keyring.problem
 
     def load(self):
-        """Serve the stored keys, and connect all keys to the ledger."""
-        replica = self._process.replica
+        """Serve the stored keys."""
+        replica, host = self._process.replica, self._process.host
         for key_id in sorted(self._keyring.secrets.keys() - replica.chains.keys()):
-            replica.add_chain(self._open(key_id))
-        for key in replica.chains.values():
-            key.on_chain.ask_nodes = partial(self._poll, key)
-            self._poll(key, 0)
-
-    def _poll(self, key, _height):
-        key.on_chain.observe_node("node", self._keyring.ledger.report(key.key.address), ())
-
-    def _open(self, key_id):
-        host, key = self._process.host, LedgerKey(self._keyring.secrets[key_id], self._keyring.ledger)
-        files = replace(host.files, key_id=key_id, pub_key=key.pub_key, state_file=host.home.priv_dir / "next.json")
-        guard = open_guard(files, host.disk, clocks=GuardClocks(wall=host.wall, monotonic=host.clock))
-        guard.load_liveness(self._note)
-        config = replace(self._process.replica.chains[CHAIN].config, id=key_id, is_rotated=True)
-        marker = read_expected_guard(files.marker_file)
-        return OpenedChain(config, key, files, guard=guard, disk=host.disk, marker=marker)
+            key = LedgerKey(self._keyring.secrets[key_id], self._keyring.ledger)
+            files = replace(host.files, key_id=key_id, pub_key=key.pub_key, state_file=host.home.priv_dir / "next.json")
+            replica.add_chain(LoadedKey(replace(replica.chains[CHAIN].config, id=key_id, is_rotated=True), key, files))
+        for chain in replica.chains.values():
+            chain.rpc.ask(0)

@@ -92,7 +92,7 @@ class Links:
     def send(self, process, member, message):
         """See `PeerNetwork.send`."""
         self.sent += 1
-        return process.network.send(member, message)
+        return process.network.transmit(member, message)
 
     # ---------------------------------------------------------------------------------------------------- connections
 

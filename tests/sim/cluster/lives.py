@@ -1,5 +1,4 @@
-"""One process of a replica on a simulated machine: the real code, driven as by
-`cmkms/replica/daemon/replica_runner.py`.
+"""One process of a replica on a simulated machine: `build_replica` with simulated ports.
 
 Every event passes `Process.run`, where the process can die, be stopped, or wait for a slow disk.
 """
@@ -7,42 +6,31 @@ Every event passes `Process.run`, where the process can die, be stopped, or wait
 from __future__ import annotations
 
 import asyncio
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass, field
 from functools import partial
 
 import msgspec
 
-from cmkms.cluster.peers.messages import Goodbye, HelloMember, NodeInfo, Shares
+from cmkms.cluster.peers.messages import Goodbye, NodeInfo
 from cmkms.cluster.peers.network import PeerNetwork
 from cmkms.cluster.peers.session import Session
-from cmkms.cluster.timing import Timing
 from cmkms.common.reports import NodeSeen
 from cmkms.config.model import ChainConfig, HostPort, OnOutage, Peer
-from cmkms.core.errors import DiskError
-from cmkms.core.guard.expected_guard import ExpectedGuardError, GuardRefusedError, read_expected_guard
-from cmkms.core.guard.guard import GuardClocks
-from cmkms.core.guard.status import GuardPhase
-from cmkms.core.membership.signed_statements import signs
-from cmkms.keys.guard_files import load_released, store_released
-from cmkms.replica.chain_state import OpenedChain
-from cmkms.replica.home import guard_opening
-from cmkms.replica.home.guard_opening import open_guard, refused_guard
-from cmkms.replica.ports import Environment, ReplicaInfo
-from cmkms.replica.replica import HEARTBEAT_SECONDS, Replica
+from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.replica.assembly import Keys, build_replica
+from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.ports import Environment, Ports
 from tests.sim.cluster.effects import Watched
 from tests.sim.cluster.hosts import Host, Log, Measured, Note
 from tests.sim.cluster.judge import WatchedKey
 from tests.sim.cluster.keyring import LedgerKey, SimulatedKeyHome
-from tests.sim.cluster.shares import sharing_of
+from tests.sim.cluster.shares import shares_of
 from tests.sim.cluster.tcp import certificate_of
 from tests.sim.guard.disk import Killed
 from tests.unit.signing.messages import CHAIN, KEY
 
-TTL_SECONDS = 0.4
 RELEASED_SECONDS = 1.0
-NONCES = "random_bytes"
-"""The function with which `cmkms/replica/membership/activation_rules.py` makes nonces of guard files."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,14 +58,15 @@ class _Loop:
 class PeerLinks(PeerNetwork):
     """The real connections, except for system calls: `Links` dials instead."""
 
-    def __init__(self, process, links):
+    def __init__(self, process, links, setup):
         host = process.host
         peers = tuple(
             Peer(host.name, HostPort("127.0.0.1", 1), host.key.public_key.hex()) for host in links.hosts.values()
         )
         observer = _Told(host, process)
+        address = HostPort("127.0.0.1", 1)
         super().__init__(
-            host.name, host.key, peers, HostPort("127.0.0.1", 1), process.boot, process.replica, observer, process.fatal
+            host.name, host.key, peers, address, setup.boot, setup.handlers, observer, process.fatal, lambda: False
         )
         self._process = process
         self._simulated = links
@@ -85,6 +74,13 @@ class PeerLinks(PeerNetwork):
     @property
     def credentials(self):
         return certificate_of(self._credentials._leaf.pem)
+
+    def send(self, member, message):
+        return self._simulated.send(self._process, member, message)
+
+    def transmit(self, member, message):
+        """Send a message that the simulated links have let through."""
+        return super().send(member, message)
 
     def talks_to(self, member):
         return member in self._links
@@ -145,6 +141,45 @@ class _Told:
             self.host.tell(f"stranger at {address}: {why}")
 
 
+@dataclass(frozen=True, slots=True)
+class _Nodes:
+    """The `NodeView` of a process, which serves `process.nodes` nodes."""
+
+    process: Process
+
+    def count_served(self):
+        return self.process.nodes
+
+    def seen(self, chain_id):
+        return (NodeSeen(chain_id, "sentry", "served", 0),) * self.process.nodes
+
+    def node_info(self):
+        return NodeInfo(nodes=self.seen(CHAIN))
+
+    def membership_changed(self):
+        """The simulated nodes choose their replica themselves."""
+
+
+@dataclass
+class Supervisor:
+    """Records what a replica asks of its process."""
+
+    renewed: list = field(default_factory=list)
+    notes: list = field(default_factory=list)
+
+    def save_peers(self, members):
+        """The peer list of a simulated machine is `Host.names`, which the test changes."""
+
+    def key_generated(self, key_id, *, is_new):
+        raise AssertionError(f"{key_id} was split before the start, and is not generated (new: {is_new})")
+
+    def renew_guard(self, key_id, _roster):
+        self.renewed.append(key_id)
+
+    def note(self, text):
+        self.notes.append(text)
+
+
 class Process:
     """One process of a replica. While it is stopped, or its disk is slow, events wait."""
 
@@ -155,26 +190,26 @@ class Process:
         self.nodes = 0
         self._busy = False
         self._died = died
-        self._send = links.send
+        self._links = links
         self.loop = _Loop(self)
         self.measured = Measured()
+        self.supervisor = Supervisor()
         self.error = None
         self._backlog = []
-        self._stored = None
-        self.boot = host.random.randbytes(16)
         host.lag = 0.0
-        self.replica = self._open()
+        self.ports = self._ports()
+        self.replica, self.network = self._build()
         self.effects = Watched(self)
-        self.network = PeerLinks(self, links)
         self.certificate = self.network.credentials
-        self.chain.guard.on_disabled = lambda _reason, _disk_failed: self.replica.guard_disabled()
-        self._every(Timing.of(TTL_SECONDS).tick, self.replica.tick)
-        self._every(HEARTBEAT_SECONDS, self.replica.run_periodic)
-        self._every(RELEASED_SECONDS, self._store_released)
+        self._every(RELEASED_SECONDS, self._save_signatures)
 
     @property
     def chain(self):
         return self.replica.chains[CHAIN]
+
+    @property
+    def boot(self):
+        return self.network._boot
 
     @property
     def holds(self):
@@ -237,68 +272,40 @@ class Process:
 
     # -------------------------------------------------------------------------------------------------------- inside
 
-    def _open(self):
+    def _build(self):
         host = self.host
-        guard = self._open_guard()
-        guard.load_liveness(partial(Note, host))
-        released, record = load_released(host.files), guard.record
-        if released is not None and record is not None and released.hrs < record.hrs:
-            released = None
-        self._stored = released
-        marker = read_expected_guard(host.files.home.activation_marker(CHAIN))
         key = WatchedKey(host.name, host.judge)
-        config = ChainConfig(CHAIN, (), None, host.files.state_file, OnOutage.HOLD, frozenset({"compactBlock"}))
+        chain = ChainConfig(CHAIN, (), None, host.files.state_file, OnOutage.HOLD, frozenset({"compactBlock"}))
         if host.keyring.ledger is not None:
-            config = msgspec.structs.replace(config, rpc=("the ledger",))
+            chain = msgspec.structs.replace(chain, rpc=("the ledger",))
             key = LedgerKey(KEY.expose_secret()[:32], host.keyring.ledger)  # Only a whole key has a whole successor.
-        place = OpenedChain(
-            config,
-            key,
-            host.files,
-            guard=guard,
-            disk=host.disk,
-            released=released,
-            marker=marker,
-            never_signed=host.never_signed,
-        )
-        members = tuple(HelloMember(name, "") for name in host.names)
-        who = ReplicaInfo(host.name, host.identity, members, TTL_SECONDS, self.boot, "simulated")
-        ports = Environment(
-            send=lambda member, message: self._send(self, member, message),
-            call_soon=lambda job: self.later(0.0, job),
-            timer=self.later,
-            clock=host.clock,
-            wall=host.wall,
-            terms=host.terms,
-            random=host.random,
-            log=Log(host),
-            observer=self.measured,
-            nodes=lambda: self.nodes,
-            seen=self._seen,
-            contacts=lambda: self.network.contacts,
-            node_info=lambda: NodeInfo(nodes=self._seen(CHAIN)),
-            signing=lambda identities: self.later(0.0, lambda: self.network.set_signers(identities)),
-        )
-        sharings = sharing_of(host, Log(host), lambda member, data: self._send(self, member, Shares(CHAIN, data)))
-        return Replica(
-            who, ports, signs(host.key.seed), SimulatedKeyHome(self, partial(Note, host)), (place,), sharings
-        )
+        loaded, never_signed = [LoadedKey(chain, key, host.files)], {CHAIN} if host.never_signed else set()
+        keys = Keys(host.key, loaded, shares_of(host), never_signed)
+        return build_replica(host.config(chain), keys, self.ports, nullcontext)
 
-    def _seen(self, chain_id):
-        return (NodeSeen(chain_id, "sentry", "served", 0),) * self.nodes
-
-    def _open_guard(self):
-        """As in `cmkms/replica/daemon/opening.py`: a refused guard does not prevent the start if others can
-        sign.
-        """
+    def _ports(self):
         host = self.host
-        clocks = GuardClocks(wall=host.wall, monotonic=host.clock)
-        try:
-            with _seeded_nonces(host.random):
-                return open_guard(host.files, host.disk, clocks=clocks, tell=host.tell)
-        except (GuardRefusedError, ExpectedGuardError) as error:
-            host.tell(f"the guard is refused: {error}")
-            return refused_guard(host.files, host.disk, str(error))
+        return Ports(
+            environment=Environment(host.clock, host.wall, self.later, partial(self.later, 0.0), Log(host)),
+            every=self._every,
+            random=host.random,
+            disk=host.disk,
+            terms=host.terms,
+            liveness=partial(Note, host),
+            keys=SimulatedKeyHome(self),
+            network=partial(PeerLinks, self, self._links),
+            rpc=partial(host.rpc, self),
+            nodes=_Nodes(self),
+            supervisor=self.supervisor,
+            metrics=self.measured,
+            recent=RecentRequests(host.name, [CHAIN], lambda _request: None, host.wall),
+            synced=lambda _chain_id, _seconds: None,
+        )
+
+    def _save_signatures(self):
+        for chain in self.replica.chains.values():
+            if chain.saved_signature.is_outdated:
+                chain.saved_signature.save()
 
     def later(self, delay, job, /):
         """Run `job` after so many seconds of this machine's clock."""
@@ -317,15 +324,6 @@ class Process:
             self.later(seconds, again)
 
         self.later(seconds * self.host.random.random(), again)
-
-    def _store_released(self):
-        released = self.chain.signatures.last
-        if released is not None and released is not self._stored and self.chain.phase is not GuardPhase.UNBOUND:
-            self._stored = released
-            try:
-                store_released(self.host.files, self.host.disk, released)
-            except DiskError as error:
-                self.host.tell(f"warns: {error}")
 
 
 def _merged_by_chance(backlog, random):
@@ -351,14 +349,3 @@ def _running(loop):
         yield
     finally:
         asyncio._set_running_loop(None)
-
-
-@contextmanager
-def _seeded_nonces(random):
-    """A guard's nonce comes from the seed, so that a run repeats exactly."""
-    real = vars(guard_opening)[NONCES]
-    setattr(guard_opening, NONCES, random.randbytes)
-    try:
-        yield
-    finally:
-        setattr(guard_opening, NONCES, real)

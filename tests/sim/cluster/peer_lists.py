@@ -1,6 +1,5 @@
 """A simulated network in which each replica has its own peer list, as while operators change it."""
 
-from cmkms.cluster.peers.messages import HelloMember
 from tests.sim.cluster import lives
 from tests.sim.cluster.lives import PeerLinks
 
@@ -17,17 +16,14 @@ class _Listed:
 
 
 class _ListedLinks(PeerLinks):
-    def __init__(self, process, links):
-        super().__init__(process, _Listed(links, process.host.names))
+    def __init__(self, process, links, setup):
+        super().__init__(process, _Listed(links, process.host.names), setup)
 
 
 def each_by_its_own_list(cluster, monkeypatch):
     """Let a replica only dial those in its list (`Host.names`), and be accepted only by its known name and identity."""
     links = cluster.links
     shake = links._shake_hands
-
-    def introduced(name, _pin):
-        return HelloMember(name, cluster.hosts[name].key.public_key.hex())
 
     def started(process):
         for far in process.host.names:
@@ -45,6 +41,7 @@ def each_by_its_own_list(cluster, monkeypatch):
             shake(near, far)
 
     monkeypatch.setattr(lives, "PeerLinks", _ListedLinks)
-    monkeypatch.setattr(lives, "HelloMember", introduced)
+    for host in cluster.hosts.values():
+        host.pinned = cluster.hosts
     monkeypatch.setattr(links, "started", started)
     monkeypatch.setattr(links, "_shake_hands", shake_hands)

@@ -9,13 +9,8 @@ from cmkms.privval.messages import SignRawBytesRequest, raw_sign_bytes
 from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosigningGuard
 from cmkms.signing.shares.epoch import split_key
 from cmkms.signing.shares.group import ED25519
-from cmkms.signing.shares.saved_peers import SavedPeers
-from cmkms.signing.shares.sharing import Sharing, SharingPorts
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker, write_key_marker
-from tests.sim.cluster.hosts import identity_of
 from tests.unit.signing.messages import CHAIN, KEY
-
-RENEW_SECONDS = 3.0
 
 
 def split_among(homes, threshold):
@@ -28,23 +23,18 @@ def split_among(homes, threshold):
         store.use(epoch.id)
 
 
-def sharing_of(host, log, send):
-    """Open the key shares of a replica; None if it has the whole key."""
+def shares_of(host):
+    """Open the key shares of a replica; none if it has the whole key."""
     marker = read_key_marker(host.home, CHAIN)
-    if marker is None:
-        return ()
-    ports = SharingPorts(send, host.clock, host.wall, host.random.randbytes, log)
-    store = ShareStore(host.home, CHAIN, marker)
-    listed = {name: identity_of(name) for name in host.names}
-    return (Sharing(CHAIN, SavedPeers(host.name, listed, store), store, ports, RENEW_SECONDS),)
+    return {} if marker is None else {CHAIN: ShareStore(host.home, CHAIN, marker)}
 
 
 def watch_shares(name, chain, judge):
     """Show the judge all shares that a replica gives, if its key is split."""
-    guard, sharing = chain.guards._cosigning, chain.sharing
+    guard, sharing = chain.transport._cosigning, chain.sharing
     if sharing is not None:
         assert isinstance(guard, CosigningGuard)
-        chain.guards._cosigning = _WatchedGuard(name, sharing, guard, judge)
+        chain.transport._cosigning = _WatchedGuard(name, sharing, guard, judge)
 
 
 class _WatchedGuard:

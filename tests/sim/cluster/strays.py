@@ -10,7 +10,7 @@ from functools import partial
 from cmkms.core.guard.rpc import Accept, Answered, Peek, Peeked
 
 COUNT = "answered"
-"""The method of `ReplicaChain` that counts an answer, after the check of the sequence number."""
+"""The method of `GuardTransport` that counts an answer, after the check of the sequence number."""
 
 
 class Strays:
@@ -30,7 +30,7 @@ class Strays:
         elif isinstance(message, Accept | Peek):
             self._stray(way, process, receive)
         elif isinstance(message, Answered | Peeked):
-            guards, count = process.chain.guards, getattr(process.chain.guards, COUNT)
+            guards, count = process.chain.transport, getattr(process.chain.transport, COUNT)
 
             def stray(*answer):
                 self._stray(way, process, partial(count, *answer))

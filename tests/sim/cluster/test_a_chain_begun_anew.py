@@ -67,7 +67,7 @@ def test_a_block_seen_just_before_the_reset_does_not_count_as_another_signers(tm
     cluster.run(2)
 
     assert not process.chain.on_chain.signed_elsewhere
-    assert process.chain.claim.hrs.height == 1
+    assert process.chain.guards.claim.hrs.height == 1
 
 
 def test_another_signer_is_still_noticed_after_a_reset(tmp_path):
@@ -142,8 +142,10 @@ def test_a_change_ignores_unfinished_votes_of_the_old_chain(tmp_path):
     cluster = Cluster(tmp_path, 5).up()
     assert cluster.ask(prevote(100, block=BLOCK_B)).signed
     lower(cluster)
-    assert cluster.run(5, until=lambda: any(process.chain.claim.roster_id.number == 2 for process in cluster.running))
-    late, *_ = (process.host.name for process in cluster.running if process.chain.claim.roster_id.number == 1)
+    assert cluster.run(
+        5, until=lambda: any(process.chain.guards.claim.roster_id.number == 2 for process in cluster.running)
+    )
+    late, *_ = (process.host.name for process in cluster.running if process.chain.guards.claim.roster_id.number == 1)
     cluster.kill(late, machine=True)
     cluster.run(2)
     driver, lost, *_ = (name for name in cluster.hosts if name != late)

@@ -68,7 +68,7 @@ class SharingMachines(Machines):
         for name in members:
             chain = self.cluster.process(name).chain
             assert [*chain.sharing.current.holders] == members
-            assert chain.claim.answers_for(chain.roster.id)
+            assert chain.guards.claim.answers_for(chain.roster.id)
 
 
 @pytest.mark.slow

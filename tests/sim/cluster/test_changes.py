@@ -18,7 +18,7 @@ def five(tmp_path):
 def counts(cluster, name):
     """Whether the guard of this replica has the member list of all others."""
     asked = {process.chain.roster.id for process in cluster.running if process.chain.roster is not None}
-    return len(asked) == 1 and cluster.process(name).chain.claim.answers_for(*asked)
+    return len(asked) == 1 and cluster.process(name).chain.guards.claim.answers_for(*asked)
 
 
 class TestOneThatWasAway:
@@ -101,7 +101,7 @@ def test_a_replica_that_missed_a_reset_follows_it(five):
     """All operators confirmed the reset of a test network. One replica died before it was lowered with the others."""
     late = next(name for name in five.hosts if name != five.holder)
     lower(five)
-    assert five.run(5, until=lambda: any(process.chain.claim.roster_id.number == 2 for process in five.running))
+    assert five.run(5, until=lambda: any(process.chain.guards.claim.roster_id.number == 2 for process in five.running))
     five.kill(late, machine=True)
     assert five.run(5, until=lambda: all(process.chain.roster.number == 2 for process in five.running))
     assert five.ask(prevote(1)).signed

@@ -34,6 +34,7 @@ def test_all_sign_again_after_the_killed_replica_returns(tmp_path, first):
 def _all_sign(cluster, number):
     rosters = {process.chain.roster for process in cluster.running}
     armed = all(
-        process.chain.roster and process.chain.claim.answers_for(process.chain.roster.id) for process in cluster.running
+        process.chain.roster and process.chain.guards.claim.answers_for(process.chain.roster.id)
+        for process in cluster.running
     )
     return len(rosters) == 1 and armed and rosters.pop().number > number and bool(cluster.holder)

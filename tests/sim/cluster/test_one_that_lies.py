@@ -12,11 +12,7 @@ from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.signbytes import vote_sign_bytes
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.state_file import SignState
-from cmkms.monitoring.logs import Log
-from cmkms.monitoring.metrics import Metrics
-from cmkms.monitoring.recent_requests import RecentRequests
-from cmkms.monitoring.request_log import Journal
-from cmkms.replica.daemon.served_chain import ServedChain
+from cmkms.replica.status.chain import ChainStatuses
 from tests.sim.cluster.cluster import Cluster
 from tests.unit.signing.messages import CHAIN, KEY, prevote
 
@@ -50,7 +46,7 @@ def signed_sequence(host, nonce, sequence):
 
 
 def accepted_by(process):
-    return [sorted(ballot.accepted) for ballot in process.chain.majority._votes.values()]
+    return [sorted(ballot.accepted) for ballot in process.chain.transport.quorum._votes.values()]
 
 
 class TestAcknowledgementsOfBefore:
@@ -79,9 +75,9 @@ class TestAcknowledgementsOfBefore:
         assert cluster.run(0.05, until=lambda: accepted_by(holder) == [[holder.host.name]])
         record = holder.chain.guard.record
         holder.replica.received(second, DisableGuard(CHAIN, record.nonce, record.sequence + 1))
-        assert holder.chain.phase is GuardPhase.ARMED
+        assert holder.chain.guard.phase is GuardPhase.ARMED
         holder.replica.received(second, signed_sequence(holder.host, record.nonce, record.sequence + 1))
-        assert holder.chain.phase is GuardPhase.FUSED
+        assert holder.chain.guard.phase is GuardPhase.FUSED
         assert not any(holder.host.name in names for names in accepted_by(holder))
         cluster.links.unblock([(second, holder.host.name)])
         cluster.run(0.005)
@@ -96,9 +92,7 @@ class TestTheView:
     @staticmethod
     def shown(process):
         """The last signature in /status."""
-        journal, retirement = Journal(Log(), Metrics([CHAIN])), process.replica.key_rotation.retirement
-        served = ServedChain(process.chain, journal, RecentRequests("here", [CHAIN]), retirement)
-        return served.status(None).last_signed
+        return ChainStatuses(process.ports.recent, process.ports.environment).status(process.chain, None).last_signed
 
     @pytest.mark.parametrize("what", ["another place", "another key", "other bytes", "no vote", "no chain of ours"])
     def test_an_invalid_signature_is_not_shown_and_hides_no_valid_one(self, cluster, what):

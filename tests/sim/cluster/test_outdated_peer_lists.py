@@ -85,7 +85,7 @@ def test_renewed_guard_rejoins_although_most_of_its_peer_list_is_gone(shrunk):
     cluster.start("node-1")
     cluster.run(3)
     assert shrunk.change("node-1", ("+node-1",)).get("why", "") == ""
-    assert cluster.run(10, until=lambda: cluster.process("node-1").chain.phase is GuardPhase.ARMED)
+    assert cluster.run(10, until=lambda: cluster.process("node-1").chain.guard.phase is GuardPhase.ARMED)
     cluster.kill("node-0")
     assert cluster.ask(prevote(101), within=30).signed
 

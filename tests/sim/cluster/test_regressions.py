@@ -7,7 +7,7 @@ import pytest
 
 from cmkms.cluster.leadership import Leadership
 from cmkms.core.guard.status import GuardPhase
-from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.replica.chain.chain import Chain
 from cmkms.signing.answers import Rejected
 from tests.sim.campaign import disks
 from tests.sim.campaign.world import World
@@ -25,7 +25,7 @@ def test_a_marker_from_the_page_cache_survives_a_power_cut(tmp_path):
     assert cluster.run(3.0, until=lambda: cluster.activated)
     cluster.cut_power("node-1")
     cluster.start("node-1")
-    assert cluster.process("node-1").chain.phase is GuardPhase.ARMED
+    assert cluster.process("node-1").chain.guard.phase is GuardPhase.ARMED
 
 
 def dies_with_an_unsynced_marker(folder):
@@ -70,7 +70,7 @@ def test_a_late_node_is_refused_even_if_one_guard_accepted_its_vote(tmp_path):
 
 def test_a_chain_that_is_activated_while_a_lease_expires_is_signed(tmp_path, monkeypatch):
     """Nothing reports that, so three replicas could wait forever."""
-    whole, activated, lapsed = Leadership.leads, ReplicaChain._apply_roster, []
+    whole, activated, lapsed = Leadership.leads, Chain._apply_roster, []
 
     def be_activated(*args):
         lapsed.append(True)
@@ -80,7 +80,7 @@ def test_a_chain_that_is_activated_while_a_lease_expires_is_signed(tmp_path, mon
             lapsed.clear()
 
     monkeypatch.setattr(Leadership, "leads", property(lambda leadership: not lapsed and whole.fget(leadership)))
-    monkeypatch.setattr(ReplicaChain, "_apply_roster", be_activated)
+    monkeypatch.setattr(Chain, "_apply_roster", be_activated)
     cluster = Cluster(tmp_path)
     cluster.start()
     cluster.run(3.0)
@@ -129,4 +129,4 @@ def test_a_guard_restored_to_an_earlier_roster_is_refused(tmp_path):
     cluster.start(name)
     cluster.run(disks.FOUND_SECONDS)
     disks.must_be_found(World(cluster), name)
-    assert cluster.process(name).chain.phase is GuardPhase.REFUSED
+    assert cluster.process(name).chain.guard.phase is GuardPhase.REFUSED

@@ -83,12 +83,13 @@ class TestAskedToGiveItsGuardUp:
         """Send the command to a replica. Returns whether it obeys."""
 
         def ask(name, by=""):
-            replica, given_up = machines.cluster.process(name).replica, []
-            replica.on_lost_guard = given_up.append
+            process = machines.cluster.process(name)
+            replica, given_up = process.replica, process.supervisor.renewed
+            given_up.clear()
             if by:
                 replica.received(by, GiveUpGuard(CHAIN))
             else:
-                replica.give_up_guard(CHAIN)
+                replica.renew_guard(CHAIN)
             return given_up == [CHAIN]
 
         return ask

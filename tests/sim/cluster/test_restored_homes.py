@@ -7,9 +7,8 @@ from msgspec.structs import replace
 
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import GuardRefusedError
-from cmkms.replica.home.guard_opening import open_guard
 from cmkms.replica.home.guard_recovery import plan_replacement
-from tests.guards import ACTIVATED, kind_of
+from tests.guards import ACTIVATED, kind_of, open_offline
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import change, empty_home, home_alone, renew_guard
 from tests.unit.signing.messages import CHAIN, prevote
@@ -30,7 +29,7 @@ def test_a_restored_home_never_signs_alone_beside_the_others(tmp_path):
     rmtree(activated)
     copytree(backup, activated)
     with pytest.raises(GuardRefusedError, match=r"run `cmkms cluster renew-guard --home .* node-0` here"):
-        open_guard(host.files, Disk())
+        open_offline(host.files, Disk())
     with pytest.raises(GuardRefusedError, match="node-1, node-2 may sign"):
         plan_replacement(host.files, 101)
     cluster.start("node-0")
@@ -51,7 +50,7 @@ def test_without_its_marker_a_guard_uses_its_last_member_list(tmp_path, members)
     before = marker.read_bytes()
     marker.unlink()
     with home_alone(host) as files:
-        opened = open_guard(replace(files, members=members), Disk())
+        opened = open_offline(replace(files, members=members), Disk())
         assert kind_of(opened) == ACTIVATED
         opened.close()
     assert marker.read_bytes() == before
@@ -77,4 +76,4 @@ def test_a_guard_that_is_restored_after_its_replacement_disables_itself(tmp_path
     cluster.start("node-0")
     cluster.run(2)
 
-    assert "went backwards" in cluster.process("node-0").chain.claim.reason
+    assert "went backwards" in cluster.process("node-0").chain.guards.claim.reason

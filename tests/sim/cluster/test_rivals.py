@@ -16,7 +16,7 @@ def test_one_of_two_single_replicas_with_one_key_stops_permanently(tmp_path, mon
     hosts[OTHER].never_signed = True
     machines.list_at((OTHER,), (OTHER,))
     machines.cluster.start(OTHER)
-    assert cluster.run(5, until=lambda: hosts[OTHER].process.chain.phase is GuardPhase.ARMED)
+    assert cluster.run(5, until=lambda: hosts[OTHER].process.chain.guard.phase is GuardPhase.ARMED)
     machines.cluster.kill(OTHER)
     hosts[OTHER].never_signed = False
     machines.list_at((ONE, OTHER), (ONE, OTHER))

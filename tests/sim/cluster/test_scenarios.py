@@ -56,7 +56,7 @@ class TestAGuardForgets:
         asked = cluster.sentries[1].ask(TWO)
         cluster.run(20)
         assert asked.answer is None
-        assert cluster.process(forgets).chain.phase is GuardPhase.UNBOUND
+        assert cluster.process(forgets).chain.guard.phase is GuardPhase.UNBOUND
         assert cluster.hosts[forgets].watermark == (NEVER, None)
         cluster.links.unblock(tuple(cluster.links.cut))
         cluster.run(20)
@@ -83,5 +83,5 @@ class TestAGuardForgets:
         asked = cluster.sentries[1].ask(TWO)
         cluster.run(20)
         assert not asked.signed
-        assert cluster.process(forgets).chain.phase is GuardPhase.FUSED
+        assert cluster.process(forgets).chain.guard.phase is GuardPhase.FUSED
         assert len(cluster.judge.signed) == 1

@@ -73,7 +73,7 @@ def test_an_excluded_replica_never_starts_another_activation(cluster):
     begin(cluster, "node-0", without=("node-2",))
     begin(cluster, "node-2", without=("node-0",))
     cluster.run(3)
-    rosters = {process.chain.claim.roster_id for process in cluster.running if process.chain.is_active}
+    rosters = {process.chain.guards.claim.roster_id for process in cluster.running if process.chain.is_active}
     assert len(rosters) <= 1
 
 
@@ -113,11 +113,11 @@ def test_a_state_file_that_arrives_during_activation_raises_all_guards(cluster, 
     """
     copy_state(cluster.hosts["node-0"], 100)
     _up(cluster)
-    while min(process.chain.phase for process in cluster.running) < GuardPhase.BOUND or not any(
-        process.chain.phase is phase for process in cluster.running
+    while min(process.chain.guard.phase for process in cluster.running) < GuardPhase.BOUND or not any(
+        process.chain.guard.phase is phase for process in cluster.running
     ):
         cluster.run(0.00001)
-    late = next(process.host for process in cluster.running if process.chain.phase is GuardPhase.BOUND)
+    late = next(process.host for process in cluster.running if process.chain.guard.phase is GuardPhase.BOUND)
     cluster.judge.signed_elsewhere(copy_state(late, 200))
     cluster.run(0.5)
     assert not late.files.state_file.exists()

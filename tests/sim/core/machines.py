@@ -11,10 +11,11 @@ from pathlib import Path
 from cmkms.core.guard.disabled import DisabledState
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.doubts import GuardClocks
+from cmkms.core.guard.host import OFFLINE
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import NO_ROSTER, Member
-from cmkms.core.guard.service import GuardService
+from cmkms.core.guard.service import MAX_TERM, GuardService
 from cmkms.core.key import GuardedKey
 from cmkms.core.membership.signed_statements import GuardProgress, signs
 from cmkms.core.membership.voting import VotingGuard
@@ -118,9 +119,13 @@ class Machine:
         if not files.path.exists():
             GuardFile.create(disk, files.path, self._new_record())
         self.guard = VotingGuard(
-            files, GuardFile.open(disk, files.path), DisabledState(disk, files.path.with_name("f")), self.clocks
+            files,
+            GuardFile.open(disk, files.path),
+            DisabledState(disk, files.path.with_name("f")),
+            self.clocks,
+            OFFLINE,
         )
-        service = GuardService(CHAIN, self.guard)
+        service = GuardService(CHAIN, self.guard, lambda: MAX_TERM, lambda: None)
         self.key = GuardedKey(KEY_HASH, lambda sign_bytes, _take: self.judge.see(sign_bytes))
         self.share = GuardedShare(service, self.guard, self._give_shares)
         self.service = service

@@ -8,6 +8,7 @@ from cmkms.core.errors import DiskError
 from cmkms.core.guard.decide import Accepted, Refused
 from cmkms.core.guard.disabled import DisabledReason, DisabledState
 from cmkms.core.guard.guard import Guard
+from cmkms.core.guard.host import Offline
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.votes.hrs import NEVER
 from tests.sim.guard.disk import Killed, SimulatedDisk
@@ -22,6 +23,14 @@ def disk_error(number=errno.EIO):
     return OSError(number, os.strerror(number))
 
 
+class _Host(Offline):
+    def __init__(self):
+        self.reasons = []
+
+    def disabled(self, reason, /, **_):
+        self.reasons.append(reason)
+
+
 class Lives:
     """Drives Guard and GuardFile. `accepted`: every accepted vote, in any process."""
 
@@ -30,6 +39,7 @@ class Lives:
         self.accepted = {}
         self.highest = at
         self.guard = None
+        self.host = _Host()
         GuardFile.create(self.disk, GUARD, record(at, sign_bytes))
         self.start()
 
@@ -51,14 +61,14 @@ class Lives:
         fuse = DisabledState(self.disk, FUSE)
         if self.disk.exists(FUSE):
             fuse.disabled = DisabledReason("found at start", 0.0)
-            return Guard(FILES, None, fuse, CLOCKS)
+            return Guard(FILES, None, fuse, CLOCKS, self.host)
         try:
             file = GuardFile.open(self.disk, GUARD)
         except DiskError as error:
             fuse.disable(str(error), 0.0)
-            return Guard(FILES, None, fuse, CLOCKS)
+            return Guard(FILES, None, fuse, CLOCKS, self.host)
         assert file.record.hrs >= self.highest, "the watermark went back over a restart"
-        guard = Guard(FILES, file, fuse, CLOCKS)
+        guard = Guard(FILES, file, fuse, CLOCKS, self.host)
         guard.doubts.check_vote = lambda *_: None  # the doubt has its own tests
         return guard
 

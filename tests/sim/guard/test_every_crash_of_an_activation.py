@@ -11,6 +11,7 @@ import pytest
 from cmkms.core.guard.decide import Accepted, Conflict, Refused
 from cmkms.core.guard.disabled import DisabledState
 from cmkms.core.guard.guard import Guard
+from cmkms.core.guard.host import OFFLINE
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.guard.record_format import GuardRecord
@@ -43,7 +44,7 @@ def activated_disk():
 
 def start(disk):
     fuse = DisabledState(disk, FUSE)
-    return Guard(FILES, GuardFile.open(disk, GUARD), fuse, CLOCKS)
+    return Guard(FILES, GuardFile.open(disk, GUARD), fuse, CLOCKS, OFFLINE)
 
 
 def be_activated(disk):

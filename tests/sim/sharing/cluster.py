@@ -4,7 +4,7 @@ number.
 
 import itertools
 import random
-from collections import deque
+from collections import defaultdict, deque
 
 from cmkms.config.home import Home
 from cmkms.monitoring.logs import Log, configure_logging
@@ -40,6 +40,9 @@ class SharingCluster:
         self.identities = {}
         self.typed = {}
         self.live = {}
+        self.keys_learnt = defaultdict(list)
+        self.dealings = defaultdict(list)
+        """What each replica has reported about the sessions in which it dealt."""
         self.wires = {}
         self.cut = set()
         for home in self.homes.values():
@@ -57,6 +60,9 @@ class SharingCluster:
                 wall=lambda: START + self.now,
                 random=self.random.randbytes,
                 log=Log(),
+                save_peers=lambda _members: None,
+                on_key=lambda _is_new, name=name: self.keys_learnt[name].append(self.live[name].key),
+                on_dealt=self.dealings[name].append,
             )
             self.live[name] = self._open(name, store, ports)
             for other in self.live:

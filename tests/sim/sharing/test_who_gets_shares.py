@@ -143,8 +143,9 @@ def test_all_dealers_know_who_ordered_a_session_and_for_which_machines(tmp_path)
     cluster.members, cluster.lists["x"], reported = "abcx", "abx", {}
     cluster.start("x")
     cluster.write_list("abc", "abcx")
-    for name, dealer in cluster.live.items():
-        dealer.on_dealt = reported.setdefault(name, []).append
+    for name in cluster.live:
+        reported[name] = cluster.dealings[name]
+        reported[name].clear()
     type_list(cluster, "ab", "abx", 2)
     cluster.run(0.2)
     cluster.until(lambda: cluster.live["b"].deal_to_list() == "")
@@ -155,8 +156,8 @@ def test_all_dealers_know_who_ordered_a_session_and_for_which_machines(tmp_path)
 
 def test_a_relayed_order_names_its_origin(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc")
-    reported, late, hiding = [], [], cluster.live["c"]
-    cluster.live["a"].on_dealt = reported.append
+    reported, late, hiding = cluster.dealings["a"], [], cluster.live["c"]
+    reported.clear()
     send = hiding._send
     hiding._send = lambda member, message: late.append(message) if member == "a" else send(member, message)
     assert hiding.renew() == ""
@@ -294,8 +295,7 @@ def test_a_new_machine_accepts_a_share_after_the_key_is_typed_there(tmp_path):
     cluster.start("x")
     cluster.write_list("abc", "abcx")
     cluster.until(lambda: "does not know this public key" in cluster.live["a"].deal_to_list())
-    found = []
-    cluster.live["x"].on_key = lambda: found.append(cluster.live["x"].key)
+    found = cluster.keys_learnt["x"]
     cluster.type_key(key, "x")
     cluster.until(lambda: cluster.live["a"].deal_to_list() == "")
     assert found == [key]

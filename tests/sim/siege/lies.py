@@ -70,7 +70,7 @@ def lies(value):
 
 def samples(liar, others):
     """One of each message that a replica sends now and then."""
-    claim, height = liar.chain.claim, liar.chain.guard.record.hrs.height
+    claim, height = liar.chain.guards.claim, liar.chain.guard.record.hrs.height
     seen, status = NodeSeen(CHAIN, "tcp://n:1", "waits", 60), liar.replica.status()
     event = SignEvent(CHAIN, "prevote", height, 1, 2, bytes(32), "node", "refused", "conflict", "why", 0.25)
     last = liar.chain.signatures.last

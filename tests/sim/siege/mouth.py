@@ -249,7 +249,7 @@ class Mouth:
     def _claims(self, record, **changes):
         process = self._cluster.hosts[self._name].process
         # The nonce and sequence number of its own guard stay, because a rolled-back guard never counts again.
-        claim = replace(process.chain.claim, reason="because", **changes)
+        claim = replace(process.chain.guards.claim, reason="because", **changes)
         term, holder = self._term(), self._random.choice(("", self._name, *self._honest))
         hears = tuple(self._honest)
         return Status(term, holder, hears, self._random.randrange(3), (record.chain_id,), (claim,))

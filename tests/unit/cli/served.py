@@ -24,7 +24,7 @@ class Served:
         self.address = HostPort("127.0.0.1", 0)
         self._thread = loop_in_a_thread()
         self._control = home and ControlServer(Home(home).control_socket, self._answer, lambda *_: "unexpected request")
-        sources = Metrics([]), RecentRequests("a", []), History(Path("/nowhere"))
+        sources = Metrics([]), RecentRequests("a", [], lambda _request: None), History(Path("/nowhere"))
         self._server = HttpServer(create_app(lambda: self.status, *sources, self.address))
 
     def __enter__(self):

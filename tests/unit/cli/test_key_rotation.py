@@ -7,8 +7,8 @@ from cmkms.config.rotation import RotatedKey, write_rotated_key
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import GuardRefusedError
 from cmkms.keys.file import generate_key, load_key_file
-from cmkms.replica.home.guard_opening import open_guard
 from cmkms.replica.rotation.files import store_key
+from tests.guards import open_offline
 from tests.unit.cli.conftest import CHAIN
 
 NEXT = f"{CHAIN}#2"
@@ -27,9 +27,9 @@ def test_the_next_key_is_served_beside_the_first_one_with_the_same_settings(read
 
 def test_a_key_has_one_guard_also_under_another_name(ready):
     files = ready.loaded().files
-    open_guard(files, Disk()).close()
+    open_offline(files, Disk()).close()
     with pytest.raises(GuardRefusedError, match=f"{NEXT} has the key of {CHAIN}"):
-        open_guard(replace(files, key_id=NEXT), Disk())
+        open_offline(replace(files, key_id=NEXT), Disk())
 
 
 def test_the_next_key_moves_to_another_place_as_the_first_one_does(ready):

@@ -25,7 +25,7 @@ from cmkms.keys.stores.store import StoreTable
 from cmkms.keys.stores.vault import Vault
 from cmkms.keys.types import signed_by
 from cmkms.monitoring.logs import Log
-from cmkms.replica.daemon.opening import open_chains
+from cmkms.replica.daemon.startup import load_keys
 from cmkms.replica.home.key_loading import open_shares
 from tests.keystores import SOFTHSM, InfisicalStandIn, OpenBao, make_token
 from tests.ports import free_port
@@ -478,9 +478,9 @@ def test_shares_are_encrypted_with_a_secret_of_their_replica(operator, bao, tmp_
     unsealing = Timer(1.0, bao.unseal)
     unsealing.start()
     loaded = replica.config()
-    (chain,), shares, _ = open_chains(loaded, frozenset(), Log())
-    chain.guard.close()
-    assert shares["golden-1"].epochs
+    keys, errors = load_keys(loaded, frozenset(), Log(), {})
+    assert not errors
+    assert keys.shares["golden-1"].epochs
     unsealing.join()
     # One that opens all again, as for another peer list, needs no store.
     bao.seal()

@@ -19,8 +19,8 @@ from cmkms.core.guard.roster_id import Member, first_roster
 from cmkms.core.membership.files import keep_closed
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.keys.state_file import SignState, render_state
-from cmkms.replica.home.guard_opening import new_record, open_guard, recovery_hint
-from tests.guards import ACTIVATED, JOINS, UNBORN, all_bound, have_voted, kind_of, open_alone, vote_of
+from cmkms.replica.home.guard_opening import new_record, recovery_hint
+from tests.guards import ACTIVATED, JOINS, UNBORN, all_bound, have_voted, kind_of, open_alone, open_offline, vote_of
 from tests.unit.cli.conftest import CHAIN
 from tests.unit.nodes.test_rpc import node as rpc_of_a_node
 
@@ -42,7 +42,7 @@ def set_peers(operator, members):
 def start(operator):
     files = operator.loaded().files
     alone = files.alone
-    opened = open_alone(files, DISK, never_signed=not files.state_file.exists()) if alone else open_guard(files, DISK)
+    opened = open_alone(files, DISK, never_signed=not files.state_file.exists()) if alone else open_offline(files, DISK)
     opened.close()
     return opened
 
@@ -73,7 +73,7 @@ def unbound(operator):
 
 def bound(operator, *, armed=False):
     files = set_peers(operator, TOGETHER)
-    opened = open_guard(files, DISK)
+    opened = open_offline(files, DISK)
     assert kind_of(opened) == UNBORN
     guard = opened
     assert guard.record is not None
@@ -92,7 +92,7 @@ def left_for_others(operator):
     """It was alone, and two others have taken its place."""
     activated_alone(operator)
     files = set_peers(operator, TOGETHER)
-    opened = open_guard(files, DISK)
+    opened = open_offline(files, DISK)
     assert kind_of(opened) == ACTIVATED
     have_voted(opened, vote_of(files, opened.members, OTHERS))
     opened.close()

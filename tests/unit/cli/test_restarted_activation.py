@@ -4,8 +4,7 @@ import pytest
 
 from cmkms.config.home import Home
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.replica.home.guard_opening import open_guard
-from tests.guards import UNBORN, kind_of
+from tests.guards import UNBORN, kind_of, open_offline
 from tests.unit.cli.conftest import CHAIN
 
 
@@ -15,7 +14,7 @@ def begun(operator):
     peers = [f"--peer=node-{number}=127.0.0.1:943{number}" for number in range(3)]
     assert operator.init("--id", "node-0", *peers).code == 0
     assert operator.at_home("key", "generate").code == 0
-    opened = open_guard(operator.loaded().files, Disk())
+    opened = open_offline(operator.loaded().files, Disk())
     assert kind_of(opened) == UNBORN
     opened.close()
     return operator

@@ -139,7 +139,9 @@ def test_a_new_threshold_needs_enough_approvals(operator, tmp_path):
 
 def by_itself(store):
     """A replica of three that has met nobody."""
-    ports = SharingPorts(pytest.fail, lambda: 0.0, lambda: 1_800_000_000.0, pytest.fail, Log())
+    ports = SharingPorts(
+        pytest.fail, lambda: 0.0, lambda: 1_800_000_000.0, pytest.fail, Log(), pytest.fail, pytest.fail, pytest.fail
+    )
     return Sharing("x", SavedPeers("a", dict.fromkeys("abc", b"identity"), store), store, ports, 86_400.0)
 
 

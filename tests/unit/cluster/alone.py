@@ -4,7 +4,7 @@ from random import Random
 
 from cmkms.cluster.codec import decode
 from cmkms.cluster.leadership import Leadership
-from cmkms.cluster.replicated_state import View
+from cmkms.cluster.replicated_state import LocalView
 from cmkms.cluster.terms import TermVote
 from cmkms.cluster.timing import Timing
 
@@ -37,7 +37,8 @@ class Alone(Leadership):
             timer=lambda _delay, _job: None,
             send=self._sent,
             terms=MemoryTermStore(vote),
-            view=View(),
+            view=LocalView(lambda _key_id, state: state, lambda _: None),
+            on_request=lambda _: None,
             changed=lambda _led: None,
             random=Random(1),
             wall=lambda: 1_800_000_000.0,

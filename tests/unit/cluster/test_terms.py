@@ -20,8 +20,7 @@ def test_a_vote_is_durable_before_it_is_sent(tmp_path):
 
         return say
 
-    for process in cluster.running:
-        process._send = watched(process._send)
+    cluster.links.send = watched(cluster.links.send)
     assert cluster.run(3, until=lambda: bool(cluster.holder))
     assert voted
 

@@ -91,8 +91,8 @@ def test_a_missing_node_gets_an_entry_after_some_checks(tmp_path):
 def test_an_outage_lasts_until_the_next_signature(tmp_path):
     """Its node asks again every 5 s, and each try by itself is short."""
     now = 1_700_000_000.0
-    recent, history = RecentRequests("a", ["testnet-1"], lambda: now), History(tmp_path / "history")
-    recent.noticed = history.request
+    history = History(tmp_path / "history")
+    recent = RecentRequests("a", ["testnet-1"], history.request, lambda: now)
     asked = SignEvent("testnet-1", "prevote", 21, 0, 2, b"", "x", "gone", "outage", "2 of 3 guards are needed", 5.0)
     for _ in range(16):
         now += 5.0

@@ -45,7 +45,7 @@ class Observer:
 
     def __init__(self):
         self.now = 1000.0
-        self.recent = RecentRequests("a", ["c-1"], clock=lambda: self.now)
+        self.recent = RecentRequests("a", ["c-1"], lambda _request: None, clock=lambda: self.now)
 
     def reports(self, member, *heights):
         for height, kind, _ in in_time(*heights):

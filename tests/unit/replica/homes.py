@@ -8,14 +8,12 @@ from pathlib import Path
 
 from cmkms.config.home import Home
 from cmkms.config.key_reference import KeyReference
-from cmkms.config.model import ChainConfig, HostPort, LogFormat, LogLevel, NodeConfig, OnOutage, Peer
+from cmkms.config.model import ChainConfig, NodeConfig, OnOutage
 from cmkms.core.guard.expected_guard import ExpectedGuard, render_expected_guard
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, key_hash, next_roster
 from cmkms.keys.file import write_key_file
 from cmkms.keys.identity import create_identity
-from cmkms.monitoring.logs import Log
-from cmkms.replica.daemon.opening import open_chains
-from tests.unit.replica.lone import IDS
+from tests.unit.replica.lone import IDS, Lone, config_of
 from tests.unit.signing.messages import CHAIN, KEY
 
 
@@ -35,10 +33,8 @@ class Activated:
         path.write_bytes(render_expected_guard(marker, CHAIN))
         path.chmod(0o600)
 
-    def open(self, config=None):
-        (opened,), _, refused = open_chains(config or self.config, frozenset({CHAIN}), Log())
-        assert not refused
-        return opened
+    def start(self, config=None):
+        return Lone(config or self.config)
 
 
 def marker_of(identity, *, chain_id=CHAIN):
@@ -62,18 +58,7 @@ def activated_home(folder):
         part.chmod(0o700)
     identity = create_identity(home.identity_file)
     write_key_file(home.default_key_file, KEY)
-    config = NodeConfig(
-        home=home,
-        id=IDS[0],
-        raft_addr=HostPort("127.0.0.1", 0),
-        http_addr=HostPort("127.0.0.1", 0),
-        default_ttl_seconds=0.4,
-        peers=tuple(Peer(name, HostPort("127.0.0.1", 9_000 + at)) for at, name in enumerate(IDS)),
-        chains=(chain_config(home),),
-        log_level=LogLevel.INFO,
-        log_format=LogFormat.PLAIN,
-        allow_unsafe_disk=True,
-    )
+    config = config_of(home, chain_config(home))
     activated = Activated(config, marker_of(hashlib.sha256(identity.public_key).digest()))
     activated.mark(activated.marker)
     return activated

@@ -4,12 +4,25 @@ from __future__ import annotations
 
 import hashlib
 import random
+from contextlib import nullcontext
+from functools import partial
+from pathlib import Path
 from types import SimpleNamespace
 
 from cmkms.cluster.peers.messages import Hello, HelloMember, Status
-from cmkms.core.membership.signed_statements import signs
-from cmkms.replica.ports import Environment, ReplicaInfo
-from cmkms.replica.replica import PROTOCOL_VERSION, Replica
+from cmkms.config.home import Home
+from cmkms.config.model import HostPort, LogFormat, LogLevel, NodeConfig, Peer
+from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.liveness import LivenessMarker
+from cmkms.keys.identity import Identity
+from cmkms.monitoring.history import History
+from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.replica.assembly import Keys, build_replica
+from cmkms.replica.daemon.node_connections import NodeConnections
+from cmkms.replica.daemon.polled_node import PolledNodes
+from cmkms.replica.daemon.startup import load_keys
+from cmkms.replica.ports import Environment, Ports
+from cmkms.replica.replica import PROTOCOL_VERSION
 from tests.sim.cluster.hosts import Measured
 from tests.unit.cluster.alone import MemoryTermStore
 from tests.unit.signing.delayed_quorum import StillClock
@@ -28,29 +41,52 @@ class Log(list):
     debug = info = warning = error = critical = _append
 
 
-class Lone:
-    """node-0."""
+def config_of(home, *chains):
+    return NodeConfig(
+        home=home,
+        id=IDS[0],
+        raft_addr=HostPort("127.0.0.1", 0),
+        http_addr=HostPort("127.0.0.1", 0),
+        default_ttl_seconds=TTL_SECONDS,
+        peers=tuple(Peer(name, HostPort("127.0.0.1", 9_000 + at)) for at, name in enumerate(IDS)),
+        chains=chains,
+        log_level=LogLevel.INFO,
+        log_format=LogFormat.PLAIN,
+        allow_unsafe_disk=True,
+    )
 
-    def __init__(self, *opened, identity=b"i" * 32):
-        self.clock = StillClock()
+
+class Lone:
+    """node-0, with the keys of a configuration or without any."""
+
+    def __init__(self, config=None):
+        self.clock = clock = StillClock()
         self.sent = []
         self.log = Log()
-        who = ReplicaInfo(IDS[0], identity, MEMBERS, TTL_SECONDS, b"b" * 16, "tested")
-        ports = Environment(
-            send=self._send,
-            call_soon=lambda job: self.clock.later(0.0, job),
-            timer=self.clock.later,
-            clock=lambda: self.clock.now,
-            wall=lambda: self.clock.now,
-            terms=MemoryTermStore(),
+        if config is None:
+            config, keys = config_of(Home(Path("/nowhere"))), Keys(Identity.from_seed(bytes(32)), (), {}, ())
+        else:
+            keys, _ = load_keys(config, (), self.log, {})
+        network = SimpleNamespace(send=self._send, set_signers=lambda _identities: None)
+        ports = Ports(
+            environment=Environment(
+                lambda: clock.now, lambda: clock.now, clock.later, partial(clock.later, 0.0), self.log
+            ),
+            every=lambda _seconds, _job: None,
             random=random.Random(1),
-            log=self.log,
-            observer=Measured(),
-            nodes=lambda: 0,
-            seen=lambda _chain_id: (),
-            contacts=tuple,
+            disk=Disk(),
+            terms=MemoryTermStore(),
+            liveness=LivenessMarker,
+            keys=SimpleNamespace(stored={}),
+            network=lambda _setup: network,
+            rpc=lambda key: PolledNodes(key, ()),
+            nodes=NodeConnections(config, History(config.home.history_file)),
+            supervisor=SimpleNamespace(save_peers=None, note=None),
+            metrics=Measured(),
+            recent=RecentRequests(config.id, config.chain_ids, lambda _request: None),
+            synced=lambda _chain_id, _seconds: None,
         )
-        self.replica = Replica(who, ports, signs(bytes(32)), SimpleNamespace(stored={}), opened)
+        self.replica, _ = build_replica(config, keys, ports, nullcontext)
 
     def _send(self, member, message):
         self.sent.append((self.clock.now, member, message))

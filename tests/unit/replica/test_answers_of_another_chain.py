@@ -6,13 +6,12 @@ from cmkms.core.guard.rpc import Peeked
 from cmkms.signing.shares.cosigning import Cosigned
 from tests.unit.core.guard.world import hrs
 from tests.unit.replica.homes import activated_home
-from tests.unit.replica.lone import Lone
 from tests.unit.signing.messages import CHAIN
 
 
 def test_a_rollback_in_an_answer_for_another_chain_is_found(tmp_path):
     home = activated_home(tmp_path)
-    lone = Lone(home.open(), identity=home.marker.members[0].identity)
+    lone = home.start()
     lone.meet("node-1")
     reported = Peeked(
         rpc=1,

@@ -24,7 +24,7 @@ from cmkms.replica.daemon.process import run
 from tests.unit.replica.test_daemon import config
 from pathlib import Path
 try:
-    print(run(config(Path(sys.argv[1])), frozenset(sys.argv[2:])))
+    print(run(config(Path(sys.argv[1])), frozenset(sys.argv[2:]), lambda: config(Path(sys.argv[1]))))
 except OperatorError as error:
     print("refused:", error)
 """

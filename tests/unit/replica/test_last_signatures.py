@@ -23,6 +23,10 @@ class Chain:
         self.roster = Roster(CHAIN, KEY_HASH, 2, bytes(32), (), 1)
         self.signatures = Signatures()
 
+    @property
+    def files(self):
+        return self
+
     def verify(self, sign_bytes, signature):
         return KEY.sign(sign_bytes) == signature
 
@@ -34,7 +38,7 @@ def chain():
 
 @pytest.fixture
 def releases(chain):
-    return SignatureExchange({CHAIN: chain}, {})
+    return SignatureExchange({CHAIN: chain})
 
 
 def test_a_signature_by_our_key_is_stored(chain, releases):
@@ -55,6 +59,6 @@ def test_a_future_roster_number_is_ignored_but_the_signature_counts(chain, relea
 @given(st.binary(min_size=1, max_size=200), st.binary(min_size=64, max_size=64))
 def test_arbitrary_bytes_raise_no_error(sign_bytes, signature):
     chain = Chain()
-    releases = SignatureExchange({CHAIN: chain}, {})
+    releases = SignatureExchange({CHAIN: chain})
     releases.view.merge(View({CHAIN: SignState(PLACE, sign_bytes, signature, 1)}))
     assert chain.signatures.last is None

@@ -13,7 +13,7 @@ from cmkms.keys.identity import create_identity
 from cmkms.signing.messages import Forward
 from cmkms.signing.pending_votes import PendingRequest
 from tests.unit.replica.homes import activated_home, marker_of
-from tests.unit.replica.lone import IDS, Lone
+from tests.unit.replica.lone import IDS
 from tests.unit.signing.messages import CHAIN, prevote
 
 OTHER_KEY = Ed25519Key(bytes(range(1, 33)))
@@ -26,14 +26,14 @@ def activated(tmp_path):
 
 class TestTheRightKey:
     def test_a_chain_is_served_without_its_lost_guard(self, activated):
-        opened = activated.open()
-        assert "is lost" in opened.guard.refused
-        assert opened.marker == activated.marker
+        chain = activated.start().replica.chains[CHAIN]
+        assert "is lost" in chain.guard.refused
+        assert chain.roster.members == activated.marker.members
         assert not activated.config.home.guard_file(CHAIN).exists()
 
     def test_requests_are_forwarded_without_the_own_guard(self, activated):
-        lone = Lone(activated.open(), identity=activated.marker.members[0].identity)
-        assert lone.replica.chains[CHAIN].phase is GuardPhase.REFUSED
+        lone = activated.start()
+        assert lone.replica.chains[CHAIN].guard.phase is GuardPhase.REFUSED
         lone.meet("node-1")
         lone.meet("node-2")
         lone.report_leader("node-1", by="node-1", able=(CHAIN,))
@@ -48,7 +48,7 @@ class TestAnothersMarker:
 
     def check_refused(self, activated, config=None):
         with pytest.raises(OperatorError, match="is lost"):
-            activated.open(config)
+            activated.start(config)
 
     def test_another_consensus_key(self, activated):
         activated.key_file.unlink()

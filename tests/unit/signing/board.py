@@ -10,7 +10,7 @@ from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, majority, next_roster
 from cmkms.core.guard.rpc import Accept, Answered, Peek, digest_of
-from cmkms.core.guard.service import GuardService
+from cmkms.core.guard.service import MAX_TERM, GuardService
 from cmkms.core.votes.hrs import end_of, place_of
 from cmkms.signing.pending_votes import PendingVote
 from cmkms.signing.quorum import MajorityQuorum
@@ -122,12 +122,23 @@ class Board:
         self.members = members_of(size)
         self.names = tuple(member.id for member in self.members)
         self.guards = {member.id: MemoryGuard(record_of(member, size)) for member in self.members}
-        self.services = {name: GuardService(CHAIN, guard) for name, guard in self.guards.items()}
+        self.services = {
+            name: GuardService(CHAIN, guard, lambda: MAX_TERM, lambda: None) for name, guard in self.guards.items()
+        }
         self.clock = StillClock()
         self.sent = []
         self.all_sent = []
         self.unreachable = set()
-        self.quorum = MajorityQuorum(ME, electorate_of(size), self.ask, self.clock.later, first_rpc=1000)
+        self.quorum = MajorityQuorum(
+            ME,
+            electorate_of(size),
+            self.ask,
+            self.clock.later,
+            first_rpc=1000,
+            clock=lambda: self.clock.now,
+            on_granted=lambda _: None,
+            on_blocked=lambda _: None,
+        )
 
     # -------------------------------------------------------------------------------------------- what the quorum asks
 

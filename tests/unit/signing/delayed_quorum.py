@@ -185,7 +185,15 @@ class Bench:
         self.clock = StillClock()
         self.key = CountingKey()
         self.signatures = Signatures()
-        self.signer = Signer(CHAIN, UnsharedKey(self.key), self.signatures, self.clock.later, ALONE)
+        self.signer = Signer(
+            CHAIN,
+            UnsharedKey(self.key),
+            self.signatures,
+            self.clock.later,
+            ALONE,
+            on_repeat=lambda _: None,
+            on_forwarded=lambda _: None,
+        )
         self.signer.majority = self.quorum
 
     def ask(self, request):

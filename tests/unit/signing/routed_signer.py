@@ -62,7 +62,15 @@ class RoutedSigner:
         routing = Routing(self.routes, self._link, verify, lambda *_: self.barred)
         key = UnsharedKey(self.key)
         self.signer = Signer(
-            CHAIN, key, self.signatures, self.clock.later, routing, refuse_after=refuse_after, first_rpc=100
+            CHAIN,
+            key,
+            self.signatures,
+            self.clock.later,
+            routing,
+            refuse_after=refuse_after,
+            first_rpc=100,
+            on_repeat=lambda _: None,
+            on_forwarded=lambda _: None,
         )
         self.signer.majority = self.quorum
 

@@ -6,7 +6,7 @@ from cmkms.core.guard import decide
 from cmkms.core.guard.decide import Accepted, AcceptRequest, Decision, Held
 from cmkms.core.guard.rpc import Accept, Answered, Peek, digest_of
 from cmkms.core.guard.service import GuardService
-from cmkms.replica.chain.guards import Guards
+from cmkms.replica.chain.guard_transport import GuardTransport
 from cmkms.replica.peers.own_rollback import SignedSequences
 from cmkms.replica.peers.peer_rollbacks import RollbackWatch
 from cmkms.signing.pending_votes import Granted
@@ -22,14 +22,14 @@ def skip_a_guard(product):
     """The own guard's answer is taken for ACCEPTED without asking it."""
 
     def take_its_word(guards, message):
-        answer = guards._chain.service.peek(Peek(message.rpc, message.term, message.chain_id))
+        answer = guards._own.peek(Peek(message.rpc, message.term, message.chain_id))
         if isinstance(message, Accept):
             hrs = AcceptRequest(message.key_hash, message.roster_id, message.sign_bytes).hrs
             answer = Answered(message.rpc, message.chain_id, message.roster_id, hrs, digest_of(message.sign_bytes),
                               answer.nonce, answer.sequence, Accepted(advances=False))  # fmt: skip
-        guards.answered(guards._info.me, guards._info.identity, answer)
+        guards.answered(guards._me, guards._identity, answer)
 
-    product.setattr(Guards, "_ask_own_guard", take_its_word)
+    product.setattr(GuardTransport, "_ask_own_guard", take_its_word)
 
 
 @seeds(EXACTLY)

@@ -127,7 +127,16 @@ class Replica:
             self.home, tuple(authority for key in self.keys if (authority := authority_of(key)))
         )
         self.net = PeerNetwork(
-            self.me, self.identity, self.peers, self.address, self.boot, self, self, self.bugs.append, identity_store
+            self.me,
+            self.identity,
+            self.peers,
+            self.address,
+            self.boot,
+            self,
+            self,
+            self.bugs.append,
+            lambda: False,
+            identity_store,
         )
         await self.net.start()
 

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from cmkms.core.guard.decide import Refused, Sealed
 from cmkms.core.guard.doubt_rules import PATIENCE_SECONDS, ChainObservation, Doubt, Known, Verdict, judge
 from cmkms.core.guard.doubts import Doubts, GuardClocks
+from cmkms.core.guard.host import Offline
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from tests.unit.core.guard.world import prevote, record, request
 
@@ -121,10 +122,13 @@ def test_a_new_block_proves_nothing_while_another_signer_may_be_active():
     assert judge(Doubt(SINCE), known(GAP), ASKED, [VOTE], 0.0, opened=False)[1].seen == ASKED
 
 
+class WithSentry(Offline):
+    node_names = ("sentry",)
+
+
 def test_a_sentry_is_waited_for_again_after_its_answer_was_dropped():
     now = [1000.0]
-    doubts, held = Doubts(GuardClocks(wall=lambda: now[0], monotonic=lambda: now[0])), record(GAP)
-    doubts.use_nodes(lambda _height: None, ["sentry"])
+    doubts, held = Doubts(GuardClocks(wall=lambda: now[0], monotonic=lambda: now[0]), WithSentry()), record(GAP)
     doubts.check_for_doubt(held, is_served=True)
     for _ in range(3):
         assert isinstance(doubts.check_vote(held, request(prevote(8))), Refused), "it waits"
@@ -137,10 +141,9 @@ def test_a_sentry_is_waited_for_again_after_its_answer_was_dropped():
 @pytest.mark.parametrize("watermark", [NEVER, GAP], ids=["a new key", "a key that has signed"])
 def test_first_vote_is_verified_against_the_sentry_even_if_the_process_created_the_guard(watermark):
     """A snapshot that includes memory restores the process too, so nothing that it remembers proves a key unused."""
-    doubts = Doubts(GuardClocks(wall=lambda: SINCE, monotonic=lambda: SINCE))
+    doubts = Doubts(GuardClocks(wall=lambda: SINCE, monotonic=lambda: SINCE), WithSentry())
     doubts.start_new()
-    doubts.use_nodes(lambda _height: None, ["sentry"])
     held, asked = record(watermark), request(prevote(8))
     assert isinstance(doubts.check_vote(held, asked), Refused), "it waits for the sentry"
-    doubts.nodes["sentry"] = ChainObservation(held.chain_id, 8, 7, round=0, voted=HRS(8, 0, Step.PRECOMMIT))
+    doubts.observe("sentry", ChainObservation(held.chain_id, 8, 7, round=0, voted=HRS(8, 0, Step.PRECOMMIT)))
     assert isinstance(doubts.check_vote(held, asked), Sealed)

@@ -13,8 +13,8 @@ from tests.unit.core.guard.world import hrs, precommit
 
 class TestTheFuse:
     def test_it_is_reported_once_with_its_reason(self):
-        lives, reasons = Lives(hrs(5, 0, 3), precommit(5)), []
-        lives.guard.on_disabled = lambda why, _disk_failed: reasons.append(why)
+        lives = Lives(hrs(5, 0, 3), precommit(5))
+        reasons = lives.host.reasons
         lives.disk.sync_error = disk_error()
         verdict = lives.ask(precommit(6))
         lives.ask(precommit(6))

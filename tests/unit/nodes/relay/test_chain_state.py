@@ -30,12 +30,12 @@ async def test_a_relay_asks_its_node_about_the_height_of_a_slow_vote(tmp_path):
         looking = asyncio.create_task(relay._keep_observing_chain())
         await eventually(lambda: reported)
         assert (reported[0].chain_id, reported[0].newest) == ("c-1", 9)
-        relay._dispatcher.on_slow(prevote(10))
+        relay._dispatcher._on_slow(prevote(10))
         await eventually(lambda: reported[-1].height == 10 and reported[-1].made)
 
         # SIGTERM may cancel the task in the same iteration of the event loop in which a slow vote wakes it.
         await asyncio.sleep(0)
-        relay._dispatcher.on_slow(prevote(11))
+        relay._dispatcher._on_slow(prevote(11))
         await asyncio.sleep(0)
         looking.cancel()
         await eventually(looking.cancelled, within(1))

@@ -10,7 +10,7 @@ from cmkms.core.votes.names import KeyId
 from cmkms.keys.types import address_of
 from cmkms.monitoring.status import KeyStatus
 from cmkms.monitoring.times import rfc3339
-from cmkms.replica.chain.chain import ReplicaChain
+from cmkms.replica.chain.chain import Chain
 from cmkms.replica.rotation.keys import ValidatorKeys
 from cmkms.replica.rotation.rotation import KeyRotation
 
@@ -27,12 +27,12 @@ def missing_key_note(rotation: KeyRotation, keys: ValidatorKeys) -> str:
     return missing and f"this replica lacks the other members' key {missing}, and serves no node: {outlook}"
 
 
-def rotation_note(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[ReplicaChain]) -> str:
+def rotation_note(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[Chain]) -> str:
     """Return how far a rotation is, and what the operator has to do. `served`: the keys of all chains."""
     return missing_key_note(rotation, keys) or ". ".join(_notes(rotation, keys, served))
 
 
-def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[ReplicaChain]) -> Iterator[str]:
+def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[Chain]) -> Iterator[str]:
     if (pending := keys.pending) is not None:
         if (obstacle := rotation.obstacle(keys, pending)) is None:
             yield (
@@ -51,7 +51,7 @@ def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[ReplicaC
         yield "a discarded key is kept in case its transaction was sent: see `cmkms key show`"
 
 
-def _retired_note(key: RotatedKey, served: Iterable[ReplicaChain]) -> str:
+def _retired_note(key: RotatedKey, served: Iterable[Chain]) -> str:
     since, address = f"a new key signs since height {key.last_height + 1}", address_of(bytes.fromhex(key.pub_key))
     if users := sorted({one.chain_id for one in served if one.key.address == address}):
         return (

@@ -6,49 +6,66 @@ With key shares each question also requests signature shares, and the answers co
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Final
+
 from cmkms.core.guard.rpc import Accept, Answered, Peek, Peeked
 from cmkms.core.guard.service import GuardService
 from cmkms.core.votes.names import key_id_of
-from cmkms.replica.chain_state import ChainState
-from cmkms.replica.ports import Environment, ReplicaInfo
+from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.membership.guard_set import GuardSet
+from cmkms.replica.ports import Environment, Send
 from cmkms.signing.keys import SigningKey, UnsharedKey
+from cmkms.signing.quorum import MajorityQuorum
 from cmkms.signing.raw_bytes import RawBytes
 from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosigningGuard
 from cmkms.signing.shares.sharing import Sharing
 from cmkms.signing.shares.signing import SharedKey
 
 
-class Guards:
-    """The guards of the own replica and of the others. `ChainState.majority` counts their answers."""
+class GuardTransport:
+    """Carries requests and answers between the quorum of one key and its guards."""
 
-    def __init__(self, chain: ChainState, info: ReplicaInfo, environment: Environment, own: GuardService) -> None:
-        self._chain = chain
-        self._info = info
+    def __init__(
+        self,
+        loaded: LoadedKey,
+        guards: GuardSet,
+        own: GuardService,
+        sharing: Sharing | None,
+        environment: Environment,
+        send: Send,
+    ) -> None:
+        config, files = loaded.config, loaded.files
+        self._me, self._identity, self._key_id = files.member_id, files.identity, files.key_id
         self._environment = environment
-        self._queued_for_own_guard = 0
-        self._shared = None if chain.sharing is None else self._key_in_shares(chain.sharing)
-        self.key: SigningKey = self._shared or UnsharedKey(chain.key)
-        """Makes the signature after a majority of the guards has accepted."""
-        key_id = key_id_of(chain.chain_id, 1) if chain.config.is_rotated else chain.key_id
-        self.raw_bytes = RawBytes(key_id, chain.config.raw_bytes, self.key)
+        self._send_to = send
         self._own = own
-        self._cosigning: CosigningGuard | None = None
-        if chain.sharing is not None:
-            objection = self.raw_bytes.objection
-            self._cosigning = CosigningGuard(
-                own, chain.sharing, chain.verify, environment.timer, objection, chain.guard
+        self._queued_for_own_guard = 0
+        self.quorum: MajorityQuorum | None = None
+        """Counts the answers of the current members; None until the key is active."""
+        self._shared: SharedKey | None = None
+        if sharing is not None:
+            self._shared = SharedKey(
+                self._me, sharing, files.verify, self._send, self._order, environment.timer, self._blame
             )
+        self.key: Final[SigningKey] = self._shared or UnsharedKey(loaded.key)
+        """Makes the signature after a majority of the guards has accepted."""
+        key_id = key_id_of(config.chain_id, 1) if config.is_rotated else config.id
+        self.raw_bytes: Final = RawBytes(key_id, config.raw_bytes, self.key)
+        self._cosigning: CosigningGuard | None = None
+        if sharing is not None:
+            objection = self.raw_bytes.objection
+            self._cosigning = CosigningGuard(own, sharing, files.verify, environment.timer, objection, guards.local)
 
-    def _key_in_shares(self, sharing: Sharing) -> SharedKey:
-        chain, log = self._chain, self._environment.log
+    def _blame(self, member: str) -> None:
+        self._environment.log.error("a replica gave a wrong signature share", chain=self._key_id, peer=member)
 
-        def blame(member: str) -> None:
-            log.error("a replica gave a wrong signature share", chain=chain.key_id, peer=member)
+    def _order(self) -> tuple[str, ...]:
+        return () if self.quorum is None else self.quorum.order
 
-        def order() -> tuple[str, ...]:
-            return () if chain.majority is None else chain.majority.order
-
-        return SharedKey(self._info.me, sharing, chain.verify, self._send, order, self._environment.timer, blame)
+    def unanswered(self) -> Mapping[str, str]:
+        """Return why guards do not answer, while this replica leads."""
+        return {} if self.quorum is None or self.quorum.term is None else self.quorum.troubles
 
     def ask(self, member: str, question: Accept | Peek) -> bool:
         """Ask the guard of a replica, or the own one. It never answers before this returns."""
@@ -60,24 +77,24 @@ class Guards:
         Later ones are sent after the own guard has written. A majority does not need them, and the own disk is the
         slowest part.
         """
-        if member == self._info.me:
+        if member == self._me:
             self._queued_for_own_guard += 1
             self._environment.call_soon(lambda: self._ask_own_guard(question))
             return True
         if not self._queued_for_own_guard:
-            return self._environment.send(member, question)
+            return self._send_to(member, question)
 
         def send() -> None:
-            self._environment.send(member, question)
+            self._send_to(member, question)
 
         self._environment.call_soon(send)
         return True
 
     def _ask_own_guard(self, question: Accept | Peek | Cosign) -> None:
         self._queued_for_own_guard -= 1
-        answer = self.answer(self._info.me, question)
+        answer = self.answer(self._me, question)
         if answer is not None:
-            self.answered(self._info.me, self._info.identity, answer)
+            self.answered(self._me, self._identity, answer)
 
     def answer(self, leader: str, question: Accept | Peek | Cosign) -> Answered | Peeked | Cosigned | None:
         """Let the own guard answer a leader. Raises SignBytesError for bytes that are no vote or proposal."""
@@ -97,19 +114,19 @@ class Guards:
             reported = None if self._shared is None else self._shared.take(member, answer)
         else:
             reported = answer
-        if self._chain.majority is not None and reported is not None:
-            self._chain.majority.answered(member, identity, reported)
+        if self.quorum is not None and reported is not None:
+            self.quorum.answered(member, identity, reported)
 
     def peer_up(self, member: str) -> None:
         if self._shared is not None:
             self._shared.peer_up(member)
-        if self._chain.majority is not None:
-            self._chain.majority.peer_up(member)
+        if self.quorum is not None:
+            self.quorum.peer_up(member)
 
     def peer_down(self, member: str) -> None:
         """A replica is disconnected. Its questions are void, and others replace it."""
-        if self._chain.majority is not None:
-            self._chain.majority.peer_down(member)
+        if self.quorum is not None:
+            self.quorum.peer_down(member)
         if self._cosigning is not None:
             self._cosigning.peer_down(member)
         if self._shared is not None:

@@ -1,0 +1,139 @@
+"""The composition root: builds a replica from its configuration, its keys and its ports.
+
+The daemon and the simulator both call `build_replica`, so the simulation runs the wiring that production runs.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Container, Mapping, Sequence
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Final, NamedTuple
+
+from cmkms import __version__
+from cmkms.cluster.peers.messages import HelloMember, Message, Report, Shares
+from cmkms.cluster.peers.network import PeerNetwork
+from cmkms.cluster.timing import Timing
+from cmkms.config.model import NodeConfig
+from cmkms.core.membership.signed_statements import signs
+from cmkms.core.votes.names import KeyId
+from cmkms.keys.derived_identities import authority_of
+from cmkms.keys.identity import Identity
+from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.ports import NetworkSetup, PeerLinks, Ports, ReplicaInfo, Send
+from cmkms.replica.replica import HEARTBEAT_SECONDS, Replica
+from cmkms.signing.shares.recipients import SharingPorts
+from cmkms.signing.shares.saved_peers import SavedPeers
+from cmkms.signing.shares.sharing import Sharing
+from cmkms.signing.shares.store import ShareStore
+
+REPORT_SECONDS: Final = 1.0
+"""How often the status pages of the others receive this replica's requests."""
+_BOOT_BYTES: Final = 16
+
+
+class Keys(NamedTuple):
+    """The key material of a replica.
+
+    Attributes:
+        identity: Authenticates it to its peers.
+        loaded: The consensus keys.
+        shares: The key shares. A chain may have them without a loaded key, as before its key is generated.
+        never_signed: The keys that have signed nothing, as the operator states.
+    """
+
+    identity: Identity
+    loaded: Sequence[LoadedKey]
+    shares: Mapping[KeyId, ShareStore]
+    never_signed: Container[str]
+
+
+class Assembly(NamedTuple):
+    """A replica with its peer network, which does not listen yet."""
+
+    replica: Replica
+    network: PeerNetwork
+
+
+def build_replica(
+    config: NodeConfig, keys: Keys, ports: Ports, isolate: Callable[[KeyId], AbstractContextManager[object]]
+) -> Assembly:
+    """Build a replica, open its guards, and schedule its timers.
+
+    Each key is opened inside `isolate(key_id)`, which may suppress its error so that the other chains start.
+    """
+    members = tuple(HelloMember(peer.id, peer.pin or "") for peer in config.peers)
+    identity, boot = hashlib.sha256(keys.identity.public_key).digest(), ports.random.randbytes(_BOOT_BYTES)
+    info = ReplicaInfo(config.id, identity, members, config.default_ttl_seconds, boot, __version__)
+
+    # The network delivers to the replica, so it is created last. Until then there is no peer to send to.
+    def send(member: str, message: Message) -> bool:
+        return network.send(member, message)
+
+    def set_members(identities: Mapping[str, frozenset[bytes]]) -> None:
+        # Not immediately, because it may close the connection that brought the change.
+        ports.environment.call_soon(lambda: network.set_signers(identities))
+
+    replica = Replica(info, ports, PeerLinks(send, set_members, lambda: network.contacts), signs(keys.identity.seed))
+    for key_id, store in keys.shares.items():
+        with isolate(key_id):
+            on_key = partial(_key_generated, ports, key_id)
+            replica.add_sharing(build_sharing(config, key_id, store, ports, send, on_key))
+    for loaded in keys.loaded:
+        if (key_id := loaded.config.id) in replica.sharings or key_id not in keys.shares:
+            with isolate(key_id):
+                replica.open_chain(loaded, never_signed=key_id in keys.never_signed)
+        if key_id not in replica.chains and key_id in replica.sharings and replica.sharings[key_id].is_whole:
+            del replica.sharings[key_id]  # A key that is not served cannot be split.
+    replica.start(chain.id for chain in config.chains)
+
+    network: PeerNetwork = ports.network(
+        NetworkSetup(replica, boot, _authorities(config, replica), partial(_has_shares, replica))
+    )
+    ports.every(Timing.of(config.default_ttl_seconds).tick, replica.tick)
+    ports.every(HEARTBEAT_SECONDS, replica.run_periodic)
+    ports.every(REPORT_SECONDS, partial(_report_requests, replica, network, ports))
+    return Assembly(replica, network)
+
+
+def build_sharing(
+    config: NodeConfig, key_id: KeyId, store: ShareStore, ports: Ports, send: Send, on_key: Callable[[bool], None]
+) -> Sharing:
+    """Build the share management of one key, for the peer list in `config`. `on_key`: see `SharingPorts`."""
+    sharing_ports = SharingPorts(
+        send=lambda member, data: send(member, Shares(key_id, data)),
+        clock=ports.environment.clock,
+        wall=ports.environment.wall,
+        random=ports.random.randbytes,
+        log=ports.environment.log,
+        save_peers=ports.supervisor.save_peers,
+        on_key=on_key,
+        on_dealt=ports.supervisor.note,
+    )
+    listed = SavedPeers(config.id, {peer.id: peer.identity for peer in config.peers}, store)
+    sharing = Sharing(key_id, listed, store, sharing_ports, config.renew_seconds)
+    sharing.recovery_key = config.recovery_key
+    return sharing
+
+
+def _key_generated(ports: Ports, key_id: KeyId, is_new: bool) -> None:
+    ports.supervisor.key_generated(key_id, is_new=is_new)
+
+
+def _authorities(config: NodeConfig, replica: Replica) -> tuple[Identity, ...]:
+    # A new machine has only the key in use, so that key's authority must come first and certify this replica.
+    in_use = [keys.in_use for chain in config.chain_ids if (keys := replica.key_rotation.keys(chain))]
+    authorities = (authority_of(chain.key) for chain in dict.fromkeys([*in_use, *replica.chains.values()]))
+    return tuple(authority for authority in authorities if authority is not None)
+
+
+def _has_shares(replica: Replica) -> bool:
+    return any(not sharing.is_whole for sharing in replica.sharings.values())
+
+
+def _report_requests(replica: Replica, network: PeerNetwork, ports: Ports) -> None:
+    network.write_contacts()
+    report = Report(ports.recent.sync_seconds[replica.others.me], ports.recent.take_unsent())
+    for member in replica.others.names:
+        network.send(member, report)

@@ -1,0 +1,160 @@
+"""Open the guard of a key that a running replica serves, and log the state that it is in."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from cmkms.cluster.other_replicas import OtherReplicas
+from cmkms.core.guard.doubts import GuardClocks
+from cmkms.core.guard.expected_guard import ExpectedGuard, GuardRefusedError, readable_expected_guard
+from cmkms.core.guard.guard import Guard
+from cmkms.core.guard.host import GuardHost
+from cmkms.core.guard.roster import Roster
+from cmkms.core.guard.status import GuardPhase, ObservedGuard
+from cmkms.core.membership.voting import VotingGuard
+from cmkms.core.votes.names import KeyId
+from cmkms.keys.guard_files import GuardFiles, load_released
+from cmkms.keys.state_file import SignState
+from cmkms.monitoring.logs import Log
+from cmkms.replica.home.guard_opening import open_guard, recovery_hint, refused_guard
+from cmkms.replica.home.guard_recovery import set_unused_guards_aside
+from cmkms.replica.home.guard_status import guard_status
+from cmkms.replica.home.key_loading import LoadedKey, noise_identity
+from cmkms.replica.membership.guard_set import Membership
+from cmkms.replica.ports import Ports
+from cmkms.signing.released_signatures import Signatures
+
+
+class ReplicaHost(Struct, frozen=True):
+    """The `GuardHost` of a running replica."""
+
+    key_id: KeyId
+    others: OtherReplicas
+    membership: Membership
+    signatures: Signatures
+    node_names: Sequence[str]
+    ask_nodes: Callable[[int], None]
+    status_changed: Callable[[], None]
+    synced: Callable[[float], None]
+    on_disabled: Callable[[KeyId, str, bool], None]
+
+    @property
+    def peer_guards(self) -> Mapping[str, ObservedGuard]:
+        return self.others.guards(self.key_id)
+
+    @property
+    def roster(self) -> Roster | None:
+        return self.membership.roster
+
+    @property
+    def released(self) -> bytes | None:
+        return None if self.signatures.last is None else self.signatures.last.sign_bytes
+
+    def disabled(self, reason: str, /, *, disk_failed: bool) -> None:
+        self.on_disabled(self.key_id, reason, disk_failed)
+
+
+class OpenedGuard(NamedTuple):
+    """A guard, which may be refused, with its marker and the last signature in its home."""
+
+    guard: VotingGuard
+    marker: ExpectedGuard | None
+    released: SignState | None
+
+
+def open_for_replica(loaded: LoadedKey, host: GuardHost, ports: Ports, *, never_signed: bool) -> OpenedGuard:
+    """Open the guard of a key. If this raises, the guard is closed, so a later attempt can lock it."""
+    files, disk, environment = loaded.files, ports.disk, ports.environment
+    key_id, log = files.key_id, environment.log
+    # Raises what the operator has to know before a node is connected.
+    noise_identity(loaded.config, files.home, loaded.key)
+    released = load_released(files)
+    if loaded.config.is_rotated:
+        set_unused_guards_aside(files, disk)
+    try:
+        guard = open_guard(
+            files,
+            disk,
+            host,
+            lambda note: log.warning(note, chain=key_id),
+            clocks=GuardClocks(environment.wall, environment.clock),
+            random=ports.random.randbytes,
+        )
+    except GuardRefusedError as error:
+        marker = readable_expected_guard(files.marker_file)
+        if files.alone or marker is None or not marker.is_of(files):
+            raise
+        # The other replicas may sign without this guard; requests that arrive here are forwarded to them.
+        log.critical(
+            "this replica's guard cannot be used: the other replicas sign without it", chain=key_id, why=str(error)
+        )
+        return OpenedGuard(refused_guard(files, disk, host, str(error)), marker, released)
+    try:
+        guard.load_liveness(ports.liveness)
+        if guard.phase in {GuardPhase.ARMED, GuardPhase.FUSED}:
+            if never_signed:
+                log.warning(
+                    "--never-signed has no effect, because this guard is activated. Remove it from the start command: "
+                    "in an empty home it would let the key sign old heights again",
+                    chain=key_id,
+                )
+            _log_guard(guard, files, log)
+            _log_members(guard, files, log)
+            if released is not None and guard.record is not None and released.hrs < guard.record.hrs:
+                # The process was killed before it wrote the newest one. Old requests are not answered any more.
+                released = None
+        # A guard that was stopped during a membership change needs its marker, too, to finish that change.
+        return OpenedGuard(guard, readable_expected_guard(files.marker_file), released)
+    except BaseException:
+        guard.close()
+        raise
+
+
+def log_disabled_guard(guard: Guard, files: GuardFiles, reason: str, log: Log) -> None:
+    at, hint = _position(guard), recovery_hint(files)
+    fields = {"chain": files.key_id, "reason": reason, "last_readable": at, "what_to_do": hint}
+    if files.alone:
+        log.critical(
+            "GUARD DISABLED: this replica signs nothing, and it is the only one",
+            formerly="FUSE BLOWN: nothing is signed any more",
+            **fields,
+        )
+    else:
+        log.critical(
+            "GUARD DISABLED: this replica no longer approves signatures; the other replicas sign without it",
+            formerly="FUSE BLOWN: this replica's guard answers nothing any more; the other replicas sign without it",
+            **fields,
+        )
+
+
+def _position(guard: Guard) -> str:
+    status = guard_status(guard)
+    return f"{status.height}/{status.round}/{status.step}"
+
+
+def _log_guard(guard: Guard, files: GuardFiles, log: Log) -> None:
+    status, at = guard_status(guard), _position(guard)
+    if status.fuse is not None:
+        log_disabled_guard(guard, files, status.fuse.reason, log)
+        return
+    log.info(
+        "the guard is ready", chain=files.key_id, watermark=at, generation=status.generation, nonce=status.nonce[:8]
+    )
+
+
+def _log_members(guard: Guard, files: GuardFiles, log: Log) -> None:
+    """Log a warning if the peer list names a replica that is not a member: a membership change has begun or is due.
+
+    Members that the list does not name are no reason for it: they were added at another replica.
+    """
+    members = tuple(member.id for member in guard.members)
+    if members and {*files.members} - {*members}:
+        log.warning(
+            "the peer list is not who signs",
+            chain=files.key_id,
+            signing=", ".join(members),
+            peer_list=", ".join(files.members),
+        )

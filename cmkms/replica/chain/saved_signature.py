@@ -1,0 +1,44 @@
+"""Keep a key's last signature on disk, where it answers a repeated request after a restart."""
+
+from __future__ import annotations
+
+from cmkms.core.errors import DiskError
+from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.status import GuardPhase
+from cmkms.keys.guard_files import store_released
+from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.replica.membership.guard_set import GuardSet
+from cmkms.replica.ports import Environment
+from cmkms.signing.released_signatures import Signatures
+
+
+class SavedSignature:
+    """The file with the last signature of one key. No vote waits for it."""
+
+    def __init__(self, guards: GuardSet, signatures: Signatures, disk: Disk, environment: Environment) -> None:
+        self._guards = guards
+        self._signatures = signatures
+        self._disk = disk
+        self._environment = environment
+        self._on_disk = signatures.last
+        self.attempted_at = 0.0
+        """When `save` was last called, so that chains can take turns."""
+        self._failures = RepeatFilter()
+        """Limits the log, because a disk stays full for hours and the log may be on it."""
+
+    @property
+    def is_outdated(self) -> bool:
+        return self._signatures.last is not self._on_disk
+
+    def save(self) -> None:
+        """Write the last signature. Blocks."""
+        last, self.attempted_at = self._signatures.last, self._environment.clock()
+        # An unbound guard knows only the other members' signatures, and would be refused for them at its next start.
+        if last is None or self._guards.local.phase is GuardPhase.UNBOUND:
+            return
+        try:
+            store_released(self._guards.files, self._disk, last)
+        except DiskError as error:
+            if self._failures.should_log(str(error), self.attempted_at):
+                self._environment.log.warning("the last released signature could not be written", reason=str(error))
+        self._on_disk = last

@@ -1,0 +1,45 @@
+"""The connections to the nodes of all chains: the daemon's `NodeView`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from cmkms.cluster.peers.messages import MAX_NODES, NodeInfo
+from cmkms.common.reports import NodeSeen
+from cmkms.config.model import HostPort, NodeConfig
+from cmkms.core.votes.names import ChainId
+from cmkms.monitoring.history import History
+from cmkms.nodes.reconnect import Link
+from cmkms.replica.daemon.chain_nodes import ChainNodes
+
+
+class NodeConnections:
+    """See `NodeView`."""
+
+    def __init__(self, config: NodeConfig, history: History) -> None:
+        self.by_chain: Final[dict[ChainId, ChainNodes]] = {}
+        self._history = history
+        address = config.http_addr
+        if address.is_every_interface:
+            address = HostPort(config.own_peer.addr.host, address.port)
+        self._page = "" if address.is_loopback else str(address)
+        """The address of the status page, if other machines can reach it."""
+
+    def _links(self) -> Iterator[Link]:
+        return (link for nodes in self.by_chain.values() for link in nodes.links)
+
+    def count_served(self) -> int:
+        return sum(link.is_served for link in self._links())
+
+    def seen(self, chain_id: ChainId) -> tuple[NodeSeen, ...]:
+        nodes = self.by_chain.get(chain_id)
+        return () if nodes is None else tuple(link.seen for link in nodes.links)
+
+    def node_info(self) -> NodeInfo:
+        nodes = tuple(link.seen for link in self._links())
+        return NodeInfo(nodes=nodes[:MAX_NODES], page=self._page, maintenance=self._history.maintenance)
+
+    def membership_changed(self) -> None:
+        for nodes in self.by_chain.values():
+            nodes.roster_changed.set()

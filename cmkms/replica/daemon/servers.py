@@ -1,0 +1,93 @@
+"""The HTTP server and the control socket of a replica. Signing never waits for either, and both retry their start."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from cmkms.common.tcp import listen, why_only_here
+from cmkms.config.model import NodeConfig
+from cmkms.monitoring.logs import Log
+from cmkms.monitoring.retry import retry
+from cmkms.replica.control.server import ControlServer
+from cmkms.replica.daemon.lifecycle import Lifecycle
+
+if TYPE_CHECKING:
+    from cmkms.monitoring.http.server import HttpServer
+
+SIGNING_FIRST_SECONDS: Final = 1.0
+"""How long HTTP waits for a replica that cannot sign yet. After that the page is served, because it says why."""
+RETRY_SECONDS: Final = 5.0
+"""How often a failed start of a server is repeated: at boot a network interface may come up late, and a port may be
+in use or a disk full for a while.
+"""
+_NO_PAGE: Final = "no status page and no metrics"
+_NO_COMMANDS: Final = "commands do not work here"
+
+
+class Servers:
+    """Runs both servers, and knows why either does not work."""
+
+    def __init__(self, config: NodeConfig, lifecycle: Lifecycle, log: Log) -> None:
+        self._config = config
+        self._lifecycle = lifecycle
+        self._log = log
+        self.http_state = ""
+        """The address of the HTTP server, for the log."""
+        self.troubles: Final[dict[str, str]] = {}
+
+    async def serve_http(self, can_sign: Callable[[], bool], create: Callable[[], HttpServer]) -> None:
+        """Serve the status page and metrics as soon as the address can be bound.
+
+        `create` loads FastAPI, which takes half as much processor time as the rest of the start. All replicas may be
+        starting at the same time, so the first signature comes first.
+        """
+        end = time.monotonic() + SIGNING_FIRST_SECONDS
+        while time.monotonic() < end and not can_sign():  # noqa: ASYNC110 - many things may make it so; it is short
+            await asyncio.sleep(SIGNING_FIRST_SECONDS / 20)
+        try:
+            http = await asyncio.to_thread(create)
+            self.http_state = str(await http.start(await self._bind_http()))
+        finally:
+            self._lifecycle.started.set()
+        try:
+            await asyncio.Future[None]()
+        finally:
+            await http.stop()
+
+    async def _bind_http(self) -> socket.socket:
+        address = self._config.http_addr
+
+        def failed(why: str, times: int) -> None:
+            self.http_state, self.troubles[_NO_PAGE] = "not served", f"http_addr {why}"
+            if times:
+                self._log.error(
+                    "no status page and no metrics: trying again every few seconds", reason=f"http_addr {why}"
+                )
+            self._lifecycle.started.set()
+
+        sock = await retry(partial(listen, address), failed, RETRY_SECONDS)
+        self.troubles.pop(_NO_PAGE, None)
+        if why := why_only_here(address, sock):
+            self.troubles[_NO_PAGE] = f"http_addr {why}"
+        return sock
+
+    async def serve_control(self, server: ControlServer) -> None:
+        """Accept the operator's commands."""
+        path = self._config.home.control_socket
+
+        def failed(why: str, times: int) -> None:
+            reason = self.troubles[_NO_COMMANDS] = f"{path}: {why}"
+            if times:
+                self._log.error("commands do not work here: the control socket cannot be opened", reason=reason)
+
+        await retry(server.start, failed, RETRY_SECONDS)
+        self.troubles.pop(_NO_COMMANDS, None)
+        try:
+            await asyncio.Future[None]()
+        finally:
+            await server.stop(is_restarting=self._lifecycle.is_restarting)

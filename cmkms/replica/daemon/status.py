@@ -1,0 +1,188 @@
+"""The status of the running replica, as `/status`, the metrics and `cmkms status` show it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from shlex import quote
+from typing import Final
+
+from msgspec.structs import replace
+
+from cmkms import __version__
+from cmkms.cluster.timing import too_short
+from cmkms.common.binary import quoted
+from cmkms.common.reports import KeyState
+from cmkms.core.errors import CmkmsError
+from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of
+from cmkms.monitoring.can_sign import Code
+from cmkms.monitoring.history import History
+from cmkms.monitoring.status import ChainStatus, LeaseStatus, NodeStatus, OwnGuardStatus, PeerStatus, PubKey
+from cmkms.replica.assembly import Assembly
+from cmkms.replica.chain.chain import Chain
+from cmkms.replica.daemon.chain_watch import validator_report
+from cmkms.replica.daemon.chains import ServedChains
+from cmkms.replica.daemon.faults import Faults
+from cmkms.replica.daemon.live_config import LiveConfig
+from cmkms.replica.daemon.load_errors import LoadErrors
+from cmkms.replica.daemon.node_connections import NodeConnections
+from cmkms.replica.ports import Ports
+from cmkms.replica.rotation.keys import ValidatorKeys
+from cmkms.replica.status.chain import ChainStatuses
+from cmkms.replica.status.peers import peer_statuses
+from cmkms.replica.status.rotation import key_statuses, missing_key_note, rotation_note
+
+_FORMER_WHY: Final = "its new settings in config.toml cannot be used yet, so the former ones are: {}"
+_LOST: Final = (
+    "config.toml does not have this chain any more. It is signed until this replica restarts: put it back into the "
+    "file, or run `cmkms chain remove {}` to stop signing for it"
+)
+
+
+class StatusReporter:
+    """Takes snapshots of a replica. `machine_problems` has those of the process's own servers and jobs."""
+
+    def __init__(  # noqa: PLR0913 - one argument for each collaborator
+        self,
+        config: LiveConfig,
+        assembly: Assembly,
+        ports: Ports,
+        *,
+        chains: ServedChains,
+        nodes: NodeConnections,
+        errors: LoadErrors,
+        history: History,
+        faults: Faults,
+        machine_problems: Callable[[], Mapping[str, str]],
+    ) -> None:
+        self._config = config
+        self._replica, self._network = assembly
+        self._ports = ports
+        self._chains = chains
+        self._nodes = nodes.by_chain
+        self._errors = errors
+        self._history = history
+        self._faults = faults
+        self._machine_problems = machine_problems
+        self._statuses = ChainStatuses(ports.recent, ports.environment)
+        self._started = time.monotonic()
+
+    def status(self) -> NodeStatus:
+        """Return the state of this replica, and what it knows of the others. A single replica is its own leader."""
+        config, replica = self._config.started, self._replica
+        standalone = NodeStatus(
+            id=config.id,
+            version=__version__,
+            uptime_seconds=round(time.monotonic() - self._started, 3),
+            is_leader=True,
+            leader_id=config.id,
+            leader_addr=str(config.own_peer.addr),
+            chains=self._chain_statuses(),
+            maintenance=self._history.maintained_until,
+            troubles=self._own_troubles(),
+        )
+        if len(config.peers) == 1:
+            return standalone
+        links, lease = self._network.statuses(), self._lease()
+        holder = "" if lease is None else lease.holder
+        # The leader need not be in the peer list.
+        addresses = {link.id: link.address for link in links} | {peer.id: str(peer.addr) for peer in config.peers}
+        # A removed replica may still be in the peer list.
+        members = replica.signing
+        shown = [link for link in links if link.connected or link.id in members or not members]
+        return replace(
+            standalone,
+            is_leader=replica.leadership.leads,
+            leader_id=holder,
+            leader_addr=addresses.get(holder, ""),
+            term=replica.leadership.term,
+            lease=lease,
+            peers=tuple(map(self._by_chain, peer_statuses(shown, replica.others))),
+            advice=too_short(config.default_ttl_seconds, replica.too_far) if replica.too_far else "",
+        )
+
+    def log_reminders(self) -> None:
+        """Log what keeps a chain from signing, because nobody finds a line of last week."""
+        log = self._ports.environment.log
+        for chain in self._chains.in_use:
+            verdict = self._statuses.evaluate(chain, chain.on_chain.newest_report)
+            if why := verdict.waiting_for:
+                log.warning("still waiting", chain=chain.chain_id, code=verdict.code, waiting_for=why)
+        if why := self._network.trouble:
+            log.warning("the other replicas cannot connect to this one", reason=why)
+        for key_id, error in self._errors.refused.items():
+            log.warning("still waiting", chain=self._shown_name(key_id), waiting_for=str(error))
+
+    def _own_troubles(self) -> tuple[str, ...]:
+        """Return the problems of this machine that the other replicas cannot know."""
+        deaf = self._network.trouble
+        unreachable = {f"the other replicas cannot connect to {self._config.started.id}": deaf} if deaf else {}
+        chains: dict[str, str] = {name: nodes.why_former for name, nodes in self._nodes.items() if nodes.why_former}
+        chains |= {key_id: _LOST.format(quote(key_id)) for key_id in self._chains.unlisted}
+        chains |= {key_id: _FORMER_WHY.format(error) for key_id, error in self._errors.outdated.items()}
+        sources = (unreachable, self._machine_problems(), chains, self._faults.troubles)
+        return tuple(f"{what}: {why}" for troubles in sources for what, why in troubles.items())
+
+    def _lease(self) -> LeaseStatus | None:
+        leader, term = self._replica.others.leader()
+        if not leader:
+            return None
+        known, now = self._replica.leadership.lease, self._ports.environment.clock()
+        remaining = known.until - now if known is not None and known.holder == leader else 0.0
+        return LeaseStatus(leader, term, round(max(0.0, remaining), 3))
+
+    def _chain_statuses(self) -> tuple[ChainStatus, ...]:
+        """Return every configured chain's status, in the order of the configuration; those with a mistake come last."""
+        shown: dict[str, ChainStatus] = {chain.chain_id: self._status_or_error(chain) for chain in self._chains.in_use}
+        refused = [(key_id, error) for key_id, error in self._errors.refused.items() if chain_of(key_id) not in shown]
+        shown |= {self._shown_name(key_id): self._error_status(key_id, error) for key_id, error in refused}
+        order = dict.fromkeys([*self._config.current.chain_ids, *shown])
+        return tuple(shown[name] for name in order if name in shown)
+
+    def _status_or_error(self, chain: Chain) -> ChainStatus:
+        try:
+            return self._chain_status(chain)
+        except Exception as error:  # noqa: BLE001 - the other chains are still shown
+            return self._error_status(key_id_of(chain.chain_id, 1), self._faults.report(chain.chain_id, error))
+
+    def _error_status(self, key_id: KeyId, error: CmkmsError) -> ChainStatus:
+        guard = OwnGuardStatus("refused", str(self._config.started.home.guard_file(key_id)))
+        return ChainStatus(self._shown_name(key_id), "", PubKey("", ""), guard, waiting_for=str(error))
+
+    def _shown_name(self, key_id: KeyId) -> ChainId:
+        """Return the name of a key that is not served. One from config.toml keeps its name, which may have a suffix."""
+        is_rotated = any(key.id == key_id and key.is_rotated for key in self._config.current.chains)
+        return chain_of(key_id) if is_rotated else ChainId(key_id)
+
+    def _chain_status(self, chain: Chain) -> ChainStatus:
+        """Return a chain's status. Its other keys show only what their rotation waits for."""
+        nodes, rotation = self._nodes[chain.chain_id], self._replica.key_rotation
+        keys = ValidatorKeys(nodes.served, self._ports.keys.stored)
+        status = replace(
+            self._statuses.status(chain, validator_report(chain, nodes.served, rotation.retirement)),
+            refusals=nodes.refusals(chain),
+            connections=tuple(link.status() for link in nodes.links),
+            rotation=rotation_note(rotation, keys, self._replica.chains.values()),
+            keys=key_statuses(keys),
+        )
+        if any(report.state is KeyState.SIGNING for report in rotation.exchange.missing(keys)):
+            reason = missing_key_note(rotation, keys)
+        elif keys.states[chain.key_id] is not KeyState.SIGNING:
+            reason = str(self._errors.of_chain(chain.chain_id) or "")
+        else:
+            return status
+        return replace(status, can_sign=False, spare=0, waiting_for=reason, code=Code.NOT_READY)
+
+    def _by_chain(self, peer: PeerStatus) -> PeerStatus:
+        """Return a peer's status with one guard for each chain: that of the key in use.
+
+        The name of a chain that is not configured here is untrusted text from that peer.
+        """
+        names = {chain.key_id: chain.chain_id for chain in self._chains.in_use}
+        known, served = {key_id: self._shown_name(key_id) for key_id in self._errors.refused} | names, {*names.values()}
+        guards = (
+            replace(guard, chain_id=known.get(key_id) or quoted(key_id))
+            for guard in peer.guards
+            if (key_id := KeyId(guard.chain_id)) in names or chain_of(key_id) not in served
+        )
+        return replace(peer, guards=tuple(guards))

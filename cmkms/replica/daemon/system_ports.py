@@ -1,0 +1,147 @@
+"""The real `Ports`: the event loop, the system's clocks and disk, TLS to the peers, and HTTP to the nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import Callable
+from typing import Final
+
+from cmkms.cluster.peers.link_status import PeerJournal
+from cmkms.cluster.peers.network import PeerNetwork
+from cmkms.cluster.peers.session import until_next
+from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
+from cmkms.cluster.terms import FileTermStore
+from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.liveness import LivenessMarker
+from cmkms.core.guard.roster import Roster
+from cmkms.core.votes.names import ChainId, KeyId
+from cmkms.monitoring.history import History
+from cmkms.monitoring.metrics import Metrics
+from cmkms.replica.daemon.chain_nodes import NodeServices
+from cmkms.replica.daemon.lifecycle import Lifecycle
+from cmkms.replica.daemon.live_config import LiveConfig
+from cmkms.replica.daemon.polled_node import PolledNodes
+from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.ports import Environment, KeyHome, NetworkSetup, NodeView, Ports
+from cmkms.replica.rotation.files import retired_addresses
+
+
+def boottime() -> float:
+    """Seconds since the machine started, including sleep. Leases are measured by them."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+class Schedule:
+    """Jobs that repeat on the event loop. An error in one ends the process, because all chains depend on them."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._jobs: list[tuple[float, Callable[[], None]]] = []
+        self._timers: dict[int, asyncio.TimerHandle] = {}
+
+    def add(self, seconds: float, job: Callable[[], None]) -> None:
+        """Run `job` at this interval, from `start` on. Missed runs are not repeated."""
+        self._jobs.append((seconds, job))
+
+    def start(self) -> None:
+        for number in range(len(self._jobs)):
+            self._arm(number)
+
+    def stop(self) -> None:
+        for timer in self._timers.values():
+            timer.cancel()
+
+    def _arm(self, number: int) -> None:
+        self._timers[number] = self._loop.call_later(
+            until_next(self._jobs[number][0], self._loop.time()), self._run, number
+        )
+
+    def _run(self, number: int) -> None:
+        self._jobs[number][1]()
+        self._arm(number)
+
+
+class ProcessSupervisor:
+    """See `Supervisor`."""
+
+    def __init__(self, config: LiveConfig, lifecycle: Lifecycle, history: History) -> None:
+        self._lifecycle = lifecycle
+        self._history = history
+        self.save_peers: Final = config.save_members
+
+    def key_generated(self, key_id: KeyId, *, is_new: bool) -> None:
+        if is_new:
+            self._lifecycle.generated_keys.add(key_id)
+        self._lifecycle.restart()
+
+    def renew_guard(self, key_id: KeyId, roster: Roster | None) -> None:
+        self._lifecycle.lost_guards[key_id] = roster
+        self._lifecycle.restart()
+
+    def note(self, text: str) -> None:
+        self._history.note("note", text)
+
+
+def system_ports(  # noqa: PLR0913 - one argument for each collaborator
+    live: LiveConfig,
+    lifecycle: Lifecycle,
+    services: NodeServices,
+    *,
+    schedule: Schedule,
+    keys: KeyHome,
+    nodes: NodeView,
+    metrics: Metrics,
+    history: History,
+) -> Ports:
+    """Return the ports of a replica that runs on the current event loop."""
+    loop, config, log = asyncio.get_running_loop(), live.started, services.log
+    addresses: dict[ChainId, set[str]] = {}
+
+    def network(setup: NetworkSetup) -> PeerNetwork:
+        first_use = TrustOnFirstUse(config.home, setup.authorities)
+        return PeerNetwork(
+            config.id,
+            services.identity,
+            config.peers,
+            config.raft_addr,
+            setup.boot,
+            setup.handlers,
+            PeerJournal(log),
+            lifecycle.fatal,
+            setup.has_shares,
+            first_use,
+            config.removed,
+        )
+
+    def rpc(key: LoadedKey) -> PolledNodes:
+        # All keys of a validator share one set, so that an older key recognises a node that has a newer one.
+        if (chain_id := key.config.chain_id) not in addresses:
+            addresses[chain_id] = retired_addresses(config.home, chain_id)
+        addresses[chain_id].add(key.key.address)
+        return PolledNodes(key, addresses[chain_id])
+
+    def record_sync(chain_id: ChainId, seconds: float) -> None:
+        metrics.guard_fsync(chain_id, seconds)
+        services.recent.synced(seconds)
+
+    def synced(chain_id: ChainId, seconds: float) -> None:
+        loop.call_soon(record_sync, chain_id, seconds)  # The vote that waited for the write is answered first.
+
+    return Ports(
+        environment=Environment(boottime, time.time, loop.call_later, loop.call_soon, log),
+        every=schedule.add,
+        random=random.SystemRandom(),
+        disk=Disk(),
+        terms=FileTermStore(config.home.data_dir / "@term", lambda why: log.warning("election file", trouble=why)),
+        liveness=LivenessMarker,
+        keys=keys,
+        network=network,
+        rpc=rpc,
+        nodes=nodes,
+        supervisor=ProcessSupervisor(live, lifecycle, history),
+        metrics=metrics,
+        recent=services.recent,
+        synced=synced,
+    )

@@ -1,0 +1,116 @@
+"""The guards of one key as one replica sees them: its own, those that its peers report, and which of them count."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec.structs import replace
+
+from cmkms.cluster.other_replicas import OtherReplicas
+from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark
+from cmkms.core.guard.roster import Roster
+from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, short_reason
+from cmkms.core.membership.voting import VotingGuard
+from cmkms.core.votes.hrs import HRS
+from cmkms.keys.guard_files import GuardFiles
+
+
+@dataclass(slots=True)
+class Membership:
+    """The current roster of a key; None until the key is active here."""
+
+    roster: Roster | None = None
+
+
+@dataclass(slots=True)
+class Announcement:
+    """What a replica reports about its guard beyond the guard's record.
+
+    Attributes:
+        initial: Where the key starts, if this replica's operator has set it.
+        agrees: The digest of the activation that this replica proposes; empty if there is none.
+        beyond: A later signature in this home, which the guard does not have.
+        refused: Why the state file excludes the guard from the activation.
+        unapplied_state: Why the active guard has not applied the state file in its home.
+        has_returned: Whether an operator has reclaimed the key, which other replicas may not know yet.
+    """
+
+    initial: InitialWatermark = UNKNOWN
+    agrees: bytes = b""
+    beyond: InitialWatermark = UNKNOWN
+    refused: str = ""
+    unapplied_state: str = ""
+    has_returned: bool = False
+
+
+class GuardSet:
+    """The local guard of one key, and the reports about the others."""
+
+    def __init__(self, files: GuardFiles, local: VotingGuard, others: OtherReplicas, membership: Membership) -> None:
+        self.files: Final = files
+        self.key_id: Final = files.key_id
+        self.chain_id: Final = files.chain_id
+        self.local: Final = local
+        self.others: Final = others
+        self.membership: Final = membership
+        self.announcement: Final = Announcement()
+
+    @property
+    def roster(self) -> Roster | None:
+        return self.membership.roster
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the members are known."""
+        return self.membership.roster is not None
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the local guard accepts nothing until the next roster is current."""
+        roster = self.membership.roster
+        return self.local.closed is not None and roster is not None and roster.has(self.own.member)
+
+    @property
+    def claim(self) -> GuardStatus:
+        """The status of the local guard, as the others receive it."""
+        said, key_hash = self.announcement, self.files.key_hash
+        if refused := self.local.refused or said.refused:
+            return GuardStatus(self.key_id, key_hash, GuardPhase.REFUSED, reason=short_reason(refused))
+        note = said.unapplied_state and self.note
+        status = self.local.claim(
+            self.key_id, key_hash, initial=said.initial, agrees=said.agrees, returned=said.has_returned, note=note
+        )
+        return status if said.beyond == UNKNOWN else replace(status, beyond=said.beyond)
+
+    @property
+    def note(self) -> str:
+        """What the operator must do although the local guard signs."""
+        return self.announcement.unapplied_state if self.local.phase is GuardPhase.ARMED else ""
+
+    @property
+    def own(self) -> ObservedGuard:
+        """The local guard, as the others see it."""
+        return ObservedGuard(self.files.member_id, self.files.identity, self.claim)
+
+    @property
+    def peers(self) -> dict[str, ObservedGuard]:
+        """The guards of the connected replicas."""
+        return self.others.guards(self.key_id)
+
+    @property
+    def all(self) -> dict[str, ObservedGuard]:
+        """The local guard, then those of the connected replicas."""
+        return {self.files.member_id: self.own, **self.others.guards(self.key_id)}
+
+    @property
+    def highest_vote(self) -> HRS:
+        """The highest vote that any of them reports."""
+        return max(guard.claim.hrs for guard in self.all.values())
+
+    @property
+    def voted_height(self) -> int:
+        """The height of the key's last vote, by the local guard or by most of the others; 0 if it has never voted."""
+        record, claims = self.local.record, (guard.claim for guard in self.peers.values())
+        others = sorted((claim.hrs.height for claim in claims if claim.key_hash == self.files.key_hash), reverse=True)
+        return max(0 if record is None else record.hrs.height, others[len(others) // 2] if others else 0)

@@ -1,0 +1,89 @@
+"""Act on a peer whose guard was rolled back, or whose home runs twice: stop counting it, log it, and send it proof."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from cmkms.cluster.other_replicas import OtherReplica
+from cmkms.cluster.peers.messages import DisableGuard, Message
+from cmkms.core.guard.rpc import Answered, Peeked
+from cmkms.core.guard.status import GuardPhase, GuardStatus
+from cmkms.core.votes.names import KeyId
+from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.replica.chain.chain import Chain
+from cmkms.replica.peers.own_rollback import SignedSequences
+from cmkms.replica.peers.peer_rollbacks import RollbackWatch, SeenWatermark
+from cmkms.replica.ports import Environment, Send
+
+
+class RollbackAlerts:
+    """Checks what the peers report about their guards against `RollbackWatch`."""
+
+    def __init__(
+        self,
+        chains: Mapping[KeyId, Chain],
+        watch: RollbackWatch,
+        sequences: SignedSequences,
+        environment: Environment,
+        send: Send,
+    ) -> None:
+        self._chains = chains
+        self._watch = watch
+        self._sequences = sequences
+        self._clock = environment.clock
+        self._log = environment.log
+        self._send = send
+        self._warnings: dict[str, RepeatFilter] = {}
+
+    def peer_up(self, member: str) -> None:
+        """Send a peer what it needs to notice its own rollback."""
+        for statement in self._sequences.to_announce(member):
+            self._send(member, statement)
+        for key_id, rollback in self._watch.rollbacks_of(member):
+            self._send(member, DisableGuard(key_id, rollback.nonce, rollback.seen))
+
+    def counts(self, member: str, chain: Chain, answer: Answered | Peeked) -> bool:
+        """Check the answer of a peer's guard, and return whether it may count."""
+        # The answer to an accept has the HRS of the request. Only the answer to a peek has the guard's watermark.
+        mark = SeenWatermark(answer.roster_id, answer.hrs) if type(answer) is Peeked else None
+        self._check(member, chain, answer, mark)
+        return self._watch.trusts(member, chain.key_id, answer.nonce)
+
+    def twin(self, member: str, boot: bytes) -> Iterable[Message]:
+        """See `PeerHandlers.twin`: two processes have one identity. If both are running, neither may answer."""
+        if not self._watch.is_twin(member, boot):
+            return ()
+        self._log.critical("two live processes use the identity of one replica", peer=member)
+        reported: tuple[Message, ...] = (*self._sequences.sequences_of(member), DisableGuard(KeyId(""), boot, 0))
+        for message in reported:
+            self._send(member, message)
+        return reported
+
+    def check_statuses(self, other: OtherReplica, claims: Iterable[GuardStatus]) -> None:
+        for claim in claims:
+            chain = self._chains.get(claim.chain_id)
+            if chain is not None and claim.phase in {GuardPhase.BOUND, GuardPhase.ARMED}:
+                self._check(other.member, chain, claim, SeenWatermark(claim.roster_id, claim.hrs))
+
+    def _check(
+        self, member: str, chain: Chain, reported: GuardStatus | Answered | Peeked, mark: SeenWatermark | None
+    ) -> None:
+        # A hostile replica may name any chain in an answer.
+        key_id = chain.key_id
+        rollback = self._watch.check(member, key_id, reported.nonce, reported.sequence, mark)
+        if rollback is not None:
+            # A hostile replica can invent any number of files. An honest one has one file.
+            if self._warnings.setdefault(member, RepeatFilter()).should_log(rollback, self._clock()):
+                self._log.critical(
+                    "A GUARD WENT BACKWARDS: it forgot what it answered for, and is not counted any more",
+                    peer=member,
+                    chain=key_id,
+                    seen=rollback.seen,
+                    reported=rollback.reported,
+                    told=rollback.reported,  # Alias of `reported`, kept for existing log queries.
+                )
+            for statement in self._sequences.sequences_of(member):
+                self._send(member, statement)
+            self._send(member, DisableGuard(key_id, rollback.nonce, rollback.seen))
+            if chain.transport.quorum is not None:
+                chain.transport.quorum.distrust(member)

@@ -1,0 +1,99 @@
+"""The status of one key: whether it can sign, its guard, and what it has signed and missed."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from msgspec.structs import asdict, replace
+
+from cmkms.core.guard.status import GuardPhase
+from cmkms.monitoring.can_sign import Refused, Verdict, judge
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.monitoring.status import ChainStatus, LastSigned, PubKey
+from cmkms.monitoring.times import rfc3339
+from cmkms.replica.chain.chain import Chain
+from cmkms.replica.home.guard_status import guard_status
+from cmkms.replica.membership.history import roster_status
+from cmkms.replica.ports import Environment
+
+_FIRST_BLOCK_SECONDS: Final = 20.0
+"""How long `cmkms cluster wait --all` waits for the first block after a start. The chain may stand still."""
+
+
+class ChainStatuses:
+    """Combines the state of a chain with the recent requests of its nodes."""
+
+    def __init__(self, recent: RecentRequests, environment: Environment) -> None:
+        self._recent = recent
+        self._clock = environment.clock
+        self._wall = environment.wall
+        self._since = WeakKeyDictionary[Chain, tuple[bool, float]]()
+        """Whether each chain could sign when it was last evaluated, and since when."""
+
+    def evaluate(self, chain: Chain, on_chain: OnChain | None) -> Verdict:
+        """Return whether the replicas can sign, and whether the nodes ask for what they may sign."""
+        recent, name = self._recent, chain.chain_id
+        refused = recent.refused(name)
+        verdict = judge(
+            replace(
+                chain.situation,
+                nodes=chain.nodes,
+                on_chain=on_chain and on_chain.newest_signed,
+                signed_elsewhere=chain.on_chain.signed_elsewhere,
+                rivals=chain.rivals.names,
+                skipped=chain.witnesses.blocking_height,
+                refused=refused and Refused(refused.chain_id, refused.height, refused.reason, refused.round),
+                in_vain=recent.in_vain(name),
+                nil_heights=recent.votes[name].nil_heights,
+                standing=on_chain or OnChain(),
+                awaits_cut_over=_awaits_cut_over(chain),
+                quiet=recent.quiet(name),
+            )
+        )
+        now = self._wall()
+        could_sign, since = self._since.get(chain) or (False, now - (self._clock() - chain.opened_at))
+        self._since[chain] = verdict.can_sign, (since := since if verdict.can_sign == could_sign else now)
+        return replace(verdict, since=rfc3339(since))
+
+    def status(self, chain: Chain, on_chain: OnChain | None) -> ChainStatus:
+        released, last = chain.signatures.last, None
+        if released is not None and released.sign_bytes is not None and released.signature is not None:
+            hrs = released.hrs
+            signature = b64encode(released.signature).decode()
+            last = LastSigned(hrs.height, hrs.round, int(hrs.step), signature, released.sign_bytes.hex().upper())
+        votes, signed_at = self._recent.votes[chain.chain_id], self._recent.signed_at(chain.chain_id)
+        missed, counted = votes.tally(on_chain)
+        return ChainStatus(
+            chain_id=chain.chain_id,
+            address=chain.key.address,
+            pub_key=PubKey(chain.key.type_name, b64encode(chain.key.pub_key).decode()),
+            guard=replace(guard_status(chain.guard), reason=chain.guards.note),
+            last_signed=last,
+            signed_at="" if signed_at is None else rfc3339(signed_at),
+            heights_missed=missed,
+            heights_counted=counted,
+            nil_heights=votes.nil_heights,
+            on_chain=on_chain,
+            rpc_problems=chain.rpc_problems,
+            awaits_block=self._awaits_block(chain),
+            key_notice=chain.key_notice,
+            key_silent_since="" if chain.key_silent_since is None else rfc3339(chain.key_silent_since),
+            roster=None if chain.roster is None else roster_status(chain.roster, chain.roster_change.proofs[-1:]),
+            **asdict(self.evaluate(chain, on_chain)),
+        )
+
+    def _awaits_block(self, chain: Chain) -> bool:
+        """Whether the guard was opened a moment ago, and would first wait for a sentry if a vote needed it."""
+        is_new = self._clock() < chain.opened_at + _FIRST_BLOCK_SECONDS and chain.guard.phase is GuardPhase.ARMED
+        return is_new and bool(chain.config.rpc) and not chain.guard.doubts.is_over and chain.key_handover.is_served
+
+
+def _awaits_cut_over(chain: Chain) -> bool:
+    """False on a new machine that has yet to join: the signer that it sees on the chain may be its own cluster."""
+    if chain.is_active or chain.guard.joins:
+        return False
+    unused = [guard for guard in chain.guards.all.values() if guard.claim.phase is GuardPhase.UNBOUND]
+    return len(unused) >= len(chain.guards.others.members)

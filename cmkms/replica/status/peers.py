@@ -1,0 +1,64 @@
+"""The status of the other replicas."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
+from cmkms.cluster.peers.link_status import PeerLinkStatus
+from cmkms.config.syntax import parse_listen_addr
+from cmkms.core.guard.status import GuardStatus
+from cmkms.monitoring.status import PeerGuardStatus, PeerStatus
+from cmkms.monitoring.times import rfc3339
+from cmkms.replica.home.guard_status import guard_state_name
+
+
+def peer_statuses(links: Iterable[PeerLinkStatus], others: OtherReplicas) -> tuple[PeerStatus, ...]:
+    """Combine the state of each connection with the reports of its replica."""
+    return tuple(_peer(link, others) for link in links)
+
+
+def _peer(link: PeerLinkStatus, others: OtherReplicas) -> PeerStatus:
+    found = others.reported(link.id)
+    reported_by, other = found or ("", others.get(link.id))
+    differences = other.differences if other is not None else ()
+    guards = other.guards.values() if other is not None else ()
+    return PeerStatus(
+        id=link.id,
+        address=link.address,
+        connected=link.connected,
+        since=rfc3339(link.since),
+        last_seen_seconds=None if link.last_seen is None else round(link.last_seen, 3),
+        detail=link.detail or "; ".join(differences),
+        release=other.release if found and other else link.release,
+        guards=tuple(_guard(claim) for claim in guards),
+        nodes=other.status.nodes if other is not None and other.status is not None else 0,
+        page=_page(other),
+        reported_by=reported_by,
+        turns_away=link.turns_away,
+    )
+
+
+def _page(other: OtherReplica | None) -> str:
+    """Return a link to the page that a replica reports; empty if it is no address."""
+    if other is None or other.node_info is None:
+        return ""
+    with suppress(ValueError):
+        address = parse_listen_addr(other.node_info.page)
+        return f"http://{address}/" if address.host else ""
+    return ""
+
+
+def _guard(claim: GuardStatus) -> PeerGuardStatus:
+    hrs = claim.hrs
+    return PeerGuardStatus(
+        chain_id=claim.chain_id,
+        state=guard_state_name(claim.phase, claim.roster_id),
+        generation=claim.roster_id.number,
+        sequence=claim.sequence,
+        height=hrs.height,
+        round=hrs.round,
+        step=int(hrs.step),
+        reason=claim.reason,
+    )
