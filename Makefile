@@ -150,6 +150,10 @@ format: $(DEV) ## let ruff format and mend what it can
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
+.PHONY: docs
+docs: $(RUNTIME) ## generate the troubleshooting pages from cmkms/problems/manual.toml
+	$(BIN)/python docs/troubleshooting.py
+
 # One lock for every supported Python on Linux; `make lock LOCK_ARGS=--upgrade` takes newer versions.
 # For what has no wheel uv asks the setuptools of $(VENV), instead of fetching another.
 LOCK = UV_CUSTOM_COMPILE_COMMAND="make lock" $(BIN)/uv pip compile --quiet --universal --python-version 3.11 \

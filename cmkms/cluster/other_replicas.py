@@ -12,6 +12,7 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from cmkms.cluster.compat import chain_of_node, serves_unknown_nodes
 from cmkms.cluster.leadership import Leadership
 from cmkms.cluster.peers.messages import Hello, KeyTable, NodeInfo, RelayedStatus, Status
 from cmkms.common.binary import quoted
@@ -19,6 +20,7 @@ from cmkms.common.reports import NodeSeen
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
+from cmkms.problems.signing import CutOff, Electing
 from cmkms.signing.routing import LocalLeader, NoLeader, Route, ViaPeer
 
 _COUNTED: Final = {GuardPhase.BOUND, GuardPhase.ARMED}
@@ -63,7 +65,7 @@ class OtherReplica(Struct):
         """Store what it reports about its keys and nodes. Returns the chains that it began or ceased to serve."""
         self.node_info, nodes = node_info, defaultdict[ChainId, list[NodeSeen]](list)
         for node in node_info.nodes:
-            nodes[chain_of(KeyId(node.chain_id))].append(node)  # Releases before key rotation keep a `#2` in the id.
+            nodes[chain_of_node(node)].append(node)
         self.nodes = {chain_id: tuple(seen) for chain_id, seen in nodes.items()}
         served = (chain_id for chain_id, seen in nodes.items() if any(node.state == "served" for node in seen))
         before, self.served = self.served, frozenset(served)
@@ -172,7 +174,7 @@ class OtherReplicas(Struct):
 
     def nodes(self, chain_id: ChainId, own: tuple[NodeSeen, ...]) -> dict[str, tuple[NodeSeen, ...]]:
         """Return how each replica sees the nodes of a chain; empty if one of an older release may serve them."""
-        if any(other.node_info is None and other.status is not None and other.status.nodes for other in self):
+        if any(map(serves_unknown_nodes, self)):
             return {}
         seen = [*self, *(found[1] for member in self._reported if (found := self.reported(member)))]
         reported = {other.member: other.nodes.get(chain_id, ()) for other in seen if other.node_info is not None}
@@ -183,7 +185,8 @@ class OtherReplicas(Struct):
         return [
             other.member
             for other in self
-            if other.status is not None and other.status.nodes and (other.node_info is None or chain_id in other.served)
+            if serves_unknown_nodes(other)
+            or (other.status is not None and other.status.nodes and chain_id in other.served)
         ]
 
     def is_able(self, member: str, key_id: KeyId) -> bool | None:
@@ -208,8 +211,8 @@ class OtherReplicas(Struct):
         if reported is not None:
             return reported
         if self.cut_off:
-            return NoLeader(f"cut off: {self.heard} of {len(self.leadership.members)} replicas are heard", cut_off=True)
-        return NoLeader("no replica is the leader: an election is under way", cut_off=False)
+            return NoLeader(CutOff(self.heard, len(self.leadership.members)), cut_off=True)
+        return NoLeader(Electing(), cut_off=False)
 
     def detour(self, route: ViaPeer) -> ViaPeer | None:
         for member, status in self._recently_heard():

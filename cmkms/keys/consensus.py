@@ -9,6 +9,7 @@ from typing import Protocol, runtime_checkable
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.key import OnSignature
 from cmkms.keys.types import address_of
+from cmkms.problems import Problem
 
 
 class ConsensusKey(Protocol):
@@ -35,15 +36,15 @@ class AsyncKey(ConsensusKey, Protocol):
     """A key that signs asynchronously: it is in a device, or was unreachable at the start."""
 
     @property
-    def trouble(self) -> str:
-        """Why the key cannot sign now; empty if no reason is known."""
+    def trouble(self) -> Problem | None:
+        """Why the key cannot sign now, if a reason is known."""
 
     @property
     def trouble_since(self) -> float:
         """Unix time when trouble began or ended."""
 
     @property
-    def rejection(self) -> str:
+    def rejection(self) -> Problem | None:
         """The store's last rejection of a message, if it is recent. The key still signs other messages."""
 
     def begin(self) -> None:
@@ -56,10 +57,10 @@ class AsyncKey(ConsensusKey, Protocol):
         """Sign as soon as possible, then call `done` with the signature or with the store's rejection."""
 
 
-def trouble_of(key: ConsensusKey) -> str:
-    """Return why a key cannot sign now; empty for a key in memory."""
+def trouble_of(key: ConsensusKey) -> Problem | None:
+    """Return why a key cannot sign now. A key in memory always can."""
     # This runs at every heartbeat, and `isinstance` of a Protocol takes longer than a signature.
-    return getattr(key, "trouble", "")
+    return getattr(key, "trouble", None)
 
 
 def signs_of(key: ConsensusKey) -> Callable[[bytes, OnSignature], None]:

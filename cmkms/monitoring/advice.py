@@ -1,77 +1,82 @@
-"""The advice below a headline: what to run, and on which replica."""
+"""The advice below a headline: what to run, and on which replica. It depends on codes and remedies, never on texts."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
-from cmkms.monitoring.can_sign import STOP_OLD_SIGNER, Code, ReplicaHealth
+from msgspec.structs import replace
+
+from cmkms.monitoring.can_sign import Code, ReplicaHealth
 from cmkms.monitoring.headline import Headline
 from cmkms.monitoring.status import ChainStatus, NodeStatus
-from cmkms.monitoring.troubleshooting import what_to_run
+from cmkms.problems import Remedy, Verbatim
+from cmkms.problems.machine import ConfigUnreadable, RestartNeeded
+from cmkms.problems.manual import remedy_for
 
-_COMMAND: Final = re.compile(r"`cmkms [^`]+`(?: on (?:one|every|each) replica)?")
-_IN_MESSAGE: Final = "the command in the message"
+_DOCTOR: Final = ("cmkms", "doctor")
+_KEY_CHECK: Final = ("cmkms", "key", "check")
+_START: Final = ("sudo", "systemctl", "start", "cmkms")
+_WAIT: Final = "wait a few seconds"
+_ADD: Final = ("cmkms", "cluster", "add", "LINE")
+_COPY_LINE: Final = "copy the LINE that `cmkms identity show` prints here"
 
 
 def advice(status: NodeStatus, shown: Headline) -> list[tuple[str, str]]:
+    """Return the advice for each code of a headline, with the chains that it is about."""
     found = []
     for code, about in shown.codes.items():
         chains = [chain for chain in status.chains if chain.code == code]
-        if text := _what_to_do(status, code, chains):
+        steps = dict.fromkeys(remedy.render(status.id) for remedy in remedies(status, code, chains))
+        if text := "; ".join(steps) or remedy_for(_entry_code(status, code, chains)):
             found.append((about, text))
     return found
 
 
-def _what_to_do(status: NodeStatus, code: str, chains: Sequence[ChainStatus]) -> str:
+def remedies(status: NodeStatus, code: str, chains: Sequence[ChainStatus]) -> list[Remedy]:
+    """Return the commands for the chains with this code. Without any, the manual says what to do."""
     others = [peer.id for peer in status.peers]
     lacking = {part.replica: part for chain in chains for part in chain.parts if part.trouble or part.node}
-    steps = dict.fromkeys(_remedy(part, _on_replica(status, part.replica)) for part in lacking.values())
+    steps = [step for part in lacking.values() for step in _steps_for(part)]
     match code:
-        case Code.TOO_FEW | Code.NO_SPARE if steps or code == Code.TOO_FEW:
-            return "; ".join(steps) or "`cmkms doctor`"
+        case Code.TOO_FEW:
+            return steps or [Remedy(_DOCTOR)]
         case Code.NO_SPARE:
-            return (
-                "nothing, or add a replica, so that one can fail: `cmkms cluster add LINE`, with the line that "
-                "`cmkms identity show` prints there"
-            )
+            return steps
         case Code.NO_ANSWER:
-            return "; ".join([*steps, f"`cmkms history`{_on_replica(status, status.leader_id)}"])
+            return [*steps, Remedy(("cmkms", "history"), status.leader_id)]
         case Code.KEY_FAILS:
-            return f"`cmkms key check`{_on_replica(status, status.leader_id)}"
+            return [Remedy(_KEY_CHECK, status.leader_id)]
         case Code.LEADER_CUT_OFF:
-            return f"if it stays: `cmkms doctor`{_on_replica(status, status.leader_id)}"
+            return [Remedy(_DOCTOR, status.leader_id, _WAIT)]
         case Code.NO_LEADER if others:
-            return f"if it stays: `cmkms status` on {others[0]}"
-        case Code.THIS_MACHINE if any("config.toml" in trouble for trouble in status.troubles):
-            if all("restart this replica" in trouble for trouble in status.troubles):
-                return "`cmkms config check`; if it is good, `sudo systemctl restart cmkms`"
-            # The replica signs with the former settings, and would not start with the new ones.
-            return "correct what the message names before this replica restarts. `cmkms config check` shows mistakes"
+            return [Remedy(("cmkms", "status"), others[0], _WAIT)]
         case Code.NOT_LISTED if others:
-            return f"`cmkms cluster add LINE` on {others[0]}, with the line that `cmkms identity show` prints here"
-    return _from_manual(code, chains)
+            return [Remedy(_ADD, others[0], _COPY_LINE)]
+        case Code.THIS_MACHINE if {problem.code for problem in status.problems} == {RestartNeeded.code}:
+            return _known(problem.remedy for problem in status.problems)
+        case Code.NOT_READY | Code.CHAIN_RESET | Code.NODE_TOO_HIGH:
+            return _known(chain.remedy for chain in chains)
+    return []
 
 
-def _from_manual(code: str, chains: Sequence[ChainStatus]) -> str:
-    """Return the remedy from the troubleshooting page, with the commands that the messages name."""
-    in_message = ", or ".join(
-        dict.fromkeys(command for chain in chains for command in _COMMAND.findall(chain.waiting_for))
-    )
-    if not in_message or code != Code.NOT_READY:
-        return what_to_run(code).replace(_IN_MESSAGE, in_message or _IN_MESSAGE)
-    is_cut_over = any(STOP_OLD_SIGNER in chain.waiting_for for chain in chains)
-    return f"{STOP_OLD_SIGNER}, then {in_message}" if is_cut_over else in_message
+def _entry_code(status: NodeStatus, code: str, chains: Sequence[ChainStatus]) -> str:
+    """Return the most specific entry of the manual for a code."""
+    if code == Code.THIS_MACHINE:
+        codes = [problem.code for problem in status.problems if problem.code != RestartNeeded.code]
+        # It comes first, because the replica would not start again with such settings.
+        return ConfigUnreadable.code if ConfigUnreadable.code in codes else next(iter(codes), Verbatim.code)
+    if code == Code.NOT_READY:
+        return next((chain.cause for chain in chains if chain.cause), Verbatim.code)
+    return code
 
 
-def _on_replica(status: NodeStatus, replica: str) -> str:
-    return f" on {replica}" if replica and replica != status.id else ""
+def _known(found: Iterable[Remedy | None]) -> list[Remedy]:
+    return [remedy for remedy in found if remedy is not None]
 
 
-def _remedy(part: ReplicaHealth, on: str) -> str:
+def _steps_for(part: ReplicaHealth) -> list[Remedy]:
     if part.away:
-        return f"`sudo systemctl start cmkms`{on}, then `cmkms doctor`{on}"
-    if command := _COMMAND.search(part.trouble):
-        return f"{command[0]}{on}"
-    return f"`cmkms {'doctor' if part.guard or part.node else 'key check'}`{on}"
+        return [Remedy(_START, part.replica), Remedy(_DOCTOR, part.replica)]
+    remedy = part.remedy or Remedy(_DOCTOR if part.guard or part.node else _KEY_CHECK)
+    return [replace(remedy, replica=remedy.replica or part.replica)]

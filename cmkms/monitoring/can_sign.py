@@ -10,8 +10,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 from functools import lru_cache
 from itertools import combinations
-from shlex import quote
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -20,10 +19,42 @@ from cmkms.common.reports import NodeSeen
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, NEVER, Step
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import to_second
+from cmkms.problems import Problem, Remedy, text_of
+from cmkms.problems.signing import (
+    AtReplica,
+    ChainReset,
+    HeightSkipped,
+    Jailed,
+    JailedUntil,
+    KeyFails,
+    LeaderCutOff,
+    LeaderKeyFails,
+    NodeBehind,
+    NodeHangs,
+    NodePerhapsTaken,
+    NodeQuiet,
+    NodeTaken,
+    NodeTooHigh,
+    NodeUsesOldSigner,
+    NodeVotesNil,
+    NotReady,
+    NoValidator,
+    OldSignerSigns,
+    ReachesNoNode,
+    RivalCluster,
+    RoundBehind,
+    SignedElsewhere,
+    StandaloneChainReset,
+    StartsLater,
+    Tombstoned,
+    TooFew,
+    Unanswered,
+    UnansweredWithoutReplica,
+)
 
 
 class Code(StrEnum):
-    """The kind of a verdict. `docs/TROUBLESHOOTING.md` has a row for each."""
+    """The kind of a verdict. `problems/manual.toml` has an entry for each."""
 
     ANOTHER_SIGNER = "another-signer"
     NODE_TAKEN = "node-taken"
@@ -68,15 +99,6 @@ NIL_HEIGHTS: Final = 5
 QUIET_SECONDS: Final = 600.0
 """A healthy node asks for three signatures a block."""
 
-NO_VALIDATOR: Final = (
-    "this key is not among the validators of the chain, so its votes do not count: the validator is not created yet, "
-    "has too little stake, or has another key (`cmkms key show`)"
-)
-_TOMBSTONED: Final = "this validator is tombstoned for a double-sign, and can never return to the validator set"
-STOP_OLD_SIGNER: Final = "permanently stop the old signer, if there is one"
-_STOP_IT_FIRST: Final = "Stop that signer first, and make sure that it cannot restart"
-_REACHES_NONE: Final = "it reaches no node, so it cannot replace another replica: run `cmkms doctor` there"
-
 
 class Refused(Struct, frozen=True):
     """A refused request of a node, with the label of the reason."""
@@ -87,12 +109,33 @@ class Refused(Struct, frozen=True):
     round: int = 0
 
 
-class ReplicaHealth(Struct, frozen=True):
-    """The troubles of one replica with their remedies. An empty text means that there is none.
+class Participant(Struct, frozen=True):
+    """What one replica cannot contribute to a signature.
 
-    `guard`: its guard does not answer. `key`: it cannot sign with its key or key share. `node`: it reaches no node.
-    `left`: it has just disconnected, so a node may still wait for its answer. `away`: it is not connected.
+    Attributes:
+        replica: Its id.
+        guard: Why its guard does not answer.
+        key: Why it cannot sign with its key or key share.
+        node: Why it cannot serve a node.
+        left: Whether it has just disconnected, so that a node may still wait for its answer.
+        away: Whether it is not connected.
     """
+
+    replica: str
+    guard: Problem | None = None
+    key: Problem | None = None
+    node: Problem | None = None
+    left: bool = False
+    away: bool = False
+
+    @property
+    def trouble(self) -> Problem | None:
+        """Why it does not take part in a signature."""
+        return self.guard or self.key
+
+
+class ReplicaHealth(Struct, frozen=True):
+    """A `Participant` as the status shows it, with the command that ends its problem. An empty text means none."""
 
     replica: str
     guard: str = ""
@@ -100,10 +143,10 @@ class ReplicaHealth(Struct, frozen=True):
     node: str = ""
     left: bool = False
     away: bool = False
+    remedy: Remedy | None = None
 
     @property
     def trouble(self) -> str:
-        """Why it does not take part in a signature."""
         return self.guard or self.key
 
 
@@ -114,19 +157,19 @@ class ChainView(Struct, frozen=True):
     leader signs.
     """
 
-    parts: tuple[ReplicaHealth, ...]
+    parts: tuple[Participant, ...]
     needed: int
     shared: bool = False
-    first: str = ""
-    """What must happen first, such as the activation; empty if nothing must."""
-    why_no_leader: str = ""
-    """Why this replica reaches no leader; empty if it does."""
+    first: Problem | None = None
+    """What must happen first, such as the activation."""
+    why_no_leader: Problem | None = None
+    """Why this replica reaches no leader."""
     holder: str = ""
     """The leader, if that is another replica."""
     is_able: bool = True
     """Whether the leader can sign, by its own report or as far as this replica sees."""
-    key: str = ""
-    """Why the leader's key does not sign; empty if it does."""
+    key: Problem | None = None
+    """Why the leader's key does not sign."""
     hears: Mapping[str, frozenset[str]] = {}
     """The replicas that each replica reaches, by its own report."""
     nodes: Mapping[str, tuple[NodeSeen, ...]] = {}
@@ -137,8 +180,8 @@ class ChainView(Struct, frozen=True):
     """The newest height with a signature of this key on the chain; None if no RPC is asked."""
     signed_elsewhere: int = 0
     """A recent height with a signature of this key that no replica made; 0 for none."""
-    rivals: str = ""
-    """Replicas of another cluster that sign with this key; empty if there are none."""
+    rivals: tuple[str, ...] = ()
+    """Replicas of another cluster that sign with this key."""
     skipped: int = 0
     """The height that the guards skipped, if the node has requested nothing above it since; else 0."""
     refused: Refused | None = None
@@ -181,6 +224,10 @@ class Verdict(Struct, frozen=True, kw_only=True):
     """Since when the cluster can sign, or cannot."""
     served: int | None = None
     """How many connections to its nodes are in use, at all replicas; None if a replica does not report it."""
+    cause: str = ""
+    """The code of the problem behind `code`, which may be more specific."""
+    remedy: Remedy | None = None
+    """The command that ends that problem, if there is one."""
 
     @property
     def is_danger(self) -> bool:
@@ -202,50 +249,79 @@ class Verdict(Struct, frozen=True, kw_only=True):
     @property
     def lacking(self) -> tuple[str, ...]:
         """Which replicas do not take part, with reason and remedy."""
+        return tuple(f"{part.replica}: {why}" for part in self.parts if (why := part.trouble or part.node))
+
+
+class Health(Struct, frozen=True):
+    """The problems of a chain as values. `Verdict` has the same fields as text, and `obstacle` as `waiting_for`."""
+
+    parts: tuple[Participant, ...]
+    obstacle: Problem | None
+    alarm: Problem | None
+    notice: Problem | None
+    elsewhere: str | None
+
+    @property
+    def lacking(self) -> tuple[Problem, ...]:
         return _lacking(self.parts)
 
 
-class _Trouble(Struct, frozen=True):
-    code: Code
-    text: str
+def _lacking(parts: tuple[Participant, ...]) -> tuple[Problem, ...]:
+    return tuple(AtReplica(part.replica, why) for part in parts if (why := part.trouble or part.node))
 
 
-def _lacking(parts: tuple[ReplicaHealth, ...]) -> tuple[str, ...]:
-    return tuple(f"{part.replica}: {why}" for part in parts if (why := part.trouble or part.node))
+def evaluate(view: ChainView) -> Health:
+    answering = sum(not part.guard for part in view.parts)
+    signing = sum(not (part.trouble if view.shared else part.key) for part in view.parts)
+    obstacle = _why_unable(view, min(answering, signing) if view.shared else answering) or _why_height_refused(view)
+    # Before the activation, the node still uses the old signer.
+    address = None if view.first or _may_be_served(view) else node_served_elsewhere(view.nodes)
+    alarm = _alarm(view, address)
+    obstacle = obstacle or (alarm if address and not _served(view) else None) or _why_unanswered(view)
+    return Health(_with_node_troubles(view), obstacle, alarm, _notice(view), address)
 
 
 def judge(view: ChainView) -> Verdict:
-    answering = sum(not part.guard for part in view.parts)
-    signing = sum(not (part.trouble if view.shared else part.key) for part in view.parts)
-    parts = _with_node_troubles(view)
-    spare = _spare(parts, view.needed, view.shared, tuple(sorted(view.hears.items())))
-    why = _why_unable(view, min(answering, signing) if view.shared else answering) or _why_height_refused(view)
-    # Before the activation, the node still uses the old signer.
-    address = "" if view.first or _may_be_served(view) else node_served_elsewhere(view.nodes)
-    alarm = _alarm(view, address)
-    why = why or (alarm if address and not _served(view) else None) or _why_unanswered(view)
-    notice = _notice(view)
-    worst = alarm or why or notice
-    if worst is None and len(parts) > 1 and spare <= 0:
-        worst = _Trouble(Code.NO_SPARE, "")
-    return Verdict(
-        can_sign=why is None,
-        waiting_for="" if why is None else why.text,
-        spare=0 if why else max(spare, 0),
+    """Evaluate a chain, and render the result for the status."""
+    health = evaluate(view)
+    spare = _spare(health.parts, view.needed, view.shared, tuple(sorted(view.hears.items())))
+    verdict = Verdict(
+        can_sign=health.obstacle is None,
+        waiting_for=text_of(health.obstacle),
+        spare=0 if health.obstacle else max(spare, 0),
         needed=view.needed,
-        parts=parts,
+        parts=tuple(map(_rendered, health.parts)),
         next=_next_hrs(view.passed),
-        elsewhere=address,
-        alarm="" if alarm is None else alarm.text,
-        notice="" if notice is None else notice.text,
-        code="" if worst is None else worst.code,
+        elsewhere=health.elsewhere or "",
+        alarm=text_of(health.alarm),
+        notice=text_of(health.notice),
+        code=Code.NO_SPARE if len(health.parts) > 1 and spare <= 0 else "",
         served=_served(view) if view.nodes else None,
+    )
+    worst = health.alarm or health.obstacle or health.notice
+    return verdict if worst is None else explained_by(verdict, worst)
+
+
+_V = TypeVar("_V", bound=Verdict)
+
+
+def explained_by(verdict: _V, worst: Problem) -> _V:
+    """Return a verdict with the code and the remedy of this problem."""
+    cause = worst.cause if isinstance(worst, NotReady) else worst
+    return replace(verdict, code=worst.code, cause=cause.code, remedy=worst.remedy)
+
+
+def _rendered(part: Participant) -> ReplicaHealth:
+    problem, texts = part.trouble or part.node, map(text_of, (part.guard, part.key, part.node))
+    guard, key, node = texts
+    return ReplicaHealth(
+        part.replica, guard, key, node, part.left, part.away, None if problem is None else problem.remedy
     )
 
 
 @lru_cache(maxsize=32)
 def _spare(
-    parts: tuple[ReplicaHealth, ...], needed: int, shared: bool, hears: tuple[tuple[str, frozenset[str]], ...]
+    parts: tuple[Participant, ...], needed: int, shared: bool, hears: tuple[tuple[str, frozenset[str]], ...]
 ) -> int:
     """Return how many replicas can fail in any combination while the others still sign."""
     lost = 0
@@ -257,7 +333,7 @@ def _spare(
     return lost
 
 
-def _signs(parts: tuple[ReplicaHealth, ...], needed: int, shared: bool, hears: Mapping[str, frozenset[str]]) -> bool:
+def _signs(parts: tuple[Participant, ...], needed: int, shared: bool, hears: Mapping[str, frozenset[str]]) -> bool:
     """Return whether one of these replicas could lead: it reaches enough guards, a key, and a replica with a node."""
     all_ids = frozenset(part.replica for part in parts)
     for leader in parts:
@@ -275,7 +351,7 @@ def _served(view: ChainView) -> int:
     return sum(node.state == "served" for seen in view.nodes.values() for node in seen)
 
 
-def _with_node_troubles(view: ChainView) -> tuple[ReplicaHealth, ...]:
+def _with_node_troubles(view: ChainView) -> tuple[Participant, ...]:
     """Add a trouble to each replica that reaches no node, while another replica serves one."""
     isolated = {
         replica
@@ -284,7 +360,9 @@ def _with_node_troubles(view: ChainView) -> tuple[ReplicaHealth, ...]:
     }
     if not isolated or not _served(view):
         return view.parts
-    return tuple(replace(part, node=_REACHES_NONE) if part.replica in isolated else part for part in view.parts)
+    return tuple(
+        replace(part, node=ReachesNoNode(part.replica)) if part.replica in isolated else part for part in view.parts
+    )
 
 
 def _may_be_served(view: ChainView) -> bool:
@@ -292,112 +370,76 @@ def _may_be_served(view: ChainView) -> bool:
     return any(part.left for part in view.parts) or sum(part.away for part in view.parts) >= view.needed
 
 
-def _alarm(view: ChainView, address: str) -> _Trouble | None:
-    proof = f"{view.rivals}, which does not belong to this cluster" if view.rivals else ""
-    if not proof and view.signed_elsewhere:
-        proof = f"the chain has its signature at height {view.signed_elsewhere}, which no replica has made"
-    if proof:
-        return _Trouble(Code.ANOTHER_SIGNER, f"another signer uses this key: {proof}. Stop that signer permanently")
-    if not address:
+def _alarm(view: ChainView, address: str | None) -> Problem | None:
+    if view.rivals:
+        return RivalCluster(view.rivals)
+    if view.signed_elsewhere:
+        return SignedElsewhere(view.signed_elsewhere)
+    if address is None:
         return None
     if view.on_chain is not None and node_served_elsewhere(view.nodes, SEEN_ON_CHAIN_SECONDS):
-        return _Trouble(
-            Code.NODE_HANGS,
-            f"the node at {address} does not respond: it asks no replica, and no other signer uses this key. Restart "
-            f"the node",
-        )
-    offline = " or ".join(part.replica for part in view.parts if part.away)
-    unless = f", unless {offline} serves it" if offline else ""
-    return _Trouble(
-        Code.NODE_TAKEN,
-        f"the node at {address} uses another signer, or does not respond{unless}. Stop that signer permanently, or "
-        f"restart the node",
-    )
+        return NodeHangs(address)
+    offline = tuple(part.replica for part in view.parts if part.away)
+    return NodePerhapsTaken(address, offline) if offline else NodeTaken(address)
 
 
-def _notice(view: ChainView) -> _Trouble | None:
+def _notice(view: ChainView) -> Problem | None:
     """Return what is wrong outside cmkms."""
-    if (excluded := _why_excluded(view.standing)) is not None:
+    if (excluded := exclusion(view.standing)) is not None:
         return excluded
     if view.awaits_cut_over:
         return _old_signer(view)
     if view.nil_heights >= NIL_HEIGHTS:
-        return _Trouble(
-            Code.NODE_VOTES_NIL,
-            f"the node voted for no block (nil) at the last {view.nil_heights} heights: it is too slow, or has lost "
-            f"its peers. Check its log, CPU, disk and peers",
-        )
+        return NodeVotesNil(view.nil_heights)
     connected = [node.seconds for seen in view.nodes.values() for node in seen if node.state == "served"]
-    if min(view.quiet, max(connected, default=0)) < QUIET_SECONDS:
-        return None
-    return _Trouble(
-        Code.NODE_QUIET,
-        f"its node is connected, and has asked for nothing for {QUIET_SECONDS / 60:.0f} minutes: the chain stands "
-        f"still, the node hangs, or the validator is jailed",
-    )
+    return None if min(view.quiet, max(connected, default=0)) < QUIET_SECONDS else NodeQuiet(QUIET_SECONDS / 60)
 
 
-def advise_activation(chain_id: str) -> str:
-    return f"{STOP_OLD_SIGNER}, then run `cmkms cluster begin {quote(chain_id)}` on one replica"
-
-
-def describe_exclusion(report: OnChain) -> str:
-    """Return why the validator's votes do not count, or an empty string if they do."""
-    excluded = _why_excluded(report)
-    return "" if excluded is None else excluded.text
-
-
-def _why_excluded(report: OnChain) -> _Trouble | None:
+def exclusion(report: OnChain) -> Problem | None:
+    """Return why the validator's votes do not count."""
     if report.is_tombstoned:
-        return _Trouble(Code.TOMBSTONED, _TOMBSTONED)
+        return Tombstoned()
     if report.is_jailed:
-        when = f". It can unjail from {to_second(report.jailed_until)} UTC" if report.jailed_until else ""
-        return _Trouble(Code.JAILED, f"this validator is jailed, so its votes do not count{when}")
-    return _Trouble(Code.NO_VALIDATOR, NO_VALIDATOR) if report.is_outside else None
+        return JailedUntil(to_second(report.jailed_until)) if report.jailed_until else Jailed()
+    return NoValidator() if report.is_outside else None
 
 
-def _old_signer(view: ChainView) -> _Trouble | None:
+def _old_signer(view: ChainView) -> Problem | None:
     """Return the evidence that the cut-over has not happened yet."""
     if view.on_chain:
-        return _Trouble(Code.NOT_READY, f"the old signer is still signing with this key. {_STOP_IT_FIRST}")
-    if address := node_served_elsewhere(view.nodes):
-        return _Trouble(Code.NOT_READY, f"the node at {address} still uses the old signer. {_STOP_IT_FIRST}")
-    return None
+        return OldSignerSigns()
+    address = node_served_elsewhere(view.nodes)
+    return None if address is None else NodeUsesOldSigner(address)
 
 
-def _why_unanswered(view: ChainView) -> _Trouble | None:
+def _why_unanswered(view: ChainView) -> Problem | None:
     """Return the trouble if a node gets no signature, though no other reason is known."""
     if view.in_vain < UNANSWERED_SECONDS:
         return None
-    missing = "; ".join(_lacking(view.parts))
     # If guards accepted different votes of two nodes, only the missing guards decide which vote wins.
-    hint = f"a missing replica may be needed for it ({missing})" if missing else "see the log of the leader"
-    return _Trouble(Code.NO_ANSWER, f"a node has waited {view.in_vain:.0f} s for a signature: {hint}")
+    lacking = _lacking(view.parts)
+    return UnansweredWithoutReplica(view.in_vain, lacking) if lacking else Unanswered(view.in_vain)
 
 
-def node_served_elsewhere(nodes: Mapping[str, tuple[NodeSeen, ...]], seconds: int = ELSEWHERE_SECONDS) -> str:
-    """Return the address of a node that has let every replica wait for so long; empty if there is none."""
+def node_served_elsewhere(nodes: Mapping[str, tuple[NodeSeen, ...]], seconds: int = ELSEWHERE_SECONDS) -> str | None:
+    """Return the address of a node that has let every replica wait for so long."""
     waited = [
         {node.address for node in seen if node.state == "waits" and node.seconds >= seconds} for seen in nodes.values()
     ]
-    return min(set.intersection(*waited), default="") if waited else ""
+    return min(set.intersection(*waited), default=None) if waited else None
 
 
-def _why_unable(view: ChainView, count: int) -> _Trouble | None:
+def _why_unable(view: ChainView, count: int) -> Problem | None:
     """Return why the replicas cannot sign; None if they can. `count`: how many take part, as seen from here."""
     if view.is_able and not view.why_no_leader:
         return None
     if view.first:
-        return _Trouble(Code.NOT_READY, view.first)
+        return NotReady(view.first)
     if view.key:
-        leader = f"{view.holder} is the leader, and its key does not sign: " if view.holder else ""
-        return _Trouble(Code.KEY_FAILS, leader + view.key)
+        return LeaderKeyFails(view.holder, view.key) if view.holder else KeyFails(view.key)
     if count < view.needed:
-        text = f"{view.needed} of {len(view.parts)} replicas must sign together; {'; '.join(_lacking(view.parts))}"
-        return _Trouble(Code.TOO_FEW, text)
-    if view.why_no_leader:
-        return _Trouble(Code.NO_LEADER, view.why_no_leader)
-    return _Trouble(Code.LEADER_CUT_OFF, f"{view.holder} is the leader, and does not reach enough replicas")
+        return TooFew(view.needed, len(view.parts), _lacking(view.parts))
+    return view.why_no_leader or LeaderCutOff(view.holder)
 
 
 def _next_hrs(passed: HRS) -> HRS:
@@ -408,46 +450,23 @@ def _next_hrs(passed: HRS) -> HRS:
     return replace(passed, step=Step(passed.step + 1))
 
 
-def _why_height_refused(view: ChainView) -> _Trouble | None:
+def _why_height_refused(view: ChainView) -> Problem | None:
     """Return why guards refuse the node's request, whichever replicas are online; None if they do not."""
     asked, passed = view.refused, view.passed
     if view.skipped:
-        return _Trouble(
-            Code.HEIGHT_SKIPPED,
-            f"height {view.skipped} is skipped, because this key may have signed it, before a restore or in another "
-            f"signer, and the chain seems to wait there. If it has signed nothing there: run `cmkms cluster begin`, "
-            f"then restart the node",
-        )
+        return HeightSkipped(view.skipped)
     if asked is None:
         return None
     if asked.reason == "ceiling":
-        return _Trouble(
-            Code.NODE_TOO_HIGH,
-            f"the node asks for height {asked.height}, too far above {passed.height}, where the key signed last. If "
-            f"the chain is really there, stop each replica in turn and run `cmkms chain allow-height "
-            f"{quote(asked.chain_id)} {asked.height}`",
-        )
+        return NodeTooHigh(asked.chain_id, asked.height, passed.height)
     if passed.round == MAX_ROUND and asked.height <= passed.height:
-        text = f"signing starts at height {passed.height + 1}, as you set with `--above`; the node is at {asked.height}"
-        return _Trouble(Code.STARTS_LATER, text)
+        return StartsLater(passed.height + 1, asked.height)
     if asked.reason != "regression" or (asked.height, asked.round) >= (passed.height, passed.round):
         return None
     if asked.height == passed.height:
-        return _Trouble(
-            Code.ROUND_BEHIND,
-            f"the node asks for round {asked.round} of height {asked.height}, and the key has signed up to round "
-            f"{passed.round}. Nothing has to be done: signing continues in round {passed.round + 1}",
-        )
-    if asked.height == 1:
-        lower = "cmkms guard replace --lower --above 0" if len(view.parts) == 1 else "cmkms cluster lower --to 0"
-        on_each = "stop this replica, and run" if len(view.parts) == 1 else "run on every replica"
-        return _Trouble(
-            Code.CHAIN_RESET,
-            f"the node asks for height 1, and the key has signed up to {passed.height}: the chain has begun again. "
-            f"Only if this is a test network that was reset, {on_each} `{lower} {quote(asked.chain_id)}`",
-        )
-    return _Trouble(
-        Code.NODE_BEHIND,
-        f"the node asks for height {asked.height}, and the key has signed up to {passed.height}: the node is behind, "
-        f"or was restored from a backup",
-    )
+        return RoundBehind(asked.height, asked.round, passed.round, passed.round + 1)
+    if asked.height > 1:
+        return NodeBehind(asked.height, passed.height)
+    if len(view.parts) == 1:
+        return StandaloneChainReset(asked.chain_id, passed.height)
+    return ChainReset(asked.chain_id, passed.height)

@@ -26,6 +26,7 @@ from cmkms.monitoring.status import (
     summarise_troubles,
 )
 from cmkms.monitoring.times import duration, to_minute, unix
+from cmkms.problems.signing import NotListed, Removed, TurnedAway
 
 _TRANSIENT_STATES: Final = frozenset({"unborn", "bound", "moved", "missing"})
 """States of a guard that need no repair. `missing`: the replica does not sign for a chain, or not yet."""
@@ -58,9 +59,9 @@ class Headline(Struct, frozen=True):
     """With many chains: "23 of 24 chains"."""
 
     @property
-    def code(self) -> str:
-        """The `Code` of the worst trouble; empty if there is none."""
-        return next(iter(self.codes), "")
+    def code(self) -> str | None:
+        """The `Code` of the worst trouble."""
+        return next(iter(self.codes), None)
 
 
 def headline(status: NodeStatus) -> Headline:
@@ -75,8 +76,7 @@ def headline(status: NodeStatus) -> Headline:
         for chain in status.chains
         if (members := chain.roster.members if chain.roster else chain.guard.members) and status.id not in members
     ]
-    removed = f"{status.id} was removed from {name_some(left)} and does not sign for it: stop it, and remove its key"
-    if first := status.troubles + (removed,) * bool(left):
+    if first := status.troubles + ((str(Removed(status.id, name_some(left))),) if left else ()):
         # Only a danger comes before what is wrong here.
         lines = summary.lines + first if status.dangers else first + summary.lines
         codes = summary.codes if status.dangers or not status.troubles else {Code.THIS_MACHINE: ""}
@@ -155,8 +155,9 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
     if chain.jail:
         return _jailed_headline(status, chain, (*notices, *alarms, *(unable or chain.lacking)))
     if not chain.can_sign and status.peers and all(peer.turns_away for peer in status.peers):
-        reason, code = _why_rejected(status, chain)
-        return Headline("bad", "Cannot sign", "", (reason, *unable), chain.since, {code: ""})
+        peers = tuple(peer.id for peer in status.peers)
+        rejected = NotListed(peers) if chain.guard.state == "unborn" else TurnedAway(peers)
+        return Headline("bad", "Cannot sign", "", (str(rejected), *unable), chain.since, {rejected.code: ""})
     if not chain.can_sign:
         # The other replicas may sign without this one.
         reached = sum(not part.away for part in chain.parts)
@@ -190,21 +191,6 @@ def _jailed_headline(status: NodeStatus, chain: ChainStatus, lines: tuple[str, .
     elif not status.served(chain):
         prospects, cause = "and no node is connected", Code.NO_NODE
     return Headline("bad", "Jailed", prospects, tuple(dict.fromkeys(lines)), "", {cause: "", Code.JAILED: ""})
-
-
-def _why_rejected(status: NodeStatus, chain: ChainStatus) -> tuple[str, Code]:
-    names = ", ".join(peer.id for peer in status.peers)
-    if chain.guard.state == "unborn":
-        new = (
-            f"this machine is not known to {names}. If others sign already, run `cmkms cluster add LINE` there, "
-            f"with the line that `cmkms identity show` prints here"
-        )
-        return new, Code.NOT_LISTED
-    replaced = (
-        f"this machine was replaced by another one, or removed: {names} run, and do not accept it. Then stop it "
-        f"permanently: `sudo systemctl disable --now cmkms`"
-    )
-    return replaced, Code.TURNED_AWAY
 
 
 # ----------------------------------------------------------------------------------------------------------- the chains

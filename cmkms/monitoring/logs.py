@@ -18,6 +18,8 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final
 
+from cmkms.monitoring.compat import FORMER_EVENTS
+
 _STDERR_FD: Final = 2
 
 _LEVELS: Final = {"debug": 10, "info": 20, "warning": 30, "error": 40, "critical": 50, "none": 50}
@@ -171,10 +173,7 @@ _sink = _Sink("info", "auto", _STDERR_FD)
 
 
 class Log:
-    """Logs events. `exc_info`: an error whose stack belongs to the event.
-
-    `formerly`: the name of the event in earlier releases, so that old filters still find the line.
-    """
+    """Logs events. `exc_info`: an error whose stack belongs to the event."""
 
     def debug(self, event: str, /, **fields: object) -> None:
         self._log("debug", event, fields)
@@ -196,7 +195,7 @@ class Log:
 
     def _log(self, level: str, event: str, fields: dict[str, object]) -> None:
         if _LEVELS[level] >= _sink.level:
-            _sink.write(level, event, fields)
+            _sink.write(level, event, fields | {"formerly": FORMER_EVENTS[event]} if event in FORMER_EVENTS else fields)
 
 
 class ChainsLog(Log):

@@ -20,6 +20,7 @@ from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.can_sign import Verdict
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import to_second
+from cmkms.problems import Remedy
 
 _MAX_NAMED: Final = 4
 
@@ -300,6 +301,13 @@ def describe_guard(state: str) -> str:
     return _GUARD_STATES.get(state, state)
 
 
+class ProblemStatus(Struct, frozen=True):
+    """A `Problem` in the form for programs."""
+
+    code: str
+    remedy: Remedy | None = None
+
+
 class NodeStatus(Struct, frozen=True):
     """The whole replica. `leader_id` and `leader_addr` are empty while no leader is known."""
 
@@ -318,6 +326,8 @@ class NodeStatus(Struct, frozen=True):
     term: int = 0
     lease: LeaseStatus | None = None
     peers: tuple[PeerStatus, ...] = ()
+    problems: tuple[ProblemStatus, ...] = ()
+    """The code and remedy of each text in `troubles`."""
 
     @property
     def can_sign(self) -> bool:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Iterable
 from typing import ClassVar, Final
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
 EVERY_REPLICA: Final = "every replica"
 ANY_REPLICA: Final = "one replica"
@@ -35,10 +37,11 @@ class Remedy(Struct, frozen=True, omit_defaults=True):
 class Problem(Struct, frozen=True):
     """A condition that an operator may have to know about. Each subclass is one message, and its fields the parameters.
 
-    The templates name fields or properties in braces. A tuple is shown as a list.
+    The templates name fields or properties in braces. A tuple is shown as a list, which the format `and` or `or`
+    ends with that word, and `are` with the verb.
 
     Attributes:
-        code: The stable name of its entry in `manual.py`. Problems with the same cause and cure share one.
+        code: The stable name of its entry in `manual.toml`. Problems with the same cause and cure share one.
         message: The template of its text. `{run}` stands for the command.
         command: The template of the command that ends it, if there is one. Each word stays one word when filled in.
         run_on: The template of `Remedy.replica`.
@@ -55,11 +58,16 @@ class Problem(Struct, frozen=True):
         return self.message.format_map(_Parameters(self))
 
     @property
+    def causes(self) -> tuple[Problem, ...]:
+        """The problems among its parameters."""
+        values = (value if isinstance(value, tuple) else (value,) for value in astuple(self))
+        return tuple(item for items in values for item in items if isinstance(item, Problem))
+
+    @property
     def remedy(self) -> Remedy | None:
-        """Its command, or else that of a problem which it contains."""
+        """Its command, or else the first one of its causes."""
         if not self.command:
-            values = (getattr(self, name) for name in self.__struct_fields__)
-            return next((value.remedy for value in values if isinstance(value, Problem)), None)
+            return next(filter(None, (cause.remedy for cause in self.causes)), None)
         parameters = _Parameters(self)
         words = tuple(word.format_map(parameters) for word in self.command.split())
         return Remedy(words, self.run_on.format_map(parameters), self.first)
@@ -76,9 +84,19 @@ class _Parameters:
 
     def __getitem__(self, name: str) -> object:
         value = getattr(self._problem, name)
-        if not isinstance(value, tuple):
-            return value
-        return ("; " if any(isinstance(item, Problem) for item in value) else ", ").join(map(str, value))
+        return _List(value) if isinstance(value, tuple) else value
+
+
+class _List:
+    def __init__(self, items: tuple[object, ...]) -> None:
+        self._separator = "; " if any(isinstance(item, Problem) for item in items) else ", "
+        self._items = [str(item) for item in items]
+
+    def __format__(self, style: str) -> str:
+        most = self._separator.join(self._items[:-1])
+        if style == "are":
+            return f"{self:and} {'are' if most else 'is'}"
+        return f"{most} {style} {self._items[-1]}" if style and most else self._separator.join(self._items)
 
 
 class Verbatim(Problem, frozen=True):
@@ -88,3 +106,26 @@ class Verbatim(Problem, frozen=True):
     message = "{text}"
 
     text: str
+
+
+class Several(Problem, frozen=True):
+    code = "verbatim"
+    message = "{problems}"
+
+    problems: tuple[Problem, ...]
+
+
+def all_of(problems: Iterable[Problem | None]) -> Problem | None:
+    """Combine the problems that exist into one."""
+    found = tuple(filter(None, problems))
+    return Several(found) if len(found) > 1 else next(iter(found), None)
+
+
+def problem_of(error: BaseException) -> Problem:
+    """Return the problem that an error was raised with, or else its message."""
+    return error.args[0] if error.args and isinstance(error.args[0], Problem) else Verbatim(str(error))
+
+
+def text_of(problem: Problem | None) -> str:
+    """Return the text for a JSON field or a peer message, in which an empty string stands for no problem."""
+    return "" if problem is None else str(problem)

@@ -28,6 +28,7 @@ from cmkms.keys.types import WholeKey
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests
+from cmkms.problems import Problem
 from cmkms.replica.home.key_loading import LoadedKey
 
 if TYPE_CHECKING:
@@ -164,7 +165,7 @@ class KeyHome(Protocol):
     def add(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
         """Store a key where the chain's other keys are, and serve it."""
 
-    def discard(self, key_id: KeyId, reason: str, *, is_foreign: bool = False) -> None:
+    def discard(self, key_id: KeyId, reason: Problem, *, is_foreign: bool = False) -> None:
         """Record that a key must not be offered again."""
 
     def retire(self, key: LoadedKey, last_height: int, successor: KeyId) -> None:
@@ -173,8 +174,8 @@ class KeyHome(Protocol):
     def rename(self, key: LoadedKey, key_id: KeyId) -> None:
         """Serve a key whose guard was never activated under the id that the members use for it."""
 
-    def problem(self, chain: ChainId) -> str:
-        """Return why a key of this chain cannot be stored or loaded, or an empty string."""
+    def problem(self, chain: ChainId) -> Problem | None:
+        """Return why a key of this chain cannot be stored or loaded."""
 
 
 class Supervisor(Protocol):

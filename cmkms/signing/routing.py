@@ -8,6 +8,7 @@ from typing import Protocol
 from msgspec import Struct
 
 from cmkms.core.votes.hrs import HRS
+from cmkms.problems import Problem
 from cmkms.signing.messages import Forward, Forwarded
 
 
@@ -26,7 +27,7 @@ class ViaPeer(Struct, frozen=True):
 class NoLeader(Struct, frozen=True):
     """No leader is known or reachable. `cut_off`: this replica hears no majority."""
 
-    why: str
+    why: Problem
     cut_off: bool
 
 

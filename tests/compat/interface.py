@@ -50,6 +50,9 @@ def extract(root: Path) -> Interface:
         *_client_api(),
     ):
         interface[subject].update(members)
+    if (root / "cmkms/monitoring/compat.py").exists():
+        for event, former in import_module("cmkms.monitoring.compat").FORMER_EVENTS.items():
+            interface[f"log {former}"] |= interface[f"log {event}"]
     return dict(interface)
 
 

@@ -36,7 +36,7 @@ REWORDED_EVENTS = {
     "this replica's guard is not used": "this replica's guard cannot be used",
     "who the operators are is not kept yet": "the list of key servers could not be written",
 }
-"""Old and new text, as prefixes. The fields must survive. Give a documented event `formerly=` instead of an entry."""
+"""Old and new text, as prefixes. The fields must survive. A documented event belongs in `FORMER_EVENTS` instead."""
 
 OBSOLETE_EVENTS = (
     "a change of generation",

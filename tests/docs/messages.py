@@ -1,12 +1,15 @@
 """The texts in the source of the product: what its messages, its help and its comments say."""
 
 import ast
+import re
 from functools import cache
+from pathlib import Path
 
 from tests.docs.markdown import repository
 
 ANY = "\N{HORIZONTAL ELLIPSIS}"
 """Stands for what a message is filled with."""
+FORMER_EVENTS = Path("cmkms/monitoring/compat.py")
 
 
 def text_of(node):
@@ -33,8 +36,8 @@ def texts():
 
 def messages():
     """Return the texts of several words that are no comments, nor former names of events."""
-    nodes = [node for _, found in sources() for node in found]
+    nodes = [node for path, found in sources() if path != FORMER_EVENTS for node in found]
     others = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
     others |= {id(part) for node in nodes if isinstance(node, ast.JoinedStr) for part in node.values}
-    others |= {id(node.value) for node in nodes if isinstance(node, ast.keyword) and node.arg == "formerly"}
-    return [text for node in nodes if id(node) not in others and " " in (text := text_of(node) or "").strip()]
+    found = [text for node in nodes if id(node) not in others and " " in (text := text_of(node) or "").strip()]
+    return [re.sub(r"\{[^{}]*\}", ANY, text) for text in found]  # The parameters of a problem are not shown by name.

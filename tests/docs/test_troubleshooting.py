@@ -1,19 +1,20 @@
-"""`docs/TROUBLESHOOTING.md` has a row for every verdict, alert and warning of the product, and none that is stale."""
+"""The manual has an entry for every problem, alert and warning of the product, and none that is stale."""
 
 import ast
 import re
+import runpy
 
 import pytest
 import yaml
 
 from cmkms.cluster.peers.link_status import LinkState
 from cmkms.monitoring.can_sign import Code
-from cmkms.monitoring.troubleshooting import pattern, rows
 from cmkms.nodes.connection_errors import TroubleKind
+from cmkms.problems.manual import entries, outline, pattern, problem_types, search
 from tests.docs.markdown import repository
 from tests.docs.messages import ANY, messages, sources, text_of, texts
 
-ROWS = rows()
+ROWS = tuple(entries())
 NAMES = {name for row in ROWS for name in row.names}
 QUOTES = {quote for row in ROWS for quote in row.quotes}
 ALERTS = [
@@ -36,6 +37,17 @@ def test_each_verdict_and_each_alert_has_a_row():
     assert {code.value for code in Code} | {rule["alert"] for rule in ALERTS if "alert" in rule} <= NAMES
 
 
+def test_each_problem_has_an_entry_and_codes_are_unique():
+    assert {kind.code for kind in problem_types()} - NAMES == set()
+    assert len(NAMES) == sum(len(row.names) for row in ROWS)
+
+
+def test_pages_are_generated_from_the_catalogue():
+    pages = runpy.run_path(str(repository() / "docs/troubleshooting.py"))["pages"]()
+    assert len(pages) == 2
+    assert [path.name for path, text in pages.items() if path.read_text() != text] == [], "run `make docs`"
+
+
 def test_each_trouble_with_a_connection_has_a_row():
     troubles = {kind.value for kind in TroubleKind}
     troubles |= {f"peer {state}" for state in LinkState if state not in {LinkState.CONNECTED, LinkState.LEFT}}
@@ -49,7 +61,7 @@ def test_each_warning_in_the_log_has_a_row():
         for text in warnings(nodes)
         if not any(re.search(pattern(quote), text) for quote in QUOTES)
     ]
-    assert missing == [], "docs/TROUBLESHOOTING.md has no row for these"
+    assert missing == [], "cmkms/problems/manual.toml has no entry for these"
 
 
 def test_no_message_uses_a_word_that_only_developers_know():
@@ -62,11 +74,13 @@ def test_no_message_uses_a_word_that_only_developers_know():
 def test_each_message_on_the_page_is_one_of_the_product():
     """A message that was reworded takes its row along."""
     alerts = [f"{ANY}{rule['alert']}" for rule in ALERTS if "alert" in rule]
-    said = "\n".join([*texts(), *alerts, *(f"peer {state}" for state in LinkState)]).lower()
+    said = "\n".join(
+        [*texts(), *map(outline, problem_types()), *alerts, *(f"peer {state}" for state in LinkState)]
+    ).lower()
     page = (repository() / "docs/TROUBLESHOOTING.md").read_text()
     of_others = "".join(part for part in page.split("\n## ") if part.startswith(("The log of the node", "The service")))
     ours = [quote for quote in QUOTES if f"`{quote}`" not in of_others]
-    stale = [quote for quote in ours if not re.search(pattern(quote.lower().strip(ANY)).replace(".+", ".*"), said)]
+    stale = [quote for quote in ours if not re.search(pattern(quote.lower().strip(ANY)), said)]
     assert stale == []
 
 
@@ -84,4 +98,4 @@ def test_each_message_on_the_page_is_one_of_the_product():
     ],
 )
 def test_a_row_is_found_by_name_by_a_whole_message_and_by_a_word(typed, row):
-    assert row in max(ROWS, key=lambda known: known.fit(typed)).quotes
+    assert row in search(typed)[0].quotes

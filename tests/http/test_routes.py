@@ -41,8 +41,8 @@ async def test_status_has_the_replica_and_its_chains(served):
     guard |= {"sequence": 61, "height": 20, "round": 0, "step": 3, "sealed": False, "max_height": None, "fuse": None}
     node = {"address": "tcp://10.0.0.20:26659", "state": "connected", "requests": 61}
     roster = {"number": 1, "members": [*"abc"], "together": 2, "approved_by": [*"ab"]}
-    part = empty("guard", "key", "node") | {"left": False, "away": False}
-    troubles = empty("waiting_for", "key_notice", "key_silent_since", "elsewhere", "alarm", "notice", "code")
+    part = empty("guard", "key", "node") | {"left": False, "away": False, "remedy": None}
+    troubles = empty("waiting_for", "key_notice", "key_silent_since", "elsewhere", "alarm", "notice", "code", "cause")
     assert chain == {
         "chain_id": "testnet-1",
         "address": "AB" * 20,
@@ -59,6 +59,7 @@ async def test_status_has_the_replica_and_its_chains(served):
         "on_chain": None,
         "rpc_problems": [],
         "served": None,
+        "remedy": None,
         "next": {"height": 0, "round": 0, "step": 0},
         "spare": 1,
         "needed": 2,

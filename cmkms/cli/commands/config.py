@@ -44,7 +44,7 @@ def check(flags: Flags) -> None:
     chains: list[LoadedKey] = []
     findings = [*diagnose_home(config), *diagnose_chains(config, chains)]
     faults = dict.fromkeys(finding.text for finding in findings if finding.kind == "bad")
-    if faults := faults | dict.fromkeys(filter(None, (why_not_started(chain.files) for chain in chains))):
+    if faults := faults | dict.fromkeys(str(why) for chain in chains if (why := why_not_started(chain.files))):
         raise OperatorError("\n".join(faults))
     members = stored_members(config)
     count, names = len(members), ", ".join(members)

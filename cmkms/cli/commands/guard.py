@@ -85,7 +85,7 @@ def _fields(report: GuardReport) -> dict[str, Any]:
         "allowed_height": (stored_allowed_height(record) or None) if record else None,
         "fuse": {"reason": disabled.reason, "since": rfc3339(disabled.since)} if disabled else None,
         "damage": list(report.damage),
-        "problems": list(report.problems),
+        "problems": list(map(str, report.problems)),
     }
 
 
@@ -157,7 +157,7 @@ def show_state(chain: MaybeChain = None, home: HomeDir = None, output: Output = 
     else:
         for report in reports:
             record = None if report.successors else report.record
-            text = "; ".join(report.problems) if record is None else _watermark(record)
+            text = "; ".join(map(str, report.problems)) if record is None else _watermark(record)
             typer.echo(f"{report.key_id}: {printable(text)}")
     _fail_if_lost(all_files, reports)
 
@@ -375,7 +375,7 @@ def import_state(
 
 def _warn_of_limits(files: GuardFiles) -> None:
     if warning := guard_recovery.explain_limits(files):
-        typer.echo(warning, err=True)
+        typer.echo(str(warning), err=True)
 
 
 @state.command()

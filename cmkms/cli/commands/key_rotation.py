@@ -22,7 +22,7 @@ from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import chain_of
 from cmkms.keys.file import sdk_pub_key
 from cmkms.keys.types import address_of
-from cmkms.monitoring.can_sign import describe_exclusion
+from cmkms.monitoring.can_sign import exclusion
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import ChainStatus
 from cmkms.nodes.rpc.client import NodeRpc
@@ -93,7 +93,7 @@ def _check_chain(plan: RotationPlan) -> None:
         )
     newest = max(current, key=lambda report: report.height)
     if newest.is_jailed:
-        raise OperatorError(f"{describe_exclusion(newest)}. The chain does not let it rotate its key")
+        raise OperatorError(f"{exclusion(newest)}. The chain does not let it rotate its key")
     if newest.is_outside:
         raise OperatorError(
             f"validator {plan.address} is not in the validator set. A jailed validator cannot rotate its key, so "

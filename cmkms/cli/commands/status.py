@@ -25,7 +25,7 @@ from cmkms.monitoring.history import read_history
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import ChainStatus, NodeStatus, describe_guard, name_some, status_json, summarise_troubles
 from cmkms.monitoring.times import duration, to_second, unix
-from cmkms.monitoring.troubleshooting import rows as manual_rows
+from cmkms.problems.manual import plain, search
 
 EXIT_DANGER: Final = 3
 """Exit code of `--check` if another signer uses the key, or may use it."""
@@ -153,15 +153,17 @@ def history(
         typer.echo(f"{when}  {typer.style(printable(entry.text), fg=_COLOURS.get(entry.kind))}")
 
 
-def explain(words: Annotated[list[str], argument("MESSAGE...", "A message, an alert, or a word of either.")]) -> None:
-    """Explain a message or an alert, and show what to run."""
+def explain(
+    words: Annotated[list[str], argument("MESSAGE...", "A code, a message, an alert, or a word of one.")],
+) -> None:
+    """Explain a code, a message or an alert, and show what to run."""
     text = " ".join(words)
-    fitting = sorted(((fit, row) for row in manual_rows() if (fit := row.fit(text))), key=lambda row: -row[0])
+    fitting = search(text)
     if not fitting:
         raise OperatorError(f"{printable(text)}: not found. Try one word of the message, or run `cmkms doctor`")
-    for _, row in fitting[:_MAX_EXPLANATIONS]:
-        typer.secho(row.see, bold=True)
-        typer.echo(f"  {row.means}\n  What to do: {row.run or 'nothing'}")
+    for entry in fitting[:_MAX_EXPLANATIONS]:
+        typer.secho(f"{plain(entry.symptoms)} ({entry.code})", bold=True)
+        typer.echo(f"  {plain(entry.explanation)}\n  What to do: {plain(entry.remedy) or 'nothing'}")
 
 
 # ------------------------------------------------------------------------------------------------------------ the page

@@ -21,10 +21,11 @@ from cmkms.core.guard.decide import (
     decide,
     highest_allowed,
 )
-from cmkms.core.guard.disabled import DisabledState
+from cmkms.core.guard.disabled import DisabledReason, DisabledState
 from cmkms.core.guard.doubts import Doubts, GuardClocks
 from cmkms.core.guard.expected_guard import (
     GuardLocation,
+    GuardRefusedError,
     members_in,
     read_expected_guard,
     write_expected_guard,
@@ -63,7 +64,7 @@ class Guard:
         clocks: GuardClocks,
         host: GuardHost,
         *,
-        refused: str = "",
+        refused: GuardRefusedError | None = None,
     ) -> None:
         """`refused`: why the replica does not use it; then no file is read. Raises BrokenInvariantError."""
         if file is None and disabled_state.disabled is None and not refused:
@@ -81,7 +82,7 @@ class Guard:
         """The votes that this guard may have forgotten."""
         self.disabled_state = disabled_state
         self.refused: Final = refused
-        """Why the replica does not use it, as long as it runs; empty if it does."""
+        """Why the replica does not use it, as long as it runs."""
         self._members = () if refused else members_in(files.marker_file, None if file is None else file.record)
         if file is not None and not self._members:
             self._members = members_in(files.founders_file, file.record)
@@ -112,14 +113,15 @@ class Guard:
         return GuardPhase.FUSED if self.disabled_state.disabled is not None or record is None else _phase_of(record)
 
     @property
-    def disabled(self) -> str:
-        """Why the guard is disabled; empty if it is not."""
-        return self.disabled_state.disabled.reason if self.disabled_state.disabled else ""
+    def disabled(self) -> DisabledReason | None:
+        return self.disabled_state.disabled
 
     def accept(self, request: AcceptRequest) -> Decision:
         """Decide one request. When this returns ACCEPTED, the bytes are durable."""
         if self.disabled_state.disabled is not None or self._file is None:
-            return Refused(RefusedBecause.FUSE, self.refused or self.disabled)
+            return Refused(
+                RefusedBecause.FUSE, self.disabled.reason if self.disabled and not self.refused else str(self.refused)
+            )
         if self._is_stopping:
             return Refused(RefusedBecause.NOT_READY, "the guard is closed: this process is stopping")
         try:
@@ -367,7 +369,8 @@ class Guard:
         record = self.record
         if record is not None and record.armed:
             initial = self.doubts.report(record, returned=returned)
-        reported = (record, self.disabled or note, initial, agrees)
+        disabled = self.disabled_state.disabled
+        reported = (record, disabled.reason if disabled else note, initial, agrees)
         if self._claim is None or self._claim[0] != reported:
             claim = GuardStatus(chain_id, key_hash, self.phase, agrees=agrees, reason=short_reason(reported[1]))
             self._claim = reported, claim if record is None else _with_record(claim, record, initial)

@@ -28,7 +28,7 @@ class ServiceGuard(Protocol):
     @property
     def record(self) -> GuardRecord | None: ...  # the durable one; None if nothing is readable
     @property
-    def disabled(self) -> str: ...  # why the guard is disabled; empty if it is not
+    def disabled(self) -> object | None: ...  # why the guard is disabled, if it is
 
 
 class GuardService:

@@ -19,6 +19,8 @@ from cmkms.core.errors import CmkmsError, CredentialError, RefusedError, Unavail
 from cmkms.core.key import OnSignature, Unsignable
 from cmkms.keys.stores.store import PROBE, InputRejectedError, KeyLog
 from cmkms.keys.types import address_of, signed_by, type_of
+from cmkms.problems import Problem, Verbatim
+from cmkms.problems.keys import KeyNotRead, KeyStoreFails, KeyTimesOut
 
 Sign = Callable[[bytes], bytes]
 """Signs. Raises UnavailableError for a temporary error, and OperatorError."""
@@ -53,7 +55,7 @@ class DeferredKey:
         self.type_name: Final = type_of(pub_key).name
         self.pub_key: Final = pub_key
         self.address: Final = address_of(pub_key)
-        self.trouble = "" if sign is not None else "the consensus key is not read yet"
+        self.trouble: Problem | None = None if sign is not None else KeyNotRead()
         """Why the key cannot sign now; empty if no reason is known."""
         self.trouble_since = time.time()
         """Unix time when trouble began or ended."""
@@ -66,12 +68,12 @@ class DeferredKey:
         self._jobs: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self._has_signed = False
         """Since the last test."""
-        self._rejection = ""
+        self._rejection: Problem | None = None
         self._rejected_at = 0.0
 
     @property
-    def rejection(self) -> str:
-        return self._rejection if time.monotonic() < self._rejected_at + _REJECTION_SECONDS else ""
+    def rejection(self) -> Problem | None:
+        return self._rejection if time.monotonic() < self._rejected_at + _REJECTION_SECONDS else None
 
     def begin(self) -> None:
         if self._loop is (loop := asyncio.get_running_loop()):
@@ -121,16 +123,16 @@ class DeferredKey:
         try:
             if job is None:
                 self._connected = self._connect()
-                self._in_loop(self._set_trouble, "")
+                self._in_loop(self._set_trouble, None)
             else:
                 self._in_loop(self._deliver, job, self._sign_or_reject(job))
         except CredentialError as error:
-            self._in_loop(self._set_trouble, f"{error}. Restart this replica then")
+            self._in_loop(self._set_trouble, KeyStoreFails(f"{error}. Restart this replica then"))
             threading.Event().wait()
         except Exception as error:  # noqa: BLE001 - without this thread nothing would be signed here, or reported
             is_offline = isinstance(error, UnavailableError) and not isinstance(error, RefusedError)
             hint = "" if is_offline else ". It is asked again ever more slowly, and at a restart of this replica"
-            self._in_loop(self._set_trouble, f"{_describe(error)}{hint}")
+            self._in_loop(self._set_trouble, KeyStoreFails(f"{_describe(error)}{hint}"))
             return _OFFLINE_PAUSE_SECONDS if is_offline else _REFUSED_SECONDS
         return 0
 
@@ -166,11 +168,11 @@ class DeferredKey:
         asyncio.get_running_loop().call_later(PROBE_SECONDS, self._probe, jobs)
 
     def _deliver(self, sign_bytes: bytes, signature: bytes | Unsignable) -> None:
-        self._set_trouble("")
+        self._set_trouble(None)
         self._has_signed = True
         if isinstance(signature, Unsignable):
             self._rejected_at = time.monotonic()
-            self._rejection = (
+            self._rejection = Verbatim(
                 f"{signature.reason}. Other messages are signed. If this recurs, use a store that accepts this size"
             )
         for done in self._pending.pop(sign_bytes, ()):
@@ -178,11 +180,11 @@ class DeferredKey:
 
     def _check_timeout(self, sign_bytes: bytes) -> None:
         if sign_bytes in self._pending and not self.trouble:
-            self._set_trouble(f"the consensus key has not signed within {SIGN_SECONDS:g} s")
+            self._set_trouble(KeyTimesOut(SIGN_SECONDS))
 
-    def _set_trouble(self, trouble: str) -> None:
+    def _set_trouble(self, trouble: Problem | None) -> None:
         if trouble and trouble != self.trouble:
-            self._log.warning("nothing is signed here for now", address=self.address, reason=trouble)
+            self._log.warning("nothing is signed here for now", address=self.address, reason=str(trouble))
         elif self.trouble and not trouble:
             self._log.info("the consensus key signs again", address=self.address)
         if bool(trouble) != bool(self.trouble):

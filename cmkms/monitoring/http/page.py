@@ -23,7 +23,7 @@ from cmkms.monitoring.history import History
 from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS, RecentRequests, Request
 from cmkms.monitoring.status import ChainStatus, NodeStatus
 from cmkms.monitoring.times import duration, rfc3339, short_duration, unix
-from cmkms.monitoring.troubleshooting import rows
+from cmkms.problems.manual import sections
 
 _DASH: Final = "\u2013"
 
@@ -41,7 +41,7 @@ class Page:
     def __init__(self, recent: RecentRequests, history: History) -> None:
         self._recent = recent
         self._history = history
-        rows()  # It is cached, because an upgrade may remove the files of this package while the replica runs.
+        sections()  # It is cached, because an upgrade may remove the files of this package while the replica runs.
         self._template, self.headers = load_template(Path(__file__).with_name("page.html"))
 
     def render(self, status: NodeStatus) -> str:

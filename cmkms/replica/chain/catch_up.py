@@ -6,8 +6,6 @@ the guard accepts nothing at or below that height. So a key can return from anot
 
 from __future__ import annotations
 
-from typing import Final
-
 from msgspec.structs import replace
 
 from cmkms.core.errors import DiskError, OperatorError
@@ -20,18 +18,11 @@ from cmkms.core.guard.status import GuardPhase
 from cmkms.keys.guard_files import home_state, last_known_signature, set_state_file_aside
 from cmkms.keys.state_file import SignState
 from cmkms.monitoring.logs import Log
+from cmkms.problems import Problem, problem_of
+from cmkms.problems.guards import StateAtNonMember, StateUnapplied, StateUnknownToMost
 from cmkms.replica.home.guard_opening import SIGNED_ELSEWHERE, state_objection
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.signing.released_signatures import Signatures
-
-_ELSEWHERE: Final = (
-    "a state file lies in its home, and its guard is none of those that sign: move it to a replica whose guard is; "
-    "start no node before it is taken there"
-)
-_UNHEARD: Final = (
-    "most guards do not have what the state file in its home says; start no node before they have. If this stays so, "
-    "copy it to the other replicas, too"
-)
 
 
 class CatchUp:
@@ -66,7 +57,8 @@ class CatchUp:
 
     def _look_for_a_state_file(self, guard: Guard, record: GuardRecord | None) -> None:
         """Apply the state file, and rename it once most guards know its content. Otherwise report why not."""
-        event, why, self._guards.announcement.unapplied_state = "a state file was laid here", "", ""
+        event, self._guards.announcement.unapplied_state = "a state file was laid here", None
+        why: Problem | None = None
         if not self._files.state_file.exists():
             return
         try:
@@ -74,22 +66,20 @@ class CatchUp:
             if state is None:
                 return
             if record is None:
-                event, why = "a state file was laid where no guard answers", _ELSEWHERE
+                event, why = "a state file was laid where no guard answers", StateAtNonMember()
             elif why := state_objection(self._files, record):
                 event = "a state file was laid here that raises no guard"
             elif not self._take_state(state, guard, record):
-                why = _UNHEARD
+                why = StateUnknownToMost()
             else:
                 self._warn(event, set_state_file_aside(self._files, self._disk, guard.record or record))
         except OperatorError as error:
             # The file may be incomplete, because somebody is copying it.
-            event, why = "a state file was laid here that cannot be used", str(error)
+            event, why = "a state file was laid here that cannot be used", problem_of(error)
         if why:
             # The other replicas report it, too, because an operator may ask any of them before starting a node.
-            self._guards.announcement.unapplied_state = (
-                f"a state file lies in the home, start no node before it is taken: {why}"
-            )
-            self._warn(event, why)
+            self._guards.announcement.unapplied_state = StateUnapplied(why)
+            self._warn(event, str(why))
 
     def _take_state(self, state: SignState, guard: Guard, record: GuardRecord) -> bool:
         """Raise the own guard, and report it to the others. Returns whether most guards have it."""

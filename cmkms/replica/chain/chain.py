@@ -34,7 +34,10 @@ from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import AsyncKey, trouble_of
 from cmkms.keys.guard_files import home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
-from cmkms.monitoring.can_sign import ChainView, Verdict, judge
+from cmkms.monitoring.can_sign import ChainView, evaluate
+from cmkms.problems import Problem, Verbatim
+from cmkms.problems.guards import KeyExported, LocalGuardIsNew, OnlyGuardDisabled
+from cmkms.problems.membership import ChangeWaits, Changing, Inactive
 from cmkms.replica.chain.catch_up import CatchUp
 from cmkms.replica.chain.guard_transport import GuardTransport
 from cmkms.replica.chain.handover_to_other_signer import KeyHandover
@@ -197,11 +200,11 @@ class Chain:
             first_rpc=context.first_rpc,
             is_rotated=config.is_rotated,
         )
-        self.signer.pause(self.guard.refused or "not activated yet")
+        self._pause(guards.refusal or Inactive())
         self.activation: Final = Activation(
             guards,
             log,
-            self.signer.pause,
+            self._pause,
             self._activated,
             never_signed=never_signed,
             is_rotated=config.is_rotated,
@@ -234,10 +237,10 @@ class Chain:
         return tuple(dict.fromkeys(self.rpc.problems(is_awaited=bool(doubts.waits_at or doubts.refused_at))))
 
     @property
-    def key_notice(self) -> str:
-        """The trouble with the consensus key, or a note about it; empty if there is none."""
-        rejection = self.key.rejection if isinstance(self.key, AsyncKey) else ""
-        return trouble_of(self.key) or rejection or self.loaded.notice
+    def key_notice(self) -> Problem | None:
+        """The problem with the consensus key, which may be able to sign all the same."""
+        rejection = self.key.rejection if isinstance(self.key, AsyncKey) else None
+        return trouble_of(self.key) or rejection or (Verbatim(self.loaded.notice) if self.loaded.notice else None)
 
     @property
     def key_silent_since(self) -> float | None:
@@ -264,25 +267,12 @@ class Chain:
     @property
     def situation(self) -> ChainView:
         """Whether the replicas can sign for this chain, as far as this one knows. Ignores what nodes request."""
-        availability, first = self.availability, ""
-        if self.guards.is_closed:
-            first = f"who signs is being changed: {self.roster_change.why or 'in a moment'}"
-        elif not self.is_active:
-            first = self.activation.waiting
-        elif self.files.alone and self.guard.disabled:
-            first = f"this guard is disabled: {self.guard.disabled}"
-        elif self.key_handover.is_exported:
-            first = (
-                "this key has gone to another signer, or other replicas sign with it. If they never will again, run "
-                "`cmkms cluster begin`"
-            )
-        elif self.witnesses.waiting:
-            first = self.witnesses.waiting
+        availability = self.availability
         now = ChainView(
             availability.shown,
             availability.needed,
             shared=self.sharing is not None,
-            first=first,
+            first=self._precondition,
             hears=self.guards.others.hears,
             passed=self._passed,
         )
@@ -299,10 +289,21 @@ class Chain:
                     if reported is None
                     else reported
                 )
-                key = next((part.key for part in now.parts if part.replica == leader and not now.shared), "")
+                key = next((part.key for part in now.parts if part.replica == leader and not now.shared), None)
                 return replace(now, holder=leader, is_able=able, key=key)
             case NoLeader(why=why):
                 return replace(now, why_no_leader=why)
+
+    @property
+    def _precondition(self) -> Problem | None:
+        """What must happen before anything can be signed."""
+        if self.guards.is_closed:
+            return ChangeWaits(why) if (why := self.roster_change.why) else Changing()
+        if not self.is_active:
+            return self.activation.waiting
+        if self.files.alone and self.guard.disabled:
+            return OnlyGuardDisabled(self.guard.disabled.reason)
+        return KeyExported() if self.key_handover.is_exported else self.witnesses.waiting
 
     @property
     def nodes(self) -> dict[str, tuple[NodeSeen, ...]]:
@@ -319,14 +320,9 @@ class Chain:
         return stand[needed - 1] if len(stand) >= needed else max(stand, default=NEVER)
 
     @property
-    def verdict(self) -> Verdict:
-        """Whether the replicas would sign for this chain now, and why not, as far as this replica knows."""
-        return judge(self.situation)
-
-    @property
-    def waiting_for(self) -> str:
-        """Why the replicas do not sign for this chain, as far as this replica knows; empty if they do."""
-        return self.verdict.waiting_for
+    def waiting_for(self) -> Problem | None:
+        """Why the replicas do not sign for this chain, as far as this replica knows."""
+        return evaluate(self.situation).obstacle
 
     @property
     def is_able(self) -> bool:
@@ -338,7 +334,7 @@ class Chain:
     @property
     def can_sign(self) -> bool:
         """Whether the replicas would sign for this chain now, as far as this replica knows."""
-        return self.verdict.can_sign
+        return self.waiting_for is None
 
     @property
     def healthy(self) -> bool:
@@ -409,12 +405,7 @@ class Chain:
         elif guard.joins:
             if (newest := newest or roster_to_join(self.files)) is not None:
                 self._apply_roster(newest)
-            why = (
-                f"this guard is new, and no member yet: run `cmkms cluster renew-guard {self.files.member_id}` here, "
-                "or `cmkms cluster add LINE` on a replica that signs. If none does any more, make a new cluster, and "
-                "activate it above all that was signed"
-            )
-            self.activation.report(why, progress=False)
+            self.activation.report(LocalGuardIsNew(self.files.member_id), progress=False)
         else:
             # Before anything is reported, because the next guard that is armed depends on it.
             self.activation.read_home(guard)
@@ -514,6 +505,9 @@ class Chain:
         if quorum is not None and term is None:
             quorum.step_down()
 
+    def _pause(self, reason: Problem) -> None:
+        self.signer.pause(str(reason))
+
     def _follow(self, roster: Roster) -> None:
         """Ask the members of this roster from now on."""
         self.activation.cancel()
@@ -522,7 +516,7 @@ class Chain:
 
     def _objection(self) -> Refused | None:
         if why := self.rivals.why_stopped:
-            return Refused(RefusedBecause.NOT_READY, why)
+            return Refused(RefusedBecause.NOT_READY, str(why))
         return _CONFIRMING if self.on_chain.is_confirming else None
 
     # ------------------------------------------------------------------------------------------------ other replicas

@@ -91,7 +91,7 @@ def open_for_replica(loaded: LoadedKey, host: GuardHost, ports: Ports, *, never_
         log.critical(
             "this replica's guard cannot be used: the other replicas sign without it", chain=key_id, why=str(error)
         )
-        return OpenedGuard(refused_guard(files, disk, host, str(error)), marker, released)
+        return OpenedGuard(refused_guard(files, disk, host, error), marker, released)
     try:
         guard.load_liveness(ports.liveness)
         if guard.phase in {GuardPhase.ARMED, GuardPhase.FUSED}:
@@ -114,18 +114,16 @@ def open_for_replica(loaded: LoadedKey, host: GuardHost, ports: Ports, *, never_
 
 
 def log_disabled_guard(guard: Guard, files: GuardFiles, reason: str, log: Log) -> None:
-    at, hint = _position(guard), recovery_hint(files)
+    at, hint = _position(guard), str(recovery_hint(files))
     fields = {"chain": files.key_id, "reason": reason, "last_readable": at, "what_to_do": hint}
     if files.alone:
         log.critical(
             "GUARD DISABLED: this replica signs nothing, and it is the only one",
-            formerly="FUSE BLOWN: nothing is signed any more",
             **fields,
         )
     else:
         log.critical(
             "GUARD DISABLED: this replica no longer approves signatures; the other replicas sign without it",
-            formerly="FUSE BLOWN: this replica's guard answers nothing any more; the other replicas sign without it",
             **fields,
         )
 

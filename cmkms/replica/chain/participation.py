@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -11,14 +10,24 @@ from cmkms.cluster.other_replicas import OtherReplica
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.keys.consensus import ConsensusKey, trouble_of
-from cmkms.monitoring.can_sign import ELSEWHERE_SECONDS, ReplicaHealth
+from cmkms.monitoring.can_sign import ELSEWHERE_SECONDS, Participant
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.problems import Problem, Verbatim
+from cmkms.problems.guards import (
+    ChainNotServed,
+    GuardIsNew,
+    NoShare,
+    Offline,
+    PeerGuardDisabled,
+    PeerGuardRolledBack,
+    PeerHasOtherRoster,
+    PeerHomeOutdated,
+    Silent,
+)
+from cmkms.problems.membership import Inactive
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.signing.shares.sharing import Sharing
-
-_AWAY: Final = "not connected"
-_NO_SHARE: Final = "it has no share of the key: `cmkms shares renew` gives it one"
 
 
 class Availability:
@@ -39,7 +48,7 @@ class Availability:
         self._unanswered = unanswered
         self._others = guards.others
         self._log = log
-        self._logged: dict[str, str] = {}
+        self._logged: dict[str, Problem | None] = {}
         self._flaps: dict[str, RepeatFilter] = {}
         self._seen: dict[str, OtherReplica] = {}
         """All replicas that were ever connected, with their last reports."""
@@ -65,14 +74,14 @@ class Availability:
         return max(roster.needed, 0 if sharing is None or sharing.current is None else sharing.current.threshold)
 
     @property
-    def parts(self) -> tuple[ReplicaHealth, ...]:
+    def parts(self) -> tuple[Participant, ...]:
         """The state of each replica, and what it cannot contribute."""
         roster, reported = self._guards.roster, self._unanswered()
         ids = self._others.members if roster is None else [member.id for member in roster.members]
         return tuple(
-            ReplicaHealth(
+            Participant(
                 member_id,
-                self._trouble(member_id) or reported.get(member_id, ""),
+                self._trouble(member_id) or _verbatim(reported.get(member_id)),
                 self._why_unavailable(member_id),
                 left=self._left_recently(member_id),
                 away=member_id != self._others.me and self._others.get(member_id) is None,
@@ -81,12 +90,9 @@ class Availability:
         )
 
     @property
-    def shown(self) -> tuple[ReplicaHealth, ...]:
-        """The same for people: a replica that only another one reaches is shown as that one reports it."""
-        return tuple(
-            replace(part, guard=why, away=False) if (why := self._reported(part.replica)) is not None else part
-            for part in self.parts
-        )
+    def shown(self) -> tuple[Participant, ...]:
+        """The same for the status, which shows a replica that only another one reaches as that one reports it."""
+        return tuple(map(self._as_relayed, self.parts))
 
     def log_change_of(self, other: OtherReplica) -> None:
         """Log once that the guard of a connected replica does not count, because one fewer replica may fail then."""
@@ -95,14 +101,14 @@ class Availability:
         if self._guards.roster is None or claim is None:
             return  # Activations and differences of configuration are reported elsewhere.
         changes = claim.phase in {GuardPhase.BOUND, GuardPhase.ARMED} and not claim.reason
-        member, why = other.member, "" if changes else self._trouble(other.member)
-        if why == self._logged.get(member, ""):
+        member, why = other.member, None if changes else self._trouble(other.member)
+        if why == self._logged.get(member):
             return
         self._logged[member] = why
         if not self._flaps.setdefault(member, RepeatFilter()).should_log(why, self._others.clock()):
             return
         if why:
-            self._log.warning("a replica's guard does not count", chain=self._guards.key_id, peer=member, why=why)
+            self._log.warning("a replica's guard does not count", chain=self._guards.key_id, peer=member, why=str(why))
         else:
             self._log.info("a replica's guard counts again", chain=self._guards.key_id, peer=member)
 
@@ -111,57 +117,53 @@ class Availability:
         seen = None if self._others.get(member) else self._seen.get(member)
         return seen is not None and self._others.clock() - seen.heard < ELSEWHERE_SECONDS
 
-    def _why_unavailable(self, member: str) -> str:
-        """Return why a replica could not sign, or give its share, apart from its guard; empty if it could."""
-        if (sharing := self._sharing) is not None:
-            return _NO_SHARE if sharing.lacks(member) else ""
+    def _why_unavailable(self, member: str) -> Problem | None:
+        """Return why a replica could not sign, or give its share, apart from its guard."""
+        if self._sharing is not None:
+            return NoShare() if self._sharing.lacks(member) else None
         if member == self._others.me:
             return trouble_of(self._key)
         other = self._others.get(member)
-        reported = () if other is None or other.node_info is None else other.node_info.silent
-        return next((refusal.why for refusal in reported if refusal.chain_id == self._guards.key_id), "")
+        failing = () if other is None or other.node_info is None else other.node_info.silent
+        return _verbatim(next((key.why for key in failing if key.chain_id == self._guards.key_id), None))
 
-    def _trouble(self, member: str) -> str:
-        """Return why the guard of a replica does not count; empty if it does."""
+    def _trouble(self, member: str) -> Problem | None:
+        """Return why the guard of a replica does not count."""
         others, key_id = self._others, self._guards.key_id
         if member == others.me:
-            claim = self._guards.claim
-        elif (other := others.get(member)) is None:
-            return _AWAY
-        elif (reported := other.guards.get(key_id)) is None:
-            return (
-                "it does not serve this chain: add it there (`cmkms chain add --help`), or remove it on every machine"
-            )
-        elif others.clock() - other.heard > others.quiet:
-            return "silent"
-        elif not others.trusts(member, key_id, reported.nonce):
-            return f"its guard went backwards{_new_guard_for(member)}"
-        else:
-            claim = reported
-        return self._objection(member, claim)
+            return self._guards.refusal or self._objection(member, self._guards.claim)
+        if (other := others.get(member)) is None:
+            return Offline()
+        if (claim := other.guards.get(key_id)) is None:
+            return ChainNotServed()
+        if others.clock() - other.heard > others.quiet:
+            return Silent()
+        return (
+            self._objection(member, claim)
+            if others.trusts(member, key_id, claim.nonce)
+            else PeerGuardRolledBack(member)
+        )
 
-    def _reported(self, member: str) -> str | None:
-        """Return the same for a replica that another one reports; None if none does."""
-        found = self._others.reported(member)
+    def _as_relayed(self, part: Participant) -> Participant:
+        found = self._others.reported(part.replica)
         claim = found[1].guards.get(self._guards.key_id) if found else None
-        return None if claim is None else self._objection(member, claim)
+        return part if claim is None else replace(part, guard=self._objection(part.replica, claim), away=False)
 
-    def _objection(self, member: str, claim: GuardStatus) -> str:
+    def _objection(self, member: str, claim: GuardStatus) -> Problem | None:
         roster = self._guards.roster
         if claim.phase is GuardPhase.ARMED and (roster is None or claim.answers_for(roster.id)):
-            return ""
-        if claim.phase is GuardPhase.UNBOUND and roster is None:
-            return "not activated yet"
+            return None
         if claim.phase is GuardPhase.UNBOUND:
-            return f"its guard is new and not a member yet: run `cmkms cluster renew-guard {member}` there"
+            return Inactive() if roster is None else GuardIsNew(member)
         if claim.phase is GuardPhase.FUSED:
-            return f"its guard is disabled: {claim.reason}{_new_guard_for(member)}"
+            return PeerGuardDisabled(member, claim.reason)
         # The members may have a later list with another guard of this replica.
         left = roster is not None and all(member.nonce != claim.nonce for member in roster.members)
         if not claim.reason and (left or claim.phase is GuardPhase.ARMED):
-            return f"its home is from before the last change of the guards{_new_guard_for(member)}"
-        return claim.reason or f"its guard has member list {claim.roster_id.number}"
+            return PeerHomeOutdated(member)
+        return _verbatim(claim.reason) or PeerHasOtherRoster(claim.roster_id.number)
 
 
-def _new_guard_for(member: str) -> str:
-    return f"; fix the cause, and run `cmkms cluster renew-guard {member}` there"
+def _verbatim(reported: str | None) -> Problem | None:
+    """Return the problem that a peer reports as text."""
+    return Verbatim(reported) if reported else None

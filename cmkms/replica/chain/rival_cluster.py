@@ -10,6 +10,8 @@ from __future__ import annotations
 from typing import Final
 
 from cmkms.core.guard.status import GuardPhase, GuardStatus
+from cmkms.problems import Problem
+from cmkms.problems.guards import RivalSigns
 from cmkms.replica.chain.handover_to_other_signer import KeyHandover
 from cmkms.replica.membership.change import RosterChange
 from cmkms.replica.membership.guard_set import GuardSet
@@ -27,26 +29,25 @@ class RivalSigners:
         self._change = change
         self._key_handover = key_handover
         self._since: float | None = None
-        self.names = ""
-        """Their ids, as text; empty if there are none."""
+        self.names: tuple[str, ...] = ()
 
     @property
-    def why_stopped(self) -> str:
-        """Why this replica signs nothing for now; empty if it may sign."""
-        roster = self._guards.roster
+    def why_stopped(self) -> Problem | None:
+        """Why this replica signs nothing for now."""
+        roster = self._guards.membership.roster
         is_alone = roster is not None and roster.needed == 1 and roster.member(self._others.me) is not None
-        return f"{self.names} signs with this key, too" if is_alone and self._heard else ""
+        return RivalSigns(tuple(heard)) if is_alone and (heard := self._heard) else None
 
     def check_for_rivals(self) -> None:
         """Update `names`. A replica that signs alone stops permanently: after a restart it may not reach them."""
         heard, now = self._heard, self._others.clock()
         if not heard:
-            self._since, self.names = None, ""
+            self._since, self.names = None, ()
             return
         self._since = now if self._since is None else self._since
         if now < self._since + PATIENCE_SECONDS:
             return
-        self.names = " and ".join(heard)
+        self.names = tuple(heard)
         if self.why_stopped:
             self._key_handover.give_away()
 

@@ -9,6 +9,8 @@ from typing import Final
 
 from cmkms.cluster.peers.messages import UnsignedHeight
 from cmkms.core.votes.hrs import MAX_ROUND
+from cmkms.problems import Problem
+from cmkms.problems.guards import SentriesSilent
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Send
 
@@ -63,14 +65,11 @@ class Witnesses:
             self._doubts.repeated(unsigned.height - 1)
 
     @property
-    def waiting(self) -> str:
-        """The sentries that a vote waits for here, as text; empty if there are none."""
-        at, record = self._doubts.waits_at, self._guards.local.record
-        silent = "" if record is None else ", ".join(self._doubts.silent(record))
-        return silent and (
-            f"{silent} does not show yet whether this key has signed height {at}, so the vote waits. Repair that node. "
-            f"Only if no machine was restored and no other signer had the key: run `cmkms cluster begin`"
-        )
+    def waiting(self) -> Problem | None:
+        """The sentries that a vote waits for here."""
+        record = self._guards.local.record
+        silent = [] if record is None else self._doubts.silent(record)
+        return SentriesSilent(tuple(silent), self._doubts.waits_at) if silent else None
 
     @property
     def last(self) -> int:

@@ -24,6 +24,7 @@ from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.monitoring.can_sign import node_served_elsewhere
 from cmkms.monitoring.on_chain import OnChain
+from cmkms.problems import text_of
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.commands.approved_lists import explain_differences, list_differences, why_not_ready_for_new_chain
 from cmkms.replica.commands.rotation import ROTATION_REQUESTS, answer_rotation_request
@@ -379,14 +380,14 @@ def _activation_status(replica: Replica, chain: Chain) -> Reply:
         "chain": chain.key_id,
         "begun": bool(armed) or chain.is_active,
         "signing": [] if chain.roster is None else [member.id for member in chain.roster.members],
-        "why": chain.waiting_for,
+        "why": text_of(chain.waiting_for),
         "pub_key": chain.key.pub_key.hex(),
         "members": list(others.members),
         "outdated": "" if chain.is_active else why_not_ready_for_new_chain(replica),
         "absent": absent(others, chain.key_id),
         "nodes": sum(other.status.nodes for other in others if other.status is not None) + replica.count_nodes(),
         "served": sum(node.state == "served" for nodes in chain.nodes.values() for node in nodes),
-        "elsewhere": node_served_elsewhere(chain.nodes, 0),
+        "elsewhere": node_served_elsewhere(chain.nodes, 0) or "",
         # The height that the chain has reached at least. A signature there implies that the node now requests the next
         # one.
         "asked": max(chain.asked.height, on_chain.signed + 1 if on_chain.signed else 0),
@@ -440,7 +441,7 @@ def _progress(chain: Chain) -> Reply:
         "ok": True,
         "chain": chain.key_id,
         "under_way": wanted is not None or chain.guards.is_closed,
-        "why": roster_change.why,
+        "why": text_of(roster_change.why),
         "generation": 0 if roster is None else roster.number,
         "members": members,
         "together": 0 if roster is None else roster.needed,

@@ -44,6 +44,6 @@ def _answer(rotation: KeyRotation, keys: ValidatorKeys, request: Fields) -> Fiel
     return {
         "chain": key_id,
         "pub_key": "" if new is None else new.key.pub_key.hex(),
-        "waiting": "" if obstacle is None else obstacle.text,
+        "waiting": "" if obstacle is None else str(obstacle.problem),
         "needs_operator": obstacle is not None and obstacle.needs_operator,
     }

@@ -22,6 +22,8 @@ from cmkms.monitoring.request_log import Journal
 from cmkms.monitoring.unhandled import end_jobs
 from cmkms.nodes.reconnect import Link
 from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext, SigningContext
+from cmkms.problems import Problem, text_of
+from cmkms.problems.machine import FormerNodesServed
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.daemon.faults import Faults
 from cmkms.replica.home.key_loading import noise_identity
@@ -55,7 +57,7 @@ class _RequestRecorder:
         if event.result == "refused":
             self.refusals[event.label] += 1
         elif event.result == "gone":
-            event = replace(event, reason="outage", detail=self._chain.waiting_for)
+            event = replace(event, reason="outage", detail=text_of(self._chain.waiting_for))
         self._journal.signed(event)
         self._recent.signed(event)
 
@@ -119,7 +121,6 @@ class ChainNodes:
                 self._services.log.warning(
                     "the others sign without this replica, and it serves no node",
                     chain=self._chain_id,
-                    formerly="others sign without this replica, which serves no node",
                 )
             try:
                 while self._is_left_out == left_out:
@@ -148,13 +149,12 @@ class ChainNodes:
             served.guard.check_for_doubt(is_served=served.key_handover.is_served)
 
     @property
-    def why_former(self) -> str:
-        """Why nodes are served that are no longer in the configuration; empty if there are none."""
-        if not self.served or not self.served[0].loaded.former_nodes:
-            return ""
-        former = ", ".join(map(str, self.served[0].loaded.former_nodes))
-        listed = ", ".join(map(str, self.served[0].config.validator_addrs))
-        return f"no node is reached at {listed}, so {former}, which was in config.toml before, is served"
+    def why_former(self) -> Problem | None:
+        """Why nodes are served that are no longer in the configuration."""
+        if not self.served or not (former := self.served[0].loaded.former_nodes):
+            return None
+        listed = self.served[0].config.validator_addrs
+        return FormerNodesServed(self._chain_id, tuple(map(str, listed)), tuple(map(str, former)))
 
     @property
     def troubles(self) -> list[str]:

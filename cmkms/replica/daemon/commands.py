@@ -115,7 +115,7 @@ class Commands:
             if chain.roster is not None
         }
         troubles = {
-            key_id: {part.replica: part.guard for part in chain.availability.parts if part.guard}
+            key_id: {part.replica: str(part.guard) for part in chain.availability.parts if part.guard}
             for key_id, chain in self.replica.chains.items()
         }
         return {

@@ -18,6 +18,8 @@ from cmkms.core.votes.names import KeyId
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.unhandled import raised_in_guard
+from cmkms.problems import Problem, problem_of
+from cmkms.problems.machine import JobFailed
 
 RESTART_SECONDS: Final = 2.0
 """The pause before a failed job is restarted."""
@@ -60,13 +62,13 @@ class Faults:
     def __init__(self, log: Log, fatal: Callable[[BaseException], None]) -> None:
         self._log = log
         self._fatal = fatal
-        self._recent: dict[str, tuple[str, float]] = {}
+        self._recent: dict[str, tuple[Problem, float]] = {}
         self._repeats: dict[str, RepeatFilter] = {}
 
     def report(self, subject: str, error: BaseException) -> CmkmsError:
         """Log an error and show it in the status, or end the process if it affects safety. Returns its public form."""
         shown = _presentable(error)
-        reason, now = str(shown), time.monotonic()
+        reason, now = problem_of(shown), time.monotonic()
         # A guard raises its own errors only between writes, but any other exception may have interrupted one.
         if isinstance(error, BrokenInvariantError) or (not isinstance(error, CmkmsError) and raised_in_guard(error)):
             self._fatal(error)
@@ -98,6 +100,6 @@ class Faults:
         return asyncio.create_task(supervise(), name=subject)
 
     @property
-    def troubles(self) -> dict[str, str]:
+    def problems(self) -> list[Problem]:
         since = time.monotonic() - SHOWN_SECONDS
-        return {subject: reason for subject, (reason, at) in self._recent.items() if at > since}
+        return [JobFailed(subject, reason) for subject, (reason, at) in self._recent.items() if at > since]

@@ -16,6 +16,8 @@ from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.monitoring.history import History
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.unhandled import begin_job
+from cmkms.problems import Problem, problem_of
+from cmkms.problems.keys import KeyNotStored
 from cmkms.replica.daemon.faults import Faults
 from cmkms.replica.daemon.live_config import LiveConfig
 from cmkms.replica.daemon.load_errors import LoadErrors
@@ -32,7 +34,7 @@ _SHOWN_SECONDS: Final = 5.0
 
 
 class _Failure(NamedTuple):
-    reason: str
+    reason: Problem
     retry_at: float
 
 
@@ -74,7 +76,7 @@ class KeyKeeper:
             raise ConfigError(f"{config.home.config_file}: chain {chain_of(key_id)} is missing, or has a mistake")
         store_key(config, key_id, key, entry)
 
-    def discard(self, key_id: KeyId, reason: str, *, is_foreign: bool = False) -> None:
+    def discard(self, key_id: KeyId, reason: Problem, *, is_foreign: bool = False) -> None:
         changes = {"is_discarded": True} | ({"is_foreign": True} if is_foreign else {})
         write = partial(update_rotated_key, self._config.started.home, key_id, **changes)
         self._write(key_id, f"the pending key is discarded: {reason}", write)
@@ -87,13 +89,13 @@ class KeyKeeper:
         write = partial(store_renamed_key, key.files.home, key.config, key_id)
         self._write(key_id, f"the configured key {key.key.address} is a rotated key", write)
 
-    def problem(self, chain: ChainId) -> str:
+    def problem(self, chain: ChainId) -> Problem | None:
         now = time.monotonic()
         recent = (key_id for key_id, failure in self._failures.items() if now < failure.retry_at + _SHOWN_SECONDS)
         failed = next((key_id for key_id in recent if chain_of(key_id) == chain), None)
         if failed is None:
-            return str(self._load_errors.of_chain(chain) or "")
-        return f"the new key cannot be stored: {self._failures[failed].reason}"
+            return self._load_errors.of_chain(chain)
+        return KeyNotStored(self._failures[failed].reason)
 
     def _write(self, key_id: KeyId, event: str, write: Callable[[], None]) -> None:
         failure = self._failures.get(key_id)
@@ -105,10 +107,10 @@ class KeyKeeper:
         try:
             await asyncio.to_thread(write)
         except CmkmsError as error:
-            if key_id not in self._failures or self._failures[key_id].reason != str(error):
+            if key_id not in self._failures or self._failures[key_id].reason != problem_of(error):
                 self._log.error("the new key cannot be stored here", chain=key_id, reason=str(error))
             pause = _CREDENTIAL_RETRY_SECONDS if isinstance(error, CredentialError) else _RETRY_SECONDS
-            self._failures[key_id] = _Failure(str(error), time.monotonic() + pause)
+            self._failures[key_id] = _Failure(problem_of(error), time.monotonic() + pause)
         else:
             self._failures.pop(key_id, None)
             if self.stored.get(key_id) != before:

@@ -10,6 +10,7 @@ from typing import Final
 from cmkms.core.errors import CmkmsError, CredentialError, RefusedError
 from cmkms.core.votes.names import ChainId, KeyId, keys_of
 from cmkms.monitoring.logs import Log
+from cmkms.problems import Problem, problem_of
 from cmkms.replica.daemon.faults import InternalError
 from cmkms.replica.home.key_loading import KeyToComeError
 
@@ -63,10 +64,10 @@ class LoadErrors:
     def is_retry_due(self) -> bool:
         return min(self._retry_at.values(), default=math.inf) <= time.monotonic()
 
-    def of_chain(self, chain: ChainId) -> CmkmsError | None:
+    def of_chain(self, chain: ChainId) -> Problem | None:
         """Return why a key of this chain cannot be loaded. One that is still being generated does not count."""
         errors = (self.refused[key_id] for key_id in keys_of(chain, self.refused))
-        return next((error for error in errors if not isinstance(error, KeyToComeError)), None)
+        return next((problem_of(error) for error in errors if not isinstance(error, KeyToComeError)), None)
 
 
 def _pause_after(error: CmkmsError) -> float:

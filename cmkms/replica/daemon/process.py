@@ -171,7 +171,7 @@ class _Daemon:
             errors=load_errors,
             history=history,
             faults=faults,
-            machine_problems=lambda: servers.troubles | reloader.troubles,
+            machine_problems=lambda: servers.problems + reloader.problems,
         )
         self._history_keeper = HistoryKeeper(history, assembly.replica, reporter.status, ports)
         commands = Commands(

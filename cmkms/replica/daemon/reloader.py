@@ -12,6 +12,8 @@ from cmkms.config.model import NodeConfig
 from cmkms.core.errors import CmkmsError
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.problems import Problem, problem_of
+from cmkms.problems.machine import ConfigUnreadable, RestartNeeded
 from cmkms.replica.daemon.chains import ServedChains
 from cmkms.replica.daemon.lifecycle import Lifecycle
 from cmkms.replica.daemon.live_config import LiveConfig
@@ -45,16 +47,10 @@ class Reloader:
         self._needs_restart = False
 
     @property
-    def troubles(self) -> dict[str, str]:
+    def problems(self) -> list[Problem]:
         """Why the file is not in effect."""
-        found = (
-            {"config.toml has changed": "restart this replica, one machine after the other"}
-            if self._needs_restart
-            else {}
-        )
-        if self._error is not None:
-            found["config.toml has a mistake, and this replica goes on with the former settings"] = str(self._error)
-        return found
+        found: list[Problem] = [RestartNeeded()] if self._needs_restart else []
+        return found if self._error is None else [*found, ConfigUnreadable(problem_of(self._error))]
 
     async def run(self) -> None:
         file, wanted, reported = self._config.started.home.config_file, self._config.reload_wanted, RepeatFilter()

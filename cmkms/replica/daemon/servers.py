@@ -13,6 +13,8 @@ from cmkms.common.tcp import listen, why_only_here
 from cmkms.config.model import NodeConfig
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.retry import retry
+from cmkms.problems import Problem
+from cmkms.problems.machine import NoControlSocket, NoStatusPage
 from cmkms.replica.control.server import ControlServer
 from cmkms.replica.daemon.lifecycle import Lifecycle
 
@@ -25,8 +27,6 @@ RETRY_SECONDS: Final = 5.0
 """How often a failed start of a server is repeated: at boot a network interface may come up late, and a port may be
 in use or a disk full for a while.
 """
-_NO_PAGE: Final = "no status page and no metrics"
-_NO_COMMANDS: Final = "commands do not work here"
 
 
 class Servers:
@@ -38,7 +38,12 @@ class Servers:
         self._log = log
         self.http_state = ""
         """The address of the HTTP server, for the log."""
-        self.troubles: Final[dict[str, str]] = {}
+        self._http_problem: Problem | None = None
+        self._control_problem: Problem | None = None
+
+    @property
+    def problems(self) -> list[Problem]:
+        return [problem for problem in (self._http_problem, self._control_problem) if problem]
 
     async def serve_http(self, can_sign: Callable[[], bool], create: Callable[[], HttpServer]) -> None:
         """Serve the status page and metrics as soon as the address can be bound.
@@ -63,7 +68,7 @@ class Servers:
         address = self._config.http_addr
 
         def failed(why: str, times: int) -> None:
-            self.http_state, self.troubles[_NO_PAGE] = "not served", f"http_addr {why}"
+            self.http_state, self._http_problem = "not served", NoStatusPage(why)
             if times:
                 self._log.error(
                     "no status page and no metrics: trying again every few seconds", reason=f"http_addr {why}"
@@ -71,9 +76,9 @@ class Servers:
             self._lifecycle.started.set()
 
         sock = await retry(partial(listen, address), failed, RETRY_SECONDS)
-        self.troubles.pop(_NO_PAGE, None)
+        self._http_problem = None
         if why := why_only_here(address, sock):
-            self.troubles[_NO_PAGE] = f"http_addr {why}"
+            self._http_problem = NoStatusPage(str(why))
         return sock
 
     async def serve_control(self, server: ControlServer) -> None:
@@ -81,12 +86,12 @@ class Servers:
         path = self._config.home.control_socket
 
         def failed(why: str, times: int) -> None:
-            reason = self.troubles[_NO_COMMANDS] = f"{path}: {why}"
+            self._control_problem, reason = NoControlSocket(path, why), f"{path}: {why}"
             if times:
                 self._log.error("commands do not work here: the control socket cannot be opened", reason=reason)
 
         await retry(server.start, failed, RETRY_SECONDS)
-        self.troubles.pop(_NO_COMMANDS, None)
+        self._control_problem = None
         try:
             await asyncio.Future[None]()
         finally:

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
-from shlex import quote
-from typing import Final
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
@@ -15,9 +13,21 @@ from cmkms.common.binary import quoted
 from cmkms.common.reports import KeyState
 from cmkms.core.errors import CmkmsError
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of
-from cmkms.monitoring.can_sign import Code
+from cmkms.monitoring.can_sign import explained_by
 from cmkms.monitoring.history import History
-from cmkms.monitoring.status import ChainStatus, LeaseStatus, NodeStatus, OwnGuardStatus, PeerStatus, PubKey
+from cmkms.monitoring.status import (
+    ChainStatus,
+    LeaseStatus,
+    NodeStatus,
+    OwnGuardStatus,
+    PeerStatus,
+    ProblemStatus,
+    PubKey,
+)
+from cmkms.problems import Problem, Verbatim, problem_of, text_of
+from cmkms.problems.machine import ChainUnlisted, SettingsNotApplied, Unreachable
+from cmkms.problems.membership import Starting
+from cmkms.problems.signing import NotReady
 from cmkms.replica.assembly import Assembly
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.daemon.chain_watch import validator_report
@@ -30,13 +40,7 @@ from cmkms.replica.ports import Ports
 from cmkms.replica.rotation.keys import ValidatorKeys
 from cmkms.replica.status.chain import ChainStatuses
 from cmkms.replica.status.peers import peer_statuses
-from cmkms.replica.status.rotation import key_statuses, missing_key_note, rotation_note
-
-_FORMER_WHY: Final = "its new settings in config.toml cannot be used yet, so the former ones are: {}"
-_LOST: Final = (
-    "config.toml does not have this chain any more. It is signed until this replica restarts: put it back into the "
-    "file, or run `cmkms chain remove {}` to stop signing for it"
-)
+from cmkms.replica.status.rotation import key_statuses, missing_key, rotation_note
 
 
 class StatusReporter:
@@ -53,7 +57,7 @@ class StatusReporter:
         errors: LoadErrors,
         history: History,
         faults: Faults,
-        machine_problems: Callable[[], Mapping[str, str]],
+        machine_problems: Callable[[], Sequence[Problem]],
     ) -> None:
         self._config = config
         self._replica, self._network = assembly
@@ -69,7 +73,7 @@ class StatusReporter:
 
     def status(self) -> NodeStatus:
         """Return the state of this replica, and what it knows of the others. A single replica is its own leader."""
-        config, replica = self._config.started, self._replica
+        config, replica, problems = self._config.started, self._replica, self._local_problems()
         standalone = NodeStatus(
             id=config.id,
             version=__version__,
@@ -79,7 +83,8 @@ class StatusReporter:
             leader_addr=str(config.own_peer.addr),
             chains=self._chain_statuses(),
             maintenance=self._history.maintained_until,
-            troubles=self._own_troubles(),
+            troubles=tuple(map(str, problems)),
+            problems=tuple(ProblemStatus(problem.code, problem.remedy) for problem in problems),
         )
         if len(config.peers) == 1:
             return standalone
@@ -113,15 +118,17 @@ class StatusReporter:
         for key_id, error in self._errors.refused.items():
             log.warning("still waiting", chain=self._shown_name(key_id), waiting_for=str(error))
 
-    def _own_troubles(self) -> tuple[str, ...]:
+    def _local_problems(self) -> list[Problem]:
         """Return the problems of this machine that the other replicas cannot know."""
         deaf = self._network.trouble
-        unreachable = {f"the other replicas cannot connect to {self._config.started.id}": deaf} if deaf else {}
-        chains: dict[str, str] = {name: nodes.why_former for name, nodes in self._nodes.items() if nodes.why_former}
-        chains |= {key_id: _LOST.format(quote(key_id)) for key_id in self._chains.unlisted}
-        chains |= {key_id: _FORMER_WHY.format(error) for key_id, error in self._errors.outdated.items()}
-        sources = (unreachable, self._machine_problems(), chains, self._faults.troubles)
-        return tuple(f"{what}: {why}" for troubles in sources for what, why in troubles.items())
+        return [
+            *([Unreachable(self._config.started.id, Verbatim(deaf))] if deaf else []),
+            *self._machine_problems(),
+            *filter(None, (nodes.why_former for nodes in self._nodes.values())),
+            *(ChainUnlisted(key_id) for key_id in self._chains.unlisted if key_id not in self._errors.outdated),
+            *(SettingsNotApplied(key_id, problem_of(error)) for key_id, error in self._errors.outdated.items()),
+            *self._faults.problems,
+        ]
 
     def _lease(self) -> LeaseStatus | None:
         leader, term = self._replica.others.leader()
@@ -166,12 +173,13 @@ class StatusReporter:
             keys=key_statuses(keys),
         )
         if any(report.state is KeyState.SIGNING for report in rotation.exchange.missing(keys)):
-            reason = missing_key_note(rotation, keys)
+            reason = missing_key(rotation, keys)
         elif keys.states[chain.key_id] is not KeyState.SIGNING:
-            reason = str(self._errors.of_chain(chain.chain_id) or "")
+            reason = self._errors.of_chain(chain.chain_id)
         else:
             return status
-        return replace(status, can_sign=False, spare=0, waiting_for=reason, code=Code.NOT_READY)
+        status = replace(status, can_sign=False, spare=0, waiting_for=text_of(reason))
+        return explained_by(status, NotReady(reason or Starting()))
 
     def _by_chain(self, peer: PeerStatus) -> PeerStatus:
         """Return a peer's status with one guard for each chain: that of the key in use.

@@ -8,6 +8,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from cmkms.monitoring.status import Tone
+from cmkms.problems import Problem
 
 
 class Finding(Struct, frozen=True):
@@ -16,3 +17,9 @@ class Finding(Struct, frozen=True):
     kind: Tone
     about: str
     text: str
+    code: str = ""
+    """The entry of the manual that explains it, if there is one."""
+
+    @classmethod
+    def of(cls, kind: Tone, about: str, problem: Problem) -> Finding:
+        return cls(kind, about, str(problem), problem.code)

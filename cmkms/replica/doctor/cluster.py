@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cmkms.core.votes.hrs import MAX_HEIGHT
 from cmkms.core.votes.names import signs_for
-from cmkms.monitoring.can_sign import describe_exclusion
+from cmkms.monitoring.can_sign import exclusion
 from cmkms.monitoring.headline import headline, table
 from cmkms.monitoring.on_chain import combine
 from cmkms.monitoring.status import NodeStatus, PeerStatus
@@ -18,6 +18,15 @@ from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.nodes.witness import Witness
+from cmkms.problems.machine import (
+    LoadBalancer,
+    NoSentry,
+    NoSlashingFigures,
+    RpcCatchingUp,
+    RpcOfOtherChain,
+    SentriesUnusable,
+)
+from cmkms.problems.problem import Several
 from cmkms.replica.doctor import Finding
 from cmkms.replica.home.guard_opening import inspect_guard, recovery_hint
 from cmkms.replica.home.guard_recovery import may_have_answered
@@ -31,7 +40,7 @@ _SURVEY_SECONDS: Final = 3.0
 def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
     summary, lacking = headline(status), {line for chain in status.chains for line in chain.lacking}
     verdict = f"{summary.verdict.lower()} {summary.count}".strip()
-    yield Finding(summary.tone, "signing", ", ".join(filter(None, (verdict, summary.prospects))))
+    yield Finding(summary.tone, "signing", ", ".join(filter(None, (verdict, summary.prospects))), summary.code or "")
     notes = {row.id: "; ".join(row.notes) for row in table(status)}
     found = [_diagnose_peer(peer, notes[peer.id]) for peer in status.peers]
     for chain in status.chains:
@@ -52,13 +61,15 @@ def diagnose_guard(loaded: LoadedKey) -> Finding:
     chain = report.chain_id
     if not report.problems:
         return Finding("good", chain, "its guard is ready")
-    why = "; ".join(report.problems)
+    problem = Several(report.problems)
+    code = report.problems[0].code
     if report.disabled is None and not may_have_answered(loaded.files):
-        return Finding("doubt", chain, f"its guard: {why}")
+        return Finding("doubt", chain, f"its guard: {problem}", code)
     if report.successors:
-        return Finding("doubt", chain, f"{why}: stop it, and remove its key")
+        return Finding("doubt", chain, f"{problem}: stop it, and remove its key", code)
     hint = recovery_hint(loaded.files)
-    return Finding("bad", chain, f"its guard: {why}" + f". What to do: {hint}" * (hint not in why))
+    has_hint = any(hint in one.causes for one in report.problems)
+    return Finding("bad", chain, f"its guard: {problem}" + f". What to do: {hint}" * (not has_hint), code)
 
 
 def _diagnose_peer(peer: PeerStatus, notes: str) -> Finding:
@@ -78,10 +89,10 @@ def diagnose_validators(rpc: str, chains: list[LoadedKey]) -> Iterator[Finding]:
             ours = ", ".join(dict.fromkeys(key.config.chain_id for key in chains))
             ours = ours or "no chain, because no key is ready"
             other = node.endpoint.quote(network)
-            yield Finding("bad", "validator", f"{node.name} is a node of {other}; this replica signs for {ours}")
+            yield Finding.of("bad", "validator", RpcOfOtherChain(node.name, other, ours))
             return
         if status.sync_info.catching_up:
-            yield Finding("doubt", "validator", f"{node.name} is still catching up, and needs no signatures until then")
+            yield Finding.of("doubt", "validator", RpcCatchingUp(node.name))
         yield from _diagnose_validator_set(node, keys)
     except RpcError as error:
         yield Finding("bad", "validator", str(error))
@@ -109,25 +120,17 @@ def diagnose_witnesses(chain: LoadedKey) -> Iterator[Finding]:
             case _:
                 sentries.append(node.name)
         if (count := len(witness.backends.ids)) > 1:
-            own = ", including the validator's own" if witness.backends.has_own_node else ""
-            yield Finding(
-                "doubt",
-                "rpc",
-                f"{node.name} is a load balancer: it answers as {count} different nodes{own}. It can hide a sentry, "
-                f"and with it what the key of {name} has signed. List each node directly in rpc in config.toml",
-            )
+            yield Finding.of("doubt", "rpc", LoadBalancer(node.name, count, witness.backends.has_own_node, name))
     yield _summarize_sentries(name, sentries, problems)
 
 
 def _summarize_sentries(name: str, sentries: list[str], problems: list[str]) -> Finding:
     if problems:
-        text = f"{'. '.join(problems)}. After a restart, votes of {name} may wait for it"
-        return Finding("doubt", "rpc", f"{text}. Repair it, or remove it from rpc in config.toml")
+        return Finding.of("doubt", "rpc", SentriesUnusable(". ".join(problems), name))
     if sentries:
         shows = f"{' and '.join(sentries)} show{'s' * (len(sentries) == 1)}"
         return Finding("good", "rpc", f"{shows} what the key of {name} has signed")
-    text = f"no node can show what the key of {name} has signed"
-    return Finding("doubt", "rpc", f"{text}: after a restore it may sign twice. Add a sentry to rpc in config.toml")
+    return Finding.of("doubt", "rpc", NoSentry(name))
 
 
 def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedKey]) -> Iterator[Finding]:
@@ -135,10 +138,10 @@ def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedKey]) -> Iterator[Fi
     chain = next((chain for chain in keys if chain.key.address.upper() in powers), keys[0])
     name, address, power = chain.config.chain_id, chain.key.address, powers.get(chain.key.address.upper())
     report = combine([ValidatorReader(node, key.config.id, key.key.address).read().report for key in keys])
-    if excluded := describe_exclusion(replace(report, is_outside=power is None)):
-        yield Finding("bad", "validator", f"{name}: {excluded}")
+    if excluded := exclusion(replace(report, is_outside=power is None)):
+        yield Finding("bad", "validator", f"{name}: {excluded}", excluded.code)
     else:
         text = f"{address} is in the set of {name}, with voting power {power} at {node.name}"
         yield Finding("good", "validator", text)
     if report.incomplete:
-        yield Finding("doubt", "validator", f"missed blocks and a jail cannot be shown: {report.incomplete}")
+        yield Finding.of("doubt", "validator", NoSlashingFigures(report.incomplete))

@@ -16,6 +16,8 @@ from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
 from cmkms.core.guard.expected_guard import readable_expected_guard
 from cmkms.keys.guard_files import GuardFiles, missing_state
 from cmkms.keys.identity import load_identity
+from cmkms.problems import Problem, all_of
+from cmkms.problems.machine import UnsafeDisk, UnsafeDiskAllowed, WholeKeyLeftOver
 from cmkms.replica.doctor import Finding
 from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.home.guard_recovery import may_have_answered
@@ -55,11 +57,7 @@ def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
         if path is None or is_missing(path) or is_missing(home.shares_marker(chain.id)):
             continue
         if not is_key_file_in_use(config, path):
-            text = (
-                f"{path} is the whole key, though the cluster uses key shares. Keep one copy offline, then run "
-                f"`shred -u {path}`"
-            )
-            yield Finding("doubt", chain.chain_id, text)
+            yield Finding.of("doubt", chain.chain_id, WholeKeyLeftOver(path))
     if not faults:
         yield Finding("good", "home", f"{home.path} is private")
         yield from _file_systems(config)
@@ -88,13 +86,13 @@ def diagnose_chains(config: NodeConfig, loaded: list[LoadedKey]) -> Iterator[Fin
                 yield Finding("bad", chain.chain_id, missing)
 
 
-def why_not_started(files: GuardFiles) -> str:
-    """Return why `cmkms start` refuses this guard; empty if the replica starts, perhaps without the guard."""
+def why_not_started(files: GuardFiles) -> Problem | None:
+    """Return why `cmkms start` refuses this guard; None if the replica starts, perhaps without the guard."""
     report, marker = inspect_guard(files), readable_expected_guard(files.marker_file)
     starts_without = not files.alone and marker is not None and marker.is_of(files)
     if report.disabled is not None or starts_without or not may_have_answered(files):
-        return ""
-    return "; ".join(report.problems)
+        return None
+    return all_of(report.problems)
 
 
 def _file_systems(config: NodeConfig) -> Iterator[Finding]:
@@ -103,16 +101,9 @@ def _file_systems(config: NodeConfig) -> Iterator[Finding]:
     found = {why: folder for folder in folders if folder.exists() and (why := untrusted_file_system(folder))}
     for why, folder in found.items():
         if config.allow_unsafe_disk:
-            text = (
-                f"--allow-unsafe-disk: the guard is on {why}, and can lose records. Never use this for a real validator"
-            )
-            yield Finding("doubt", "disk", text)
+            yield Finding.of("doubt", "disk", UnsafeDiskAllowed(why))
         else:
-            text = (
-                f"{folder} is on {why}: after a power cut or a move, the guard may have lost what was signed. Use a "
-                f"local disk with ext4 or xfs, or --allow-unsafe-disk for a test"
-            )
-            yield Finding("bad", "disk", text)
+            yield Finding.of("bad", "disk", UnsafeDisk(folder, why))
 
 
 # linux/magic.h, and each file system's own header for those that are not listed there.
@@ -148,12 +139,12 @@ class _StatFs(ctypes.Structure):
     _fields_ = (("f_type", ctypes.c_long), ("rest", ctypes.c_char * 512))
 
 
-def untrusted_file_system(path: Path) -> str:
-    """Return why the file system under `path` is not fit for a guard; empty if it is. Raises OSError."""
+def untrusted_file_system(path: Path) -> str | None:
+    """Return the name and kind of the file system under `path`, if it is unfit for a guard. Raises OSError."""
     buffer = _StatFs()
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.statfs(os.fsencode(path), ctypes.byref(buffer)) != 0:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code), str(path))
     untrusted = _UNTRUSTED.get(buffer.f_type & _F_TYPE_MASK)
-    return f"{untrusted[0]}: {untrusted[1]}" if untrusted else ""
+    return f"{untrusted[0]}: {untrusted[1]}" if untrusted else None

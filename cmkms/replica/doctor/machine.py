@@ -18,6 +18,7 @@ from cmkms.config.files import is_missing
 from cmkms.config.model import NodeConfig
 from cmkms.monitoring.recent_requests import SLOW_SYNC_SECONDS
 from cmkms.monitoring.times import short_duration
+from cmkms.problems.machine import ClockUnsynchronised, DiskSlow, DiskUnwritable, PythonTooNew, PythonUnoptimised
 from cmkms.replica.doctor import Finding
 
 _WRITES: Final = 25
@@ -40,15 +41,10 @@ def diagnose_machine(config: NodeConfig) -> Iterator[Finding]:
     """Time a disk, ask the kernel for its clock, and Python how it was built. Takes up to two seconds."""
     yield _diagnose_disk(config)
     if not _is_optimised():
-        text = (
-            "built without optimisation, so signatures take about 6 % longer. Use the Python of your distribution, or "
-            "build it with --enable-optimizations"
-        )
-        yield Finding("doubt", "python", text)
+        yield Finding.of("doubt", "python", PythonUnoptimised())
     yield from _next_python()
     if ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES)) == _TIME_ERROR:
-        text = "not synchronised. Signing does not need it, a change of who signs does. Install chrony"
-        yield Finding("doubt", "clock", text)
+        yield Finding.of("doubt", "clock", ClockUnsynchronised())
     else:
         yield Finding("good", "clock", "synchronised")
 
@@ -76,11 +72,7 @@ def _next_python() -> Iterator[Finding]:
         return
     found = re.search(r"Candidate: (\d+)\.(\d+)", ran.stdout)
     if found and (int(found[1]), int(found[2])) > NEWEST_PYTHON:
-        text = (
-            f"the next upgrade of this system brings Python {found[1]}.{found[2]}, and this release does not start "
-            f"with that. Install a newer release of cmkms first"
-        )
-        yield Finding("doubt", "python", text)
+        yield Finding.of("doubt", "python", PythonTooNew(f"{found[1]}.{found[2]}"))
 
 
 def _diagnose_disk(config: NodeConfig) -> Finding:
@@ -96,14 +88,8 @@ def _diagnose_disk(config: NodeConfig) -> Finding:
                 os.fdatasync(file.fileno())
                 times.append(time.perf_counter() - started)
     except OSError as error:
-        return Finding(
-            "bad", "disk", f"{folder} cannot be written: {error.strerror}. Free some space, or replace the disk"
-        )
-    took = f"a write takes {short_duration(median(times))}, at most {short_duration(max(times))}"
+        return Finding.of("bad", "disk", DiskUnwritable(folder, str(error.strerror)))
+    usual, longest = short_duration(median(times)), short_duration(max(times))
     if median(times) < SLOW_SYNC_SECONDS:
-        return Finding("good", "disk", took)
-    return Finding(
-        "doubt",
-        "disk",
-        f"{took}, and each signature waits for a write. Use a local SSD that few other programs write to",
-    )
+        return Finding("good", "disk", f"a write takes {usual}, at most {longest}")
+    return Finding.of("doubt", "disk", DiskSlow(usual, longest))

@@ -20,6 +20,7 @@ from cmkms.config.model import HostPort, NodeConfig, Peer, Scheme, ValidatorAddr
 from cmkms.core.errors import UnavailableError
 from cmkms.nodes.connection_errors import from_lost_connection, from_os_error
 from cmkms.privval.secret_connection import EPHEMERAL_PREFIX
+from cmkms.problems.machine import NodeSendsNothing, NotAHostName, NotANode, WrongScheme
 from cmkms.replica.doctor import Finding
 from cmkms.replica.home.stored_members import stored_members
 
@@ -102,28 +103,25 @@ async def _check_node(address: ValidatorAddress) -> Finding:
     except OSError as error:
         return Finding("bad", about, from_os_error(error, address).detail)
     except UnicodeError:
-        return Finding("bad", about, f"{address.host} is not a host name. Correct validator_addr")
+        return Finding.of("bad", about, NotAHostName(address.host))
     try:
         async with asyncio.timeout(_FIRST_BYTES_SECONDS):
             received = b"" if address.scheme is Scheme.UNIX else await reader.read(len(EPHEMERAL_PREFIX))
     except TimeoutError:
         if address.scheme is Scheme.NOISE:
             return Finding("good", about, "something listens there, as a node does at noise://")
-        text = "accepts connections, but sends nothing: it uses another signer, or this is not its priv_validator_laddr"
-        return Finding("doubt", about, text)
+        return Finding.of("doubt", about, NodeSendsNothing())
     except OSError as error:
         return Finding("bad", about, from_lost_connection(error, has_sent=False).detail)
     finally:
         writer.transport.abort()
     if address.scheme is Scheme.NOISE and received == EPHEMERAL_PREFIX:
-        return Finding(
-            "bad", about, "the node uses tcp:// there. Write tcp:// here, or noise:// into its priv_validator_laddr"
-        )
+        return Finding.of("bad", about, WrongScheme())
     if address.scheme is Scheme.UNIX or received == EPHEMERAL_PREFIX:
         return Finding("good", about, "a node is ready for its signer there")
     if not received:
         return Finding("bad", about, from_lost_connection(None, has_sent=False).detail)
-    return Finding("bad", about, "this is not a node. Write the address of its priv_validator_laddr")
+    return Finding.of("bad", about, NotANode())
 
 
 async def _connect(address: ValidatorAddress) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from pathlib import Path
-from shlex import quote
 from typing import Final
 
 from msgspec import Struct
@@ -43,7 +42,28 @@ from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, number_of, signs_for
 from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, knows_more, last_known_signature, load_released
-from cmkms.monitoring.can_sign import advise_activation
+from cmkms.problems import Problem, problem_of
+from cmkms.problems.guards import (
+    ForeignGuard,
+    FoundersUnlisted,
+    GuardDisabled,
+    GuardLost,
+    GuardRestored,
+    GuardRotten,
+    MarkerLost,
+    MarkerMismatch,
+    OtherConsensusKey,
+    OtherIdentity,
+    PeerListShortened,
+    PromisesLost,
+    RenewGuard,
+    ReplaceGuard,
+    ReplicaRemoved,
+    StateAhead,
+    StateAheadOfCluster,
+    StateUnreadable,
+)
+from cmkms.problems.membership import GuardAwaitsMembers, GuardNotActivated, Inactive
 
 SYSTEM_CLOCKS: Final = GuardClocks(wall=time.time, monotonic=lambda: time.clock_gettime(time.CLOCK_BOOTTIME))
 SIGNED_ELSEWHERE: Final = "another signer has signed with this key: nothing is signed there or below any more"
@@ -88,7 +108,7 @@ def open_guard(
         raise
 
 
-def refused_guard(files: GuardFiles, disk: Disk, host: GuardHost, why: str) -> VotingGuard:
+def refused_guard(files: GuardFiles, disk: Disk, host: GuardHost, why: GuardRefusedError) -> VotingGuard:
     """Return a placeholder for a guard that was refused while its replica runs. It accesses no file."""
     disabled_state = DisabledState(disk, files.home.fuse_file(files.key_id))
     return VotingGuard(files, None, disabled_state, SYSTEM_CLOCKS, host, refused=why)
@@ -161,10 +181,7 @@ def _resume(
         return guard
     if guard.closed is None and record.roster_id.number > FIRST_ROSTER:
         # The guard has promised or voted, and no file contains what. It could promise the opposite now.
-        raise GuardRefusedError(
-            f"the guard of chain {files.key_id} was taking part in a change of members, and the file beside "
-            f"{files.marker_file} that says how is lost or damaged. What to do: {recovery_hint(files)}"
-        )
+        raise GuardRefusedError(PromisesLost(files.key_id, files.marker_file, recovery_hint(files)))
     if record.roster_id.number > FIRST_ROSTER or files.joins_file.exists():
         guard.wait_for_roster()
     return guard
@@ -205,11 +222,10 @@ def reconstruct_marker(
 
 def _objections(
     files: GuardFiles, record: GuardRecord, marker: ExpectedGuard | None, proofs: tuple[MembershipProof, ...]
-) -> tuple[str, ...]:
+) -> tuple[Problem, ...]:
     """Return every objection to a readable guard file, the most serious first. Empty: it may be used."""
-    found = [
-        f"{files.path} is the guard of {what} {actual!r}, but the configuration says {expected!r}: put the right one "
-        f"into the configuration, or: {recovery_hint(files)}"
+    found: list[Problem | None] = [
+        ForeignGuard(files.path, what, actual, expected, recovery_hint(files))
         for what, actual, expected in (
             ("chain", record.chain_id, files.key_id),
             ("replica", record.member_id, files.member_id),
@@ -219,10 +235,7 @@ def _objections(
     if record.key_hash != files.key_hash:
         found.append(_key_objection(files))
     if marker is None and record.armed and reconstruct_marker(files, record, proofs) is None:
-        found.append(
-            f"{files.path} is activated, and nothing here tells who signs with it: restore {files.marker_file} and "
-            f"{files.home.identity_file} from this home's backup. If there is none: {recovery_hint(files)}"
-        )
+        found.append(MarkerLost(files.path, files.marker_file, files.home.identity_file, recovery_hint(files)))
     elif marker is not None:
         found.append(_marker_objection(files, record, marker))
     found.append(_peer_list_objection(files, proofs))
@@ -234,18 +247,13 @@ def _objections(
         try:
             found.append(state_objection(files, record))
         except CmkmsError as error:
-            found.append(f"{error}. Put it right, and start this replica again")
+            found.append(StateUnreadable(str(error)))
     return tuple(reason for reason in found if reason)
 
 
-def _why_lost(files: GuardFiles, marker: ExpectedGuard | None) -> str:
-    """Return why a missing guard must not be made again. Empty if none was ever activated."""
-    if marker is None:
-        return ""
-    return (
-        f"the guard of chain {files.key_id} is lost: {files.marker_file} says that it was activated, but "
-        f"{files.path} is not there. Do NOT restore it from a backup. What to do: {recovery_hint(files)}"
-    )
+def _why_lost(files: GuardFiles, marker: ExpectedGuard | None) -> Problem | None:
+    """Return why a missing guard must not be made again; None if none was ever activated."""
+    return None if marker is None else GuardLost(files.key_id, files.marker_file, files.path, recovery_hint(files))
 
 
 def _under_another_name(files: GuardFiles) -> str:
@@ -262,33 +270,25 @@ def _under_another_name(files: GuardFiles) -> str:
     return ""
 
 
-def _key_objection(files: GuardFiles) -> str:
+def _key_objection(files: GuardFiles) -> Problem:
     """A guard never changes its key. The old guard keeps its watermark, in case the old key is used again."""
     new = "cmkms init --alone" if files.alone else "cmkms cluster init --key FILE"
-    return (
-        f"this home has signed for chain {files.key_id} with another consensus key ({files.path}). If the wrong key "
-        f"file was copied here, put the old one back. If the validator has a new key, it needs new homes: make them "
-        f"with `{new}`, start them in the place of these, and run `cmkms cluster begin --never-signed`"
-    )
+    return OtherConsensusKey(files.key_id, files.path, new)
 
 
-def _marker_objection(files: GuardFiles, record: GuardRecord, marker: ExpectedGuard) -> str:
+def _marker_objection(files: GuardFiles, record: GuardRecord, marker: ExpectedGuard) -> Problem | None:
     member = marker.member(files.member_id)
     if member is None or member.identity != files.identity:
-        kept = files.home.identity_file
-        return f"it was activated with another identity than {kept} holds: put the old identity back, from its backup"
+        return OtherIdentity(files.home.identity_file)
     # A guard that left the member list of its marker for a later one, and is not armed there yet, differs only in that.
     is_between_rosters = not record.armed and record.roster_id.number > marker.roster_id.number
     why = marker.mismatch(replace(record, roster_id=marker.roster_id) if is_between_rosters else record)
     if not why:
-        return ""
-    return (
-        f"the guard {files.path} and {files.marker_file} do not belong together ({why}). If one of them "
-        f"was restored or copied: {recovery_hint(files)}"
-    )
+        return None
+    return MarkerMismatch(files.path, files.marker_file, str(why), recovery_hint(files))
 
 
-def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...]) -> str:
+def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...]) -> Problem | None:
     """Check that a replica that signs alone has the only guard, because it asks no other.
 
     With several replicas the member list decides which guards are asked, not the configuration. But a replica that
@@ -298,43 +298,32 @@ def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...])
     if not files.alone:
         return _unlisted_founders(files)
     if not (others := _others_that_sign(files, proofs)):
-        return ""
-    return (
-        f"the peer list names {files.member_id} only, and {', '.join(others)} may sign for chain {files.key_id}, "
-        f"too. The peer list is no way to change who signs: put the old peer list back, run `cmkms cluster change "
-        f"{quote(files.chain_id)} --member {files.member_id}`, and shorten the list after that"
-    )
+        return None
+    return PeerListShortened(files.member_id, others, files.key_id, files.chain_id)
 
 
-def _unlisted_founders(files: GuardFiles) -> str:
+def _unlisted_founders(files: GuardFiles) -> Problem | None:
     record = readable_record(files.path)
     if files.marker_file.exists() or files.joins_file.exists() or (record is not None and record.armed):
-        return ""  # No activation follows, so these names have no effect.
+        return None  # No activation follows, so these names have no effect.
     if number_of(files.key_id) > 1 and record is not None:
-        return ""  # A rotated key is activated with the members of its predecessor, whatever the peer list says.
+        return None  # A rotated key is activated with the members of its predecessor, whatever the peer list says.
     missing = [member.id for member in members_in(files.founders_file, None) if member.id not in files.members]
     if not missing:
-        return ""
-    return (
-        f"an activation was begun here with {', '.join(missing)}, who may have finished it and sign, and the peer list "
-        f"does not name them. Put the old peer list back. If they never will sign, begin with a new home instead"
-    )
+        return None
+    return FoundersUnlisted(tuple(missing))
 
 
-def _rollback_objection(files: GuardFiles, record: GuardRecord) -> str:
+def _rollback_objection(files: GuardFiles, record: GuardRecord) -> Problem | None:
     released = load_released(files)
     if released is None or released.hrs <= record.hrs or is_forgotten(released, record.roster_id.number):
-        return ""
-    return (
-        f"the guard of chain {files.key_id} would go on from {record.hrs}, but "
-        f"{files.home.released_file(files.key_id)} holds this key's signature at {released.hrs}: an older guard was "
-        f"restored. More may have been signed than that file knows. What to do: {recovery_hint(files)}"
-    )
+        return None
+    file = files.home.released_file(files.key_id)
+    return GuardRestored(files.key_id, record.hrs, file, released.hrs, recovery_hint(files))
 
 
-def state_objection(files: GuardFiles, record: GuardRecord) -> str:
-    """Return why the state file in the home forbids to use this armed guard; empty if it does not. Raises as
-    `home_state`.
+def state_objection(files: GuardFiles, record: GuardRecord) -> Problem | None:
+    """Return why the state file in the home forbids to use this armed guard. Raises as `home_state`.
 
     A file with a signature proves its height, and raises the guard. A file without one is only an operator's statement:
     with a wrong height, the key could never sign again. The same is true for another signature where this guard has
@@ -343,25 +332,16 @@ def state_objection(files: GuardFiles, record: GuardRecord) -> str:
     state = home_state(files)
     why = "" if state is None or not record.armed else knows_more(state, record)
     if state is None or not why or (state.signature is not None and state.hrs > record.hrs):
-        return ""
+        return None
     # The others do not know of that signature, and would sign the same heights again.
-    whom, where = ("", "") if files.alone else (" and every replica", " (and the same on every other replica)")
-    return (
-        f"{files.state_file} says {state.hrs}, {why}: another signer has signed with this key since. Stop that "
-        f"signer{whom}, then: cmkms state import --home {quote(str(files.home.path))} "
-        f"{quote(files.chain_id)} {quote(str(files.state_file))}{where}"
-    )
+    ahead = StateAhead if files.alone else StateAheadOfCluster
+    return ahead(files.state_file, state.hrs, why, files.home.path, files.chain_id)
 
 
-def recovery_hint(files: GuardFiles) -> str:
-    quoted_home = quote(str(files.home.path))
-    if files.alone:
-        command = f"cmkms guard replace --home {quoted_home} {quote(files.chain_id)}"
-        return f"`{command} --above HEIGHT`, with a HEIGHT above the newest block of the chain"
-    return (
-        f"while this replica runs, run `cmkms cluster renew-guard --home {quoted_home} {files.member_id}` here. "
-        f"Until then the others go on without this guard, as long as they are a majority"
-    )
+def recovery_hint(files: GuardFiles) -> Problem:
+    """Return how to get a new guard in place of one that cannot be used."""
+    home = files.home.path
+    return ReplaceGuard(home, files.chain_id) if files.alone else RenewGuard(home, files.member_id)
 
 
 def member_ids(files: GuardFiles) -> tuple[str, ...]:
@@ -417,7 +397,7 @@ class GuardReport(Struct, frozen=True):
     record: GuardRecord | None
     disabled: DisabledReason | None
     damage: tuple[str, ...]
-    problems: tuple[str, ...]
+    problems: tuple[Problem, ...]
     members: tuple[str, ...] = ()
     successors: tuple[str, ...] = ()
     """The members now, if this replica was removed."""
@@ -443,17 +423,17 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
 
     Never raises for a problem of the guard.
     """
-    problems: list[str] = []
+    problems: list[Problem | None] = []
     record, marker = None, None
     damage: tuple[str, ...] = ()
     successors: tuple[str, ...] = ()
     disabled = read_disabled(files.home.fuse_file(files.key_id))
     if disabled is not None:
-        problems.append(f"the guard is disabled: {disabled.reason}")
+        problems.append(GuardDisabled(disabled.reason))
     try:
         marker = read_expected_guard(files.marker_file)
     except ExpectedGuardError as error:
-        problems.append(str(error))
+        problems.append(problem_of(error))
     try:
         found = survey(read_bounded(files.path, MAX_READ_BYTES))
         record, damage = found.highest, found.damage
@@ -462,11 +442,11 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
             successors = _successors(files, record, proofs)
             problems.append(_why_not_armed(files, record, successors))
             problems += _objections(files, record, marker, proofs)
-        problems.append(f"rotten: {found.rot}" if found.rot else "")
+        problems.append(GuardRotten(found.rot) if found.rot else None)
     except FileNotFoundError:
-        problems.append(_why_lost(files, marker) or "not activated yet")
+        problems.append(_why_lost(files, marker) or Inactive())
     except CmkmsError as error:
-        problems.append(str(error))
+        problems.append(problem_of(error))
     members = () if marker is None else tuple(member.id for member in marker.members)
     reported = tuple(problem for problem in problems if problem)
     return GuardReport(files.key_id, files.path, record, disabled, damage, reported, members, successors)
@@ -478,11 +458,11 @@ def _successors(files: GuardFiles, record: GuardRecord, proofs: tuple[Membership
     return () if record.armed or files.member_id in members else members
 
 
-def _why_not_armed(files: GuardFiles, record: GuardRecord, successors: tuple[str, ...]) -> str:
+def _why_not_armed(files: GuardFiles, record: GuardRecord, successors: tuple[str, ...]) -> Problem | None:
     if record.armed:
-        return ""
+        return None
     if successors:
-        return f"this replica was removed, and {', '.join(successors)} sign for {files.key_id} without it"
+        return ReplicaRemoved(successors, files.key_id)
     if record.roster_id == NO_ROSTER:
-        return f"not activated yet: {advise_activation(files.chain_id)}, while all run"
-    return f"not activated yet: it waits for the other members of list {record.roster_id}"
+        return GuardNotActivated(files.chain_id)
+    return GuardAwaitsMembers(record.roster_id)

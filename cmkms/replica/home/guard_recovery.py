@@ -41,6 +41,8 @@ from cmkms.core.votes.names import keys_of
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, load_released, store_released, write_joins_note
 from cmkms.keys.state_file import SignState
+from cmkms.problems import Problem
+from cmkms.problems.guards import OneGuardOfSeveral
 from cmkms.replica.home.guard_opening import (
     inspect_guard,
     member_ids,
@@ -85,15 +87,10 @@ def allow_height(files: GuardFiles, disk: Disk, height: int) -> int | None:
         return guard.allow_height(height)
 
 
-def explain_limits(files: GuardFiles) -> str:
-    """Return the warning that one guard of several was changed alone; empty for a replica that signs alone."""
-    if files.alone:
-        return ""
+def explain_limits(files: GuardFiles) -> Problem | None:
+    """Return the warning that one guard of several was changed alone; None for a standalone replica."""
     members = member_ids(files)
-    return (
-        f"This is ONE guard of {len(members)}, and by itself protects nothing: run the same command on every "
-        f"replica ({', '.join(members)}); it is done when {majority(len(members))} of them have it"
-    )
+    return None if files.alone else OneGuardOfSeveral(members, len(members), majority(len(members)))
 
 
 def refuse_export(files: GuardFiles) -> None:
@@ -160,7 +157,7 @@ def _opened(files: GuardFiles, disk: Disk, command: str) -> Generator[Guard]:
         guard = open_guard(without_state, disk, OFFLINE, lambda _note: None)
         try:
             if guard.disabled:
-                why = f"the guard of {files.key_id} is disabled ({guard.disabled})"
+                why = f"the guard of {files.key_id} is disabled ({guard.disabled.reason})"
                 raise GuardRefusedError(f"{why}. What to do: {recovery_hint(files)}")
             if guard.phase is not GuardPhase.ARMED:
                 raise GuardRefusedError(_not_activated(files))
@@ -229,7 +226,8 @@ def set_guard_aside(files: GuardFiles, disk: Disk, roster: Roster | None = None)
     _refuse_if_busy(files, disk)
     answered = may_have_answered(files)
     if files.alone and (answered or others_that_sign(files)):
-        raise GuardRefusedError(_why_not_alone(files) or f"there is no other guard to join. Run {recovery_hint(files)}")
+        _require_standalone(files)
+        raise GuardRefusedError(f"there is no other guard to join. Run {recovery_hint(files)}")
     if answered:
         write_joins_note(files, disk, roster)
     # The member lists last: if the marker says "alone", only they show that others may sign.
@@ -296,8 +294,7 @@ def plan_replacement(files: GuardFiles, source: Path | int, *, lowers: bool = Fa
     The new guard never signs anything at or below that height. Raises GuardRefusedError if this home knows a later
     signature, unless it `lowers`, and StateFileError.
     """
-    if why := _why_not_alone(files):
-        raise GuardRefusedError(why)
+    _require_standalone(files)
     state = None
     if isinstance(source, Path):
         state = read_state(files, source)
@@ -394,13 +391,13 @@ def lowering_objection(state_file: Path) -> str:
     return f"{state_file} lies there, and would raise the guard again to what was signed before: take it away first"
 
 
-def _why_not_alone(files: GuardFiles) -> str:
-    """Return why this replica cannot repair its guard alone: the others count on the lost records."""
+def _require_standalone(files: GuardFiles) -> None:
+    """Raise GuardRefusedError if other replicas count on the lost records, so that this one cannot repair its guard."""
     others = others_that_sign(files) or tuple(member for member in files.members if member != files.member_id)
     if not others:
-        return ""
+        return
     listed = f"put the peer list with {', '.join(others)} back, and " if files.alone else ""
-    return (
+    raise GuardRefusedError(
         f"a height or a state file is for a replica that signs alone, and {', '.join(others)} may sign for chain "
         f"{files.key_id} too: a guard made anew here could sign what they have signed otherwise. What to do: {listed}"
         f"{recovery_hint(replace(files, members=(files.member_id, *others)))}. If none of them can ever sign again, "

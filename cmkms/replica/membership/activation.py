@@ -17,6 +17,8 @@ from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.names import KeyId, chain_of, keys_of
 from cmkms.keys.guard_files import last_known_signature, missing_state
 from cmkms.monitoring.logs import Log
+from cmkms.problems import Problem, Verbatim, problem_of, text_of
+from cmkms.problems.membership import PredecessorInactive, Starting
 from cmkms.replica.membership.activation_rules import Activated, Announce, Arm, Bind, Blocked, NextStep, Wait, next_step
 from cmkms.replica.membership.guard_set import GuardSet
 
@@ -72,7 +74,7 @@ class Activation:
         self,
         guards: GuardSet,
         log: Log,
-        on_waiting: Callable[[str], None],
+        on_waiting: Callable[[Problem], None],
         on_activated: Callable[[], None],
         *,
         never_signed: bool,
@@ -97,14 +99,14 @@ class Activation:
         """The replicas whose guards start together: the predecessor's members, or all peers not left out."""
         self.is_blocked = False
         """Whether the activation cannot finish without an operator."""
-        self.waiting = guard.refused or "it starts"
+        self.waiting: Problem = guards.refusal or Starting()
         """What the activation waits for."""
 
     def begin(self, initial: InitialWatermark, members: tuple[str, ...]) -> str:
         """Set where the key starts, and which guards start. Returns why not."""
         guard = self._guards.local
         if self._said.refused or guard.phase is not GuardPhase.UNBOUND or not self._takes_part:
-            return self._said.refused or f"the guard of this replica has no part in it: {self.waiting}"
+            return text_of(self._said.refused) or f"the guard of this replica has no part in it: {self.waiting}"
         if not self._is_majority_with_me(members):
             return f"{', '.join(members)} are no majority of the replicas with this one"
         self._said.initial, self.members = initial, members
@@ -134,7 +136,7 @@ class Activation:
         if predecessor is not None and guard.phase is GuardPhase.UNBOUND:
             self.members = tuple(sorted(member for member, _ in predecessor.founders))
             if not self.members:
-                return self._wait("the guard of the key in use does not sign here", b"")
+                return self._wait(PredecessorInactive(), b"")
         changed = self.read_home(guard)
         for _ in range(_MAX_STEPS):
             if self._said.refused or self._guards.is_active or not self._execute(guard, self._next_step(guard)):
@@ -145,17 +147,17 @@ class Activation:
     def cancel(self) -> None:
         """The others are activated, and the own guard joins them later. So its starting height does not matter."""
         said = self._said
-        said.initial, said.beyond, said.refused, said.agrees = UNKNOWN, UNKNOWN, "", b""
+        said.initial, said.beyond, said.refused, said.agrees = UNKNOWN, UNKNOWN, None, b""
         self._takes_part = self.is_blocked = False
 
-    def report(self, why: str, *, progress: bool) -> None:
+    def report(self, why: Problem, *, progress: bool) -> None:
         """Log a new reason to wait. One that ends without an operator is logged only for debugging."""
         if why != self.waiting:
             self.waiting = why
             self._on_waiting(why)
             # The key in use signs meanwhile, and `cmkms key rotate` shows what its successor waits for.
             log = self._log.debug if progress or self._is_rotated else self._log.warning
-            log("nothing is signed yet", chain=self._guards.key_id, waiting_for=why)
+            log("nothing is signed yet", chain=self._guards.key_id, waiting_for=str(why))
 
     def read_home(self, guard: Guard) -> bool:
         """Read the files of this home again. Returns whether the own status changed.
@@ -168,12 +170,12 @@ class Activation:
         try:
             self._said.beyond, self._said.refused = (
                 joined((self._said.beyond, last_known_signature(self._guards.files, record))),
-                "",
+                None,
             )
             if guard.phase is GuardPhase.UNBOUND and self._said.beyond == UNKNOWN:
-                self._said.refused = missing_state(self._guards.files)
+                self._said.refused = Verbatim(why) if (why := missing_state(self._guards.files)) else None
         except OperatorError as error:
-            self._said.refused = str(error)
+            self._said.refused = problem_of(error)
         if self._said.refused:
             self._wait(self._said.refused, b"", progress=False)
         if self._said.beyond != before[0]:
@@ -217,9 +219,9 @@ class Activation:
                     self._on_activated()
                     return False
         except DiskError as error:
-            return self._wait(str(error), b"")
+            return self._wait(problem_of(error), b"")
 
-    def _wait(self, why: str, agrees: bytes, *, progress: bool = True) -> bool:
+    def _wait(self, why: Problem, agrees: bytes, *, progress: bool = True) -> bool:
         bound = self._guards.own.claim.phase is GuardPhase.BOUND
         self.report(why, progress=progress and (bool(agrees) or bound))
         changed = agrees != self._said.agrees

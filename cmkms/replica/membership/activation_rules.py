@@ -18,9 +18,8 @@ watermark, too. So a proposal does not change while only some guards are bound, 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from itertools import combinations
-from shlex import quote
 
 from msgspec import Struct
 
@@ -28,20 +27,43 @@ from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, Waterm
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, Member, RosterId, activation_digest, first_roster
 from cmkms.core.guard.status import NO_NONCE, GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.votes.names import KeyId
-from cmkms.monitoring.can_sign import advise_activation
+from cmkms.problems import Problem, Verbatim, all_of
+from cmkms.problems.membership import (
+    ActivatedWithoutGuard,
+    ActivationFailed,
+    Agreed,
+    AwaitingAgreement,
+    AwaitingBinding,
+    AwaitingMembers,
+    CopiedHome,
+    CorrectAndRestart,
+    DisabledBeforeActivation,
+    GuardFileChanged,
+    JoinsAfterwards,
+    KeysDiffer,
+    MemberGuardUnusable,
+    NeverSignedDisputed,
+    NotActivated,
+    OtherActivation,
+    OtherStart,
+    ReadyToBegin,
+    RosterForgotten,
+    RosterLost,
+    UnusableStart,
+)
 
 
 class Wait(Struct, frozen=True):
     """There is nothing to agree on yet. `why` is for people. Announce no digest."""
 
-    why: str
+    why: Problem
 
 
 class Announce(Struct, frozen=True):
     """Announce `digest`, and wait for the replicas that do not announce it yet."""
 
     digest: bytes
-    why: str
+    why: Problem
 
 
 class Bind(Struct, frozen=True):
@@ -50,7 +72,7 @@ class Bind(Struct, frozen=True):
     roster_id: RosterId
     members: tuple[Member, ...]
     initial: InitialWatermark
-    why: str
+    why: Problem
 
 
 class Arm(Struct, frozen=True):
@@ -68,7 +90,7 @@ class Activated(Struct, frozen=True):
 class Blocked(Struct, frozen=True):
     """This replica cannot finish the activation alone. `what_to_do`: the remedy for the operator."""
 
-    what_to_do: str
+    what_to_do: Problem
 
 
 NextStep = Wait | Announce | Bind | Arm | Activated | Blocked
@@ -137,14 +159,14 @@ class _Claims:
         # above that signature.
         initial = joined(claim.initial for claim in (bound or self.at(GuardPhase.UNBOUND)).values())
         if initial == UNKNOWN:
-            return Wait(self._ask_for_operator())
+            return Wait(NotActivated(self._key_id))
         digest = activation_digest(self._roster_id, initial.hrs, initial.sign_bytes, initial.accepted_at)
         if why := self._conflicting_binding(self._roster_id, digest):
             return Blocked(why)
         others = {member: guard for member, guard in self._present.items() if guard is not self._mine}
         if late := [member for member, guard in others.items() if guard.claim.agrees != digest]:
-            return Announce(digest, f"waiting for {_and(late)} to agree that this key begins {initial}")
-        why = f"{_and(self._present)} agree that this key begins {initial}"
+            return Announce(digest, AwaitingAgreement(tuple(late), str(initial)))
+        why = Agreed(tuple(self._present), str(initial))
         return Bind(self._roster_id, self._members, initial, why)
 
     def bound(self, known: tuple[Member, ...]) -> NextStep:
@@ -153,9 +175,9 @@ class _Claims:
         if why := self._conflicting_binding(claim.roster_id, claim.agrees):
             return Blocked(why)
         if self._roster_id != claim.roster_id:
-            return Blocked(self._unfinishable("a replica has a new guard file since"))
+            return Blocked(self._unfinishable(GuardFileChanged()))
         if late := self.at(GuardPhase.UNBOUND):
-            return Wait(f"waiting for {_and(late)} to store where this key begins")
+            return Wait(AwaitingBinding(tuple(late)))
         return self.arm(known)
 
     def arm(self, known: tuple[Member, ...]) -> NextStep:
@@ -166,59 +188,46 @@ class _Claims:
                 reported = (guard.claim.beyond for guard in self._present.values())
                 above = joined(watermark for watermark in reported if not unusable(watermark, self._key_id))
                 return Arm(roster_id, members, above)
-        forgotten = f"member list {roster_id} is activated, but this replica lost it in a restart"
-        if self._missing:
-            return Wait(f"{forgotten}, and must see {self._absent()} once more")
-        return Blocked(f"{forgotten}, and one of them has another guard file since. {_JOINS}")
+        return Wait(RosterForgotten(roster_id, self._absent())) if self._missing else Blocked(RosterLost(roster_id))
 
     # ------------------------------------------------------------------------------------------ obstacles to activation
 
-    def why_incompatible(self) -> str:
+    def why_incompatible(self) -> Problem | None:
         """Two replicas that cannot be members of one list."""
         mine = self._mine
         for member, guard in self._present.items():
             if guard.claim.key_hash != mine.claim.key_hash and guard.claim.phase is not GuardPhase.REFUSED:
-                return (
-                    f"{member} has another consensus key for chain {self._key_id} than {mine.member_id}, but every "
-                    f"replica needs the same one. Copy the right key there, and restart that replica"
-                )
+                return KeysDiffer(member, self._key_id, mine.member_id)
         for (first, one), (second, other) in combinations(self._present.items(), 2):
             if one.identity == other.identity or one.claim.nonce == other.claim.nonce != NO_NONCE:
                 what = "identity" if one.identity == other.identity else "guard file"
-                return (
-                    f"{first} and {second} have the same {what}: the home of one is a copy of the other's. Make a new "
-                    f"home for one of them with cmkms init"
-                )
-        return ""
+                return CopiedHome((first, second), what)
+        return None
 
-    def why_left_out(self) -> str:
+    def why_left_out(self) -> Problem | None:
         """Other guards are armed, or left, with a member list that does not contain the own guard file."""
         claims = {member: guard.claim for member, guard in self._others.items()}
         armed = [member for member, claim in claims.items() if _phase_reached(claim) is GuardPhase.ARMED]
         moved = [member for member, claim in claims.items() if claim.roster_id.number > FIRST_ROSTER]
         if not (active := armed or moved):
-            return ""
-        return (
-            f"{_are(active)} activated already ({'' if armed else 'moving to '}member list "
-            f"{claims[active[0]].roster_id}), and the guard of {self._mine.member_id} is new, so it is no member yet. "
-            f"{_JOINS}. If none of them signs any more, make a new cluster, and run `cmkms cluster begin --above now`"
-        )
+            return None
+        return ActivatedWithoutGuard(tuple(active), claims[active[0]].roster_id, not armed, self._mine.member_id)
 
-    def _conflicting_binding(self, roster_id: RosterId, digest: bytes) -> str:
+    def _conflicting_binding(self, roster_id: RosterId, digest: bytes) -> Problem | None:
         """Another guard is bound to another activation."""
         for member, claim in self.at(GuardPhase.BOUND).items():
             if claim.roster_id != roster_id:
-                return self._unfinishable(f"{member} activates member list {claim.roster_id}, not {roster_id}")
+                return self._unfinishable(OtherActivation(member, claim.roster_id, roster_id))
             if claim.agrees != digest:
-                return self._unfinishable(f"{member} begins at {claim.hrs}, where not all would")
-        return ""
+                return self._unfinishable(OtherStart(member, claim.hrs))
+        return None
 
-    def _contradiction(self) -> str:
+    def _contradiction(self) -> Problem | None:
         """A state that no guard can have, or the claim that a key never signed although there is a signature."""
         claims = {member: guard.claim for member, guard in self._present.items()}
         for member, claim in claims.items():
             if why := unusable(claim.initial, self._key_id):
-                return f"the state that {member} gives for chain {self._key_id} cannot be used: {why}"
+                return UnusableStart(member, self._key_id, str(why))
         never = [member for member, claim in claims.items() if claim.initial.kind is WatermarkKind.NEVER_SIGNED]
         # A later signature raises the guard when it is armed.
         watermarks = {member: claim.beyond for member, claim in claims.items() if claim.phase is GuardPhase.UNBOUND}
@@ -227,59 +236,42 @@ class _Claims:
             (member for member, watermark in watermarks.items() if watermark.kind is WatermarkKind.STATE), None
         )
         if state is None or not never:
-            return ""
-        wrong = f"by {_and(never)}, this key has never signed, but {state} knows of {watermarks[state].hrs}"
+            return None
+        wrong = NeverSignedDisputed(tuple(never), state, watermarks[state].hrs)
         if self.at(GuardPhase.BOUND):
             return self._unfinishable(wrong)
-        return f"{wrong}. Correct the replica that is wrong, and restart it; nothing was signed yet"
+        return CorrectAndRestart(wrong)
 
-    def _unfinishable(self, because: str) -> str:
-        return (
-            f"the activation failed and cannot continue, because {because}. Nothing was signed. Stop "
-            f"{_and(self.at(GuardPhase.BOUND))}, run there: cmkms cluster birth --restart --home HOME "
-            f"{quote(self._key_id)}, and start again"
-        )
+    def _unfinishable(self, cause: Problem) -> Problem:
+        return ActivationFailed(cause, tuple(self.at(GuardPhase.BOUND)), self._key_id)
 
-    def explain_unusable(self, claim: GuardStatus) -> str:
-        """Return what is wrong with a refused or disabled guard, and the remedy."""
+    def explain_unusable(self, claim: GuardStatus) -> Problem:
+        """Return what is wrong with a refused or disabled guard."""
         if claim.phase is not GuardPhase.FUSED:
-            return claim.reason
-        joins = "" if _phase_reached(claim) is GuardPhase.FUSED else f". {_JOINS}"
-        return (
-            f"{claim.reason}. Repair its disk, stop the replica, run there: cmkms guard replace --home HOME "
-            f"{quote(self._key_id)}, and start it again{joins}"
-        )
+            return Verbatim(claim.reason)
+        disabled = DisabledBeforeActivation(claim.reason, self._key_id)
+        return disabled if _phase_reached(claim) is GuardPhase.FUSED else JoinsAfterwards(disabled)
 
     # ----------------------------------------------------------------------------------------------------- availability
 
-    def waits(self) -> str:
-        """Return the members that this replica waits for, and their progress; empty if all are connected and work."""
+    def waits(self) -> Problem | None:
+        """Return the members that this replica waits for, and their progress; None if all are connected and work."""
         unusable_guards = {**self.at(GuardPhase.REFUSED), **self.at(GuardPhase.FUSED)}
-        parts = [f"waiting for {self._absent()}"] if self._missing else []
+        parts: list[Problem] = [AwaitingMembers(self._absent())] if self._missing else []
         parts += [
-            f"{member} cannot use its guard: {self.explain_unusable(claim)}"
-            for member, claim in unusable_guards.items()
+            MemberGuardUnusable(member, self.explain_unusable(claim)) for member, claim in unusable_guards.items()
         ]
         if parts and (bound := self.at(GuardPhase.BOUND)):
-            parts.append(f"{_are(bound)} ready to begin")
+            parts.append(ReadyToBegin(tuple(bound)))
         elif parts and joined(guard.claim.initial for guard in self._present.values()) == UNKNOWN:
-            parts.append(self._ask_for_operator())
-        return "; ".join(parts)
+            parts.append(NotActivated(self._key_id))
+        return all_of(parts)
 
-    def _ask_for_operator(self) -> str:
-        return f"this cluster is not activated yet: {advise_activation(self._key_id)}"
-
-    def _absent(self) -> str:
-        return _and([f"{member} ({why})" for member, why in self._missing.items()])
+    def _absent(self) -> tuple[str, ...]:
+        return tuple(f"{member} ({why})" for member, why in self._missing.items())
 
     def _roster_of(self, members: tuple[Member, ...]) -> RosterId:
         return first_roster(self._key_id, self._mine.claim.key_hash, *members)
-
-
-_JOINS = (
-    "To let it join, run `cmkms cluster change` on a replica that signs. Until then the others sign without it, if "
-    "they are a majority"
-)
 
 
 def _phase_reached(claim: GuardStatus) -> GuardPhase:
@@ -290,13 +282,3 @@ def _phase_reached(claim: GuardStatus) -> GuardPhase:
     if claim.phase is not GuardPhase.FUSED or claim.roster_id == NO_ROSTER:
         return claim.phase
     return GuardPhase.BOUND if claim.agrees else GuardPhase.ARMED
-
-
-def _are(members: Iterable[str]) -> str:
-    names = list(members)
-    return f"{_and(names)} {'is' if len(names) == 1 else 'are'}"
-
-
-def _and(members: Iterable[str]) -> str:
-    *most, last = members
-    return f"{', '.join(most)} and {last}" if most else last

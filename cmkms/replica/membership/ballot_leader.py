@@ -25,6 +25,8 @@ from cmkms.core.membership.signed_statements import (
     statements,
 )
 from cmkms.core.votes.hrs import NEVER
+from cmkms.problems import Problem, problem_of
+from cmkms.problems.membership import ClocksDiffer, MemberRejects
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.membership.messages import AskToAgree, AskToClose, AskToVote, Message, Prepare, Ready, Rejected, Said
 from cmkms.replica.membership.operator_approvals import UNUSABLE, Approvals, readable
@@ -109,8 +111,8 @@ class Election:
     _started_at: float
     offered: ApprovedPlan | None = None
     """The plan that a leader has sent last. This replica may not have made it."""
-    why: str = ""
-    """What the election waits for, for people; empty if only for the members."""
+    why: Problem | None = None
+    """What the election waits for, other than the members' answers."""
     _ballot: _Ballot | None = None
     _last_ballot: int = OLD_BALLOT
     """The number of the last ballot that this replica led."""
@@ -146,7 +148,7 @@ class Election:
             if self.leads(self._info.me) and self._guards.claim.phase not in UNUSABLE:
                 self._start_ballot(approved or (self.offered if closed is None else closed.approved), available, now)
         except RosterError as error:
-            self.why = str(error)
+            self.why = problem_of(error)
 
     def _may_succeed(self, ballot: _Ballot, now: float) -> bool:
         members, waited = self._roster.members, min(now - self._started_at, _MAX_WAIT_SECONDS)
@@ -186,10 +188,10 @@ class Election:
                 # One member may lie, so its answer alone does not raise the ballot by much.
                 self._promised[member] = min(promised, self._last_ballot + MOST_BALLOTS_AT_ONCE)
                 if why and ballot is not None:
-                    self.why = f"{member} says: {quoted(why)}"
+                    self.why = MemberRejects(member, quoted(why))
             case Ready(agrees=False) if not self._guards.is_closed:
                 # If they closed now, they would wait for each other until the approval is too old by both clocks.
-                self.why = f"{member} has another date than {self._info.me}: set their clocks"
+                self.why = ClocksDiffer(member, self._info.me)
             case Ready(ballot=number) if ballot is not None and ballot.number == number and member in identities:
                 self._close(ballot, member)
             case Said(signed=signed) if ballot is not None and identities.get(member) == signed.identity:

@@ -38,6 +38,7 @@ from cmkms.core.membership.signed_statements import (
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import HRS, NEVER, place_of
 from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.problems import Problem
 from cmkms.replica.membership.ballot_leader import Election
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.membership.messages import (
@@ -98,17 +99,15 @@ class RosterChange:
         self._rejected_rosters: Final = RepeatFilter()
         self._peer_rosters: dict[str, Roster | None] = {}
         """The member list that each connected replica reports. An older release reports none."""
-        self._state: Election | str = ""
-        """The running election. Before it, what an approved change waits for; empty if there is none."""
+        self._state: Election | Problem | None = None
+        """The running election. Before it, what an approved change waits for."""
 
     def _read_rosters(self) -> tuple[MembershipProof, ...]:
         try:
             return read_rosters(self._guards.files)
         except OperatorError as error:
             about = {"chain": self._guards.key_id, "why": str(error)}
-            self._log.warning(
-                "the member lists of this home are lost", formerly="the rosters of this home are lost", **about
-            )
+            self._log.warning("the member lists of this home are lost", **about)
             return ()
 
     @property
@@ -116,8 +115,8 @@ class RosterChange:
         return isinstance(self._state, Election)
 
     @property
-    def why(self) -> str:
-        """What a change waits for, for people; empty if there is none."""
+    def why(self) -> Problem | None:
+        """What a change waits for."""
         return self._state.why if isinstance(self._state, Election) else self._state
 
     # -------------------------------------------------------------------------------------------------- by the operator
@@ -182,13 +181,15 @@ class RosterChange:
             self._send_news()
         plan = self.approvals.plan(roster)
         is_offered = isinstance(state, Election) and state.offered is not None
-        if isinstance(plan, str) and not is_offered and not self._guards.is_closed:
+        if not isinstance(plan, ApprovedPlan) and not is_offered and not self._guards.is_closed:
             self._state = plan
         else:
-            self._election(roster).step(None if isinstance(plan, str) else plan, {*self._peer_rosters, self._info.me})
+            self._election(roster).step(
+                plan if isinstance(plan, ApprovedPlan) else None, {*self._peer_rosters, self._info.me}
+            )
 
     def _election(self, roster: Roster) -> Election:
-        if isinstance(self._state, str):
+        if not isinstance(self._state, Election):
             environment = self._environment
             self._state = Election(
                 roster,
@@ -352,7 +353,7 @@ class RosterChange:
             matters = any(it.roster.has(own) if known is None else it.roster.number > known.number for it in rosters)
             if matters and self._rejected_rosters.should_log(str(error), self._environment.clock()):
                 about = {"chain": self._guards.key_id, "why": str(error)}
-                self._log.warning("a member list is not taken", formerly="a roster is not taken", **about)
+                self._log.warning("a member list is not taken", **about)
             return
         guard = self._guards.local
         proofs = tuple(proof.counted() for proof in rosters if proof.roster.number <= newest.number)
@@ -364,9 +365,9 @@ class RosterChange:
                 keep_rosters(self._guards.files, self._disk, self.proofs)
         except (DiskError, RosterError) as error:
             about = {"chain": self._guards.key_id, "why": str(error)}
-            self._log.error("a member list could not be written", formerly="a roster could not be written", **about)
+            self._log.error("a member list could not be written", **about)
         self.approvals.clear()
-        self._state = ""
+        self._state = None
         members = ", ".join(member.id for member in newest.members)
         self._log.warning("who signs has changed", chain=self._guards.key_id, roster=newest.number, members=members)
         self._on_roster(newest)

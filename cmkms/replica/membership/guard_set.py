@@ -14,6 +14,7 @@ from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, shor
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import HRS
 from cmkms.keys.guard_files import GuardFiles
+from cmkms.problems import Problem, problem_of, text_of
 
 
 @dataclass(slots=True)
@@ -39,8 +40,8 @@ class Announcement:
     initial: InitialWatermark = UNKNOWN
     agrees: bytes = b""
     beyond: InitialWatermark = UNKNOWN
-    refused: str = ""
-    unapplied_state: str = ""
+    refused: Problem | None = None
+    unapplied_state: Problem | None = None
     has_returned: bool = False
 
 
@@ -75,18 +76,23 @@ class GuardSet:
     def claim(self) -> GuardStatus:
         """The status of the local guard, as the others receive it."""
         said, key_hash = self.announcement, self.files.key_hash
-        if refused := self.local.refused or said.refused:
-            return GuardStatus(self.key_id, key_hash, GuardPhase.REFUSED, reason=short_reason(refused))
-        note = said.unapplied_state and self.note
+        if self.local.refused or said.refused:
+            return GuardStatus(self.key_id, key_hash, GuardPhase.REFUSED, reason=short_reason(str(self.refusal)))
+        note = "" if said.unapplied_state is None else text_of(self.note)
         status = self.local.claim(
             self.key_id, key_hash, initial=said.initial, agrees=said.agrees, returned=said.has_returned, note=note
         )
         return status if said.beyond == UNKNOWN else replace(status, beyond=said.beyond)
 
     @property
-    def note(self) -> str:
+    def refusal(self) -> Problem | None:
+        """Why the replica does not use the local guard."""
+        return problem_of(self.local.refused) if self.local.refused else self.announcement.refused
+
+    @property
+    def note(self) -> Problem | None:
         """What the operator must do although the local guard signs."""
-        return self.announcement.unapplied_state if self.local.phase is GuardPhase.ARMED else ""
+        return self.announcement.unapplied_state if self.local.phase is GuardPhase.ARMED else None
 
     @property
     def own(self) -> ObservedGuard:

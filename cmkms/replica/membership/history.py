@@ -76,38 +76,45 @@ def roster_status(roster: Roster, proofs: tuple[MembershipProof, ...]) -> Roster
     return RosterStatus(roster.number, members, roster.needed, since, tuple(kept.approvals))
 
 
-def check_history(history: Iterable[KeptRoster], identities: Mapping[str, bytes]) -> Iterator[tuple[KeptRoster, str]]:
-    """Verify each member list, and yield it with its error; empty if it is proved.
+def check_history(
+    history: Iterable[KeptRoster], identities: Mapping[str, bytes]
+) -> Iterator[tuple[KeptRoster, RosterError | None]]:
+    """Verify each member list, and yield it with its error; None if it is proved.
 
     `identities`: the SHA-256 of the identity key of each member of the oldest list, as the operator typed them.
     """
     proved: Roster | None = None
     for number, kept in enumerate(history):
-        why = _first_fault(kept.roster, identities) if number == 0 else _fault(kept, proved)
-        yield kept, why
-        if not why:
+        try:
+            if number == 0:
+                _check_first(kept.roster, identities)
+            else:
+                _check_successor(kept, proved)
+        except RosterError as error:
+            yield kept, error
+        else:
             proved = kept.roster
+            yield kept, None
 
 
-def _first_fault(roster: Roster, identities: Mapping[str, bytes]) -> str:
+def _check_first(roster: Roster, identities: Mapping[str, bytes]) -> None:
     members = {member.id: member.identity for member in roster.members}
     # Exactly these. Otherwise one of them could sign a false list with fewer members.
     if members.keys() != identities.keys():
-        return f"its members are {', '.join(members)}, and you gave the keys of {', '.join(sorted(identities))}"
+        raise RosterError(
+            f"its members are {', '.join(members)}, and you gave the keys of {', '.join(sorted(identities))}"
+        )
     if wrong := [member for member, identity in members.items() if identities[member] != identity]:
-        return f"{', '.join(wrong)}: has another identity key there than the one that you gave"
-    return "" if can_sign(roster.members, roster.needed) else "fewer than a majority could sign"
+        raise RosterError(f"{', '.join(wrong)}: has another identity key there than the one that you gave")
+    if not can_sign(roster.members, roster.needed):
+        raise RosterError("fewer than a majority could sign")
 
 
-def _fault(kept: KeptRoster, proved: Roster | None) -> str:
+def _check_successor(kept: KeptRoster, proved: Roster | None) -> None:
     if proved is None:
-        return "no member list before it is proved"
+        raise RosterError("no member list before it is proved")
     if kept.elected is None:
-        return "this home does not keep its proof"
+        raise RosterError("this home does not keep its proof")
     if kept.roster.previous != proved.id.hash:
-        return f"it does not follow member list {proved.number}, the last one that is proved"
-    try:
-        kept.elected.check(proved)
-    except RosterError as error:
-        return str(error)
-    return ""
+        raise RosterError(f"it does not follow member list {proved.number}, the last one that is proved")
+    kept.elected.check(proved)

@@ -30,6 +30,17 @@ from cmkms.core.membership.signed_statements import (
     read_all,
 )
 from cmkms.core.votes.hrs import HRS, NEVER
+from cmkms.problems import Problem, Verbatim, all_of
+from cmkms.problems.membership import (
+    ApprovalsMissing,
+    DealingShares,
+    MembersOffline,
+    NewMemberNotReady,
+    NewMemberOffline,
+    NewMemberUnusable,
+    TooFewNewMembers,
+    TooFewOldMembers,
+)
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.membership.messages import News
 from cmkms.replica.ports import Environment, ReplicaInfo
@@ -172,44 +183,47 @@ class Approvals:
         self._joins[self._info.identity] = self._sign(joins)
         return True
 
-    def _epoch(self, roster: Roster, wanted: Approval) -> tuple[bytes, str]:
-        """Return the epoch of key shares of these machines, or what it waits for. The same machines keep theirs."""
+    def _epoch(self, roster: Roster, wanted: Approval) -> tuple[bytes, bool]:
+        """Return the epoch of key shares of these machines, and whether it is dealt. The same machines keep theirs."""
         sharing = self._sharing
         if sharing is None or (_are_members(wanted.machines, roster) and wanted.needed == roster.needed):
-            return roster.epoch, ""
+            return roster.epoch, True
         ids = tuple(machine.id for machine in wanted.machines)
         epoch = sharing.dealt_to(ids, wanted.needed)
-        return epoch, "" if epoch else "new key shares are being made"
+        return epoch, bool(epoch)
 
     # --------------------------------------------------------------------------------------------------------- the plan
 
-    def plan(self, roster: Roster) -> ApprovedPlan | str:
-        """Return the plan that operators approved, once everything for it is ready; or what it waits for."""
+    def plan(self, roster: Roster) -> ApprovedPlan | Problem | None:
+        """Return the approved plan once everything for it is ready, or else what it waits for, if anything."""
         wanted = self.wanted
         if wanted is None:
-            return ""
+            return None
         approved = self.approved_by(wanted)
         lowers = wanted.lowers_to is not None
         missing = self.needed_approvals(roster, wanted.machines, wanted.needed, lowers=lowers) - len(approved)
         if missing > 0:
-            others = ", ".join(member.id for member in roster.members if member.id not in approved)
-            return f"{missing} more approval{'s' * (missing > 1)} needed: run the same command on {missing} of {others}"
-        epoch, why = self._epoch(roster, wanted)
-        if why and (sharing := self._sharing) is not None:
+            return ApprovalsMissing(missing, tuple(member.id for member in roster.members if member.id not in approved))
+        epoch, is_dealt = self._epoch(roster, wanted)
+        if not is_dealt and (sharing := self._sharing) is not None:
             typed = {machine.id: machine.identity for machine in wanted.machines}
-            return (sharing.deal_to_list() if sharing.listed.is_typed(typed, wanted.needed) else "") or why
+            return (
+                Verbatim(why)
+                if sharing.listed.is_typed(typed, wanted.needed) and (why := sharing.deal_to_list())
+                else DealingShares()
+            )
         members = [self._member(roster, machine, epoch) for machine in wanted.machines]
-        if waits := [member for member in members if isinstance(member, str)]:
-            return "; ".join(waits)
+        if waits := [member for member in members if isinstance(member, Problem)]:
+            return all_of(waits)
         ordered = sorted((member for member in members if isinstance(member, Member)), key=lambda member: member.id)
         plan = Plan(tuple(ordered), wanted.needed, epoch, wanted.lowers_to)
         if not lowers and plan == roster.renewed:
-            return ""
-        if why := self._too_few(roster, plan):
-            return why
+            return None
+        if too_few := self._too_few(roster, plan):
+            return too_few
         return ApprovedPlan(plan, tuple(self._approvals.values()), tuple(self._joins.values())).counted(roster)
 
-    def _member(self, roster: Roster, machine: Machine, epoch: bytes) -> Member | str:
+    def _member(self, roster: Roster, machine: Machine, epoch: bytes) -> Member | Problem:
         """Return the member that this machine will be, or what it waits for."""
         former = roster.member(machine.id)
         if former is not None and former.identity != machine.identity:
@@ -218,30 +232,29 @@ class Approvals:
             former = None  # Each machine has to state that it has its new share.
         guard = self.guard_of(machine.id)
         if guard is None or guard.identity != machine.identity:
-            return former or f"{machine.id} is not connected"
+            return former or NewMemberOffline(machine.id)
         if guard.member == former or guard.claim.phase in UNUSABLE:
-            return former or f"the guard of {machine.id} cannot be used: {guard.claim.reason}"
+            return former or NewMemberUnusable(machine.id, guard.claim.reason)
         signed = self._joins.get(machine.identity)
         joins = None if signed is None else readable(signed, JoinStatement, roster)
         if joins is None or (joins.member, joins.epoch) != (guard.member, epoch):
-            return f"{machine.id} did not say yet that it is ready to join"
+            return NewMemberNotReady(machine.id)
         return joins.member
 
     def guard_of(self, member: str) -> ObservedGuard | None:
         return self._guards.own if member == self._info.me else self._guards.peers.get(member)
 
-    def _too_few(self, roster: Roster, plan: Plan) -> str:
-        """Return which members are missing to start; empty if enough are connected."""
+    def _too_few(self, roster: Roster, plan: Plan) -> Problem | None:
+        """Return which members are missing to start."""
         available = sum(self.is_available(member) for member in plan.members)
         if available < plan.needed:
-            return f"{available} of the {plan.needed} members are there that sign together then"
+            return TooFewNewMembers(available, plan.needed)
         present = {member.id for member in roster.members if self.is_available(member)}
         if len(present) < roster.needed:
-            return f"{len(present)} of the {roster.needed} members are there that sign together now"
+            return TooFewOldMembers(len(present), roster.needed)
         if roster.chooses(plan, present):
-            return ""
-        absent = ", ".join(member.id for member in roster.members if member.id not in present)
-        return f"{absent} is offline: start it again, or replace it first, in a change of its own"
+            return None
+        return MembersOffline(tuple(member.id for member in roster.members if member.id not in present))
 
     def are_enough_ready(self, roster: Roster, ready: set[str], approved: ApprovedPlan | None) -> bool:
         """Return whether these are enough to choose the approved plan. A new guard that replaces a lost one may lie."""

@@ -94,7 +94,7 @@ class StatusBroadcast:
         silent = [(key_id, trouble_of(chain.key)) for key_id, chain in self._chains.items()]
         reported = replace(
             self._node_view.node_info(),
-            silent=tuple(FailingKey(key_id, why) for key_id, why in silent if why),
+            silent=tuple(FailingKey(key_id, str(why)) for key_id, why in silent if why),
             left=self._placement.has_handed_over,
         )
         too_far = self._others.leadership.election.too_far

@@ -27,6 +27,16 @@ from cmkms.core.votes.names import ChainId, KeyId, number_of
 from cmkms.keys.consensus import KeyInShares, signs_of
 from cmkms.keys.file import encode_key, parse_key
 from cmkms.keys.types import ED25519, WholeKey, signed_by
+from cmkms.problems import Problem, text_of
+from cmkms.problems.keys import (
+    ConcurrentKey,
+    EndedAtMember,
+    KeySuperseded,
+    MembersChanged,
+    RpcMissing,
+    RpcNotCurrent,
+    RpcUnusable,
+)
 from cmkms.replica.ports import KeyHome, Send
 from cmkms.replica.rotation.keys import ValidatorKeys
 from cmkms.replica.rotation.retirement import Retirement
@@ -139,20 +149,20 @@ class KeyExchange:
                     self._home.rename(own.loaded, report.key_id)
                     return
 
-    def _why_discarded(self, keys: ValidatorKeys, key_id: KeyId) -> str:
+    def _why_discarded(self, keys: ValidatorKeys, key_id: KeyId) -> Problem | None:
         if key_id in keys.stale:
-            return "the members have changed since it was created"
+            return MembersChanged()
         if key_id != keys.newest:
-            return "a further key was created"
+            return KeySuperseded()
         own = keys.served.get(key_id)
         for member, report in self.reports(keys):
             if report.key_id != key_id:
                 continue
             if report.state is KeyState.DISCARDED or report.state in _ENDED:
-                return f"it is {report.state} on {member}"
+                return EndedAtMember(report.state, member)
             if own is not None and report.pub_key not in {b"", own.key.pub_key}:
-                return f"{member} created another key at the same time"
-        return ""
+                return ConcurrentKey(member)
+        return None
 
     def _push(self, keys: ValidatorKeys, key_id: KeyId) -> None:
         key, sharing = keys.served.get(key_id), self._sharings.get(key_id)
@@ -190,20 +200,20 @@ class KeyExchange:
             elif state not in _ENDED or key_id == keys.newest:
                 reports.append(KeyReport(key_id, state))
         retired_at = max(keys.entry(key_id).last_height for key_id in keys.states)
-        return KeyTable(keys.chain, tuple(reports), self.local_problem(keys), retired_at)
+        return KeyTable(keys.chain, tuple(reports), text_of(self.local_problem(keys)), retired_at)
 
-    def local_problem(self, keys: ValidatorKeys) -> str:
-        """Return why this replica could not switch to a new key, or an empty string."""
+    def local_problem(self, keys: ValidatorKeys) -> Problem | None:
+        """Return why this replica could not switch to a new key."""
         pending = None if keys.pending is None else keys.served.get(keys.pending)
         if (problem := self._home.problem(keys.chain)) or pending is None:
             return problem
         if not pending.config.rpc:
-            return "its config.toml has no `rpc`, where it would read which key votes. Add one"
+            return RpcMissing()
         report = pending.on_chain.newest_report
         if report is None or report.trouble:
             pending.rpc.ask(0)
-            return f"no node in its `rpc` is current{'' if report is None else f' ({report.trouble})'}"
-        return ""
+            return RpcNotCurrent() if report is None else RpcUnusable(report.trouble)
+        return None
 
     def _publish(self, table: KeyTable) -> None:
         if self._tables.get(table.chain_id) != table:

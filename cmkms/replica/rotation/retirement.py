@@ -14,6 +14,7 @@ from cmkms.common.reports import KeyState
 from cmkms.core.errors import DiskError
 from cmkms.core.votes.names import KeyId
 from cmkms.nodes.voting_key import KeyStanding
+from cmkms.problems.keys import ForeignKey
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.ports import KeyHome
 from cmkms.replica.rotation.keys import ValidatorKeys
@@ -67,8 +68,7 @@ class Retirement:
         for key_id in candidates:
             report = keys.served[key_id].on_chain.newest_report
             if report is not None and 0 < report.signed <= last_vote and not keys.entry(key_id).is_foreign:
-                reason = f"someone else signed block {report.signed} with it. A replica may be compromised"
-                self._home.discard(key_id, reason, is_foreign=True)
+                self._home.discard(key_id, ForeignKey(report.signed), is_foreign=True)
 
 
 def _last_height(keys: ValidatorKeys, key_id: KeyId) -> int:

@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from cmkms.cluster.compat import exchanges_keys
 from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
 from cmkms.cluster.peers.messages import MAX_GUARDS, KeyRequest, KeyTable, NewKey
 from cmkms.common.reports import KeyState
@@ -23,6 +24,22 @@ from cmkms.core.votes.hrs import place_of
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, keys_of, number_of
 from cmkms.keys.file import generate_key
 from cmkms.keys.types import KEY_TYPES, WholeKey
+from cmkms.monitoring.can_sign import evaluate
+from cmkms.problems import Problem, Verbatim, all_of
+from cmkms.problems.keys import (
+    AwaitingKeyReports,
+    GeneratingKey,
+    MembersNeedKey,
+    MembersOutdated,
+    NewKeyBlocked,
+    NewKeyHasOtherMembers,
+    NewKeyInactive,
+    NotAMember,
+    OtherPendingKey,
+    RotationAborted,
+    StoringKey,
+)
+from cmkms.problems.signing import AtReplica
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.ports import KeyHome, Send
 from cmkms.replica.rotation.exchange import KeyExchange
@@ -54,7 +71,7 @@ class RotationPlan(Struct, frozen=True):
 class Obstacle(Struct, frozen=True):
     """Why a new key is not ready. Unless `needs_operator`, the replicas are still working on it."""
 
-    text: str
+    problem: Problem
     needs_operator: bool = True
 
 
@@ -176,7 +193,7 @@ class KeyRotation:
         if keys.states.get(key_id) not in {KeyState.PENDING, KeyState.DISCARDED}:
             raise OperatorError(f"it is too late to abort: the key is {keys.states.get(key_id, 'unknown')}")
         if not keys.entry(key_id).is_discarded:
-            self.home.discard(key_id, "the rotation was aborted")
+            self.home.discard(key_id, RotationAborted())
             return [self._others.me]
         self.exchange.step(keys)
         reports = self.exchange.reports(keys)
@@ -188,22 +205,22 @@ class KeyRotation:
             return problem
         new, sharing = keys.served.get(key_id), self._sharings.get(key_id)
         if new is None:
-            return Obstacle((sharing and sharing.why) or "the replicas are generating it", needs_operator=False)
+            return Obstacle(Verbatim(sharing.why) if sharing and sharing.why else GeneratingKey(), needs_operator=False)
         if new.activation.is_blocked:
-            return Obstacle("its guards cannot be activated. Run `cmkms key rotate --abort`, and start again")
+            return Obstacle(NewKeyBlocked())
         if not new.is_active:
-            return _why_degraded(keys.in_use) or Obstacle("its guards are not activated yet", needs_operator=False)
+            return _why_degraded(keys.in_use) or Obstacle(NewKeyInactive(), needs_operator=False)
         if problem := _why_degraded(new):
             return problem
         if members_digest(new.roster) != members_digest(keys.in_use.roster):
-            return Obstacle(
-                "it has other members than the signing key. Run `cmkms key rotate --abort`, and start again"
-            )
+            return Obstacle(NewKeyHasOtherMembers())
         reporting = {member for member, report in self.exchange.reports(keys) if report.key_id == key_id}
         late = [
-            other.member for other in self.exchange.members(keys) if other.key_tables and other.member not in reporting
+            other.member
+            for other in self.exchange.members(keys)
+            if exchanges_keys(other) and other.member not in reporting
         ]
-        return Obstacle(f"waiting for {', '.join(late)}", needs_operator=False) if late else None
+        return Obstacle(AwaitingKeyReports(tuple(late)), needs_operator=False) if late else None
 
     # ----------------------------------------------------------------------------------------------------------- inside
 
@@ -212,42 +229,39 @@ class KeyRotation:
         if not shares and signing.sharing is None:
             key = self._unstored.setdefault(key_id, generate_key(KEY_TYPES[signing.key.type_name]))
         self.home.add(key_id, key, keys.new_entry())
-        return self._problems(keys) or Obstacle("the new key is being stored", needs_operator=False)
+        return self._problems(keys) or Obstacle(StoringKey(), needs_operator=False)
 
     def _why_not_create(self, keys: ValidatorKeys) -> Obstacle | None:
-        # A replica announces its table a moment after it has connected.
-        if older := [other.member for other in self.exchange.members(keys) if not other.key_tables]:
-            return Obstacle(f"{', '.join(older)}: an earlier release of cmkms. Upgrade it first")
+        if older := [other.member for other in self.exchange.members(keys) if not exchanges_keys(other)]:
+            return Obstacle(MembersOutdated(tuple(older)))
         if obstacle := self._absent(keys) or _why_degraded(keys.in_use):
             return obstacle
         for member, report in self.exchange.reports(keys):
             if report.state is KeyState.PENDING and number_of(report.key_id) > number_of(keys.newest):
-                return self._problems(keys) or Obstacle(
-                    f"{member} has a pending key that this replica lacks. Run `cmkms key rotate --abort` on {member}"
-                )
+                return self._problems(keys) or Obstacle(OtherPendingKey(member))
         return None
 
     def _absent(self, keys: ValidatorKeys) -> Obstacle | None:
         roster = keys.in_use.roster
         present = {self._others.me, *(other.member for other in self.exchange.members(keys))}
         if roster is None or keys.in_use.is_left_out:
-            return Obstacle("this replica is not a member. Run the command on one that is")
-        absent = ", ".join(member.id for member in roster.members if member.id not in present)
-        return Obstacle(f"{absent}: offline. Start it, because every member needs the new key") if absent else None
+            return Obstacle(NotAMember())
+        absent = tuple(member.id for member in roster.members if member.id not in present)
+        return Obstacle(MembersNeedKey(absent)) if absent else None
 
     def _problems(self, keys: ValidatorKeys) -> Obstacle | None:
-        problems = {self._others.me: self.exchange.local_problem(keys)} | {
-            other.member: other.key_table(keys.chain).problem for other in self.exchange.members(keys)
-        }
-        text = "; ".join(f"{member}: {problem}" for member, problem in problems.items() if problem)
-        return Obstacle(text) if text else None
+        local = self.exchange.local_problem(keys)
+        reported = ((other.member, other.key_table(keys.chain).problem) for other in self.exchange.members(keys))
+        problems = [AtReplica(member, Verbatim(text)) for member, text in reported if text]
+        problem = all_of([local and AtReplica(self._others.me, local), *problems])
+        return None if problem is None else Obstacle(problem)
 
 
 def _why_degraded(key: Chain) -> Obstacle | None:
     """Apply the test for CAN SIGN, and require in addition that every member takes part."""
-    verdict = key.verdict
-    reason = verdict.waiting_for or "; ".join(verdict.lacking)
-    return Obstacle(reason) if reason else None
+    health = evaluate(key.situation)
+    problem = health.obstacle or all_of(health.lacking)
+    return None if problem is None else Obstacle(problem)
 
 
 def _check_signing_key(signing: Chain) -> None:

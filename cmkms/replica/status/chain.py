@@ -14,6 +14,7 @@ from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.status import ChainStatus, LastSigned, PubKey
 from cmkms.monitoring.times import rfc3339
+from cmkms.problems import text_of
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.home.guard_status import guard_status
 from cmkms.replica.membership.history import roster_status
@@ -70,7 +71,7 @@ class ChainStatuses:
             chain_id=chain.chain_id,
             address=chain.key.address,
             pub_key=PubKey(chain.key.type_name, b64encode(chain.key.pub_key).decode()),
-            guard=replace(guard_status(chain.guard), reason=chain.guards.note),
+            guard=replace(guard_status(chain.guard), reason=text_of(chain.guards.note)),
             last_signed=last,
             signed_at="" if signed_at is None else rfc3339(signed_at),
             heights_missed=missed,
@@ -79,7 +80,7 @@ class ChainStatuses:
             on_chain=on_chain,
             rpc_problems=chain.rpc_problems,
             awaits_block=self._awaits_block(chain),
-            key_notice=chain.key_notice,
+            key_notice=text_of(chain.key_notice),
             key_silent_since="" if chain.key_silent_since is None else rfc3339(chain.key_silent_since),
             roster=None if chain.roster is None else roster_status(chain.roster, chain.roster_change.proofs[-1:]),
             **asdict(self.evaluate(chain, on_chain)),

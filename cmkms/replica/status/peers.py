@@ -34,20 +34,20 @@ def _peer(link: PeerLinkStatus, others: OtherReplicas) -> PeerStatus:
         release=other.release if found and other else link.release,
         guards=tuple(_guard(claim) for claim in guards),
         nodes=other.status.nodes if other is not None and other.status is not None else 0,
-        page=_page(other),
+        page=_page(other) or "",
         reported_by=reported_by,
         turns_away=link.turns_away,
     )
 
 
-def _page(other: OtherReplica | None) -> str:
-    """Return a link to the page that a replica reports; empty if it is no address."""
+def _page(other: OtherReplica | None) -> str | None:
+    """Return a link to the page that a replica reports; None if it is no address."""
     if other is None or other.node_info is None:
-        return ""
+        return None
     with suppress(ValueError):
         address = parse_listen_addr(other.node_info.page)
-        return f"http://{address}/" if address.host else ""
-    return ""
+        return f"http://{address}/" if address.host else None
+    return None
 
 
 def _guard(claim: GuardStatus) -> PeerGuardStatus:

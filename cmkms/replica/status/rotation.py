@@ -10,6 +10,8 @@ from cmkms.core.votes.names import KeyId
 from cmkms.keys.types import address_of
 from cmkms.monitoring.status import KeyStatus
 from cmkms.monitoring.times import rfc3339
+from cmkms.problems import Problem, text_of
+from cmkms.problems.keys import FetchingKey, KeyMissing
 from cmkms.replica.chain.chain import Chain
 from cmkms.replica.rotation.keys import ValidatorKeys
 from cmkms.replica.rotation.rotation import KeyRotation
@@ -20,16 +22,16 @@ def key_statuses(keys: ValidatorKeys) -> tuple[KeyStatus, ...]:
     return tuple(status for status in statuses if status.address or status.state is not KeyState.DELETED)
 
 
-def missing_key_note(rotation: KeyRotation, keys: ValidatorKeys) -> str:
-    """Return why this replica serves no node, or an empty string if it has every key."""
-    missing = ", ".join(address_of(report.pub_key) for report in rotation.exchange.missing(keys))
-    outlook = rotation.exchange.local_problem(keys) or "it is fetching it from them"
-    return missing and f"this replica lacks the other members' key {missing}, and serves no node: {outlook}"
+def missing_key(rotation: KeyRotation, keys: ValidatorKeys) -> Problem | None:
+    """Return why this replica serves no node, if it lacks a key."""
+    outlook = rotation.exchange.local_problem(keys) or FetchingKey()
+    missing = tuple(address_of(report.pub_key) for report in rotation.exchange.missing(keys))
+    return KeyMissing(missing, outlook) if missing else None
 
 
 def rotation_note(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[Chain]) -> str:
     """Return how far a rotation is, and what the operator has to do. `served`: the keys of all chains."""
-    return missing_key_note(rotation, keys) or ". ".join(_notes(rotation, keys, served))
+    return text_of(missing_key(rotation, keys)) or ". ".join(_notes(rotation, keys, served))
 
 
 def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[Chain]) -> Iterator[str]:
@@ -41,7 +43,7 @@ def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[Chain]) 
             )
         else:
             remedy = "" if obstacle.needs_operator else ". `cmkms key rotate` finishes the rotation"
-            yield f"the pending key is not ready, so do not send its transaction: {obstacle.text}{remedy}"
+            yield f"the pending key is not ready, so do not send its transaction: {obstacle.problem}{remedy}"
     if replaced := [key_id for key_id in keys.having(KeyState.SIGNING) if key_id != keys.in_use.key_id]:
         since = max(keys.heights.get(key_id, 0) for key_id in replaced) + 1
         yield f"a new key signs since height {since}. The old one is retired once it has left the validator set"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cmkms.monitoring.troubleshooting import pattern, rows
+from cmkms.problems.manual import entries, pattern
 from judge.signer_process import SignerProcessError
 from tests.faults.cluster.replicas import CHAIN, READY, eventually
 from tests.ports import free_port
@@ -116,8 +116,8 @@ async def test_a_trouble_is_reported_and_its_remedy_ends_it(operator, quote):
             return False  # The replica there is stopped.
 
     await eventually(reported, machines.logs, READY)
-    row = next(row for row in rows() if quote in row.quotes)
-    command = _COMMANDS.search(row.run)[1]
+    row = next(row for row in entries() if quote in row.quotes)
+    command = _COMMANDS.search(row.remedy)[1]
     for name in there:
         await asyncio.to_thread(type_it, machines, name, command)
     await eventually(lambda: not reported(), machines.logs, READY)
@@ -189,7 +189,9 @@ def test_each_command_that_changes_something_is_run_by_a_test():
     changes = re.compile(
         r"cmkms (cluster (add|renew-guard|remove|lower|change)|identity forget|state import|guard replace)"
     )
-    rest = {row.quotes[0]: row.quotes for row in rows() if changes.search(row.run) and not {*row.quotes} & {*TROUBLES}}
+    rest = {
+        row.quotes[0]: row.quotes for row in entries() if changes.search(row.remedy) and not {*row.quotes} & {*TROUBLES}
+    }
     assert {*rest} == {*ELSEWHERE}
     for where in ELSEWHERE.values():
         path, name = where.split("::")
@@ -197,6 +199,7 @@ def test_each_command_that_changes_something_is_run_by_a_test():
 
 
 ELSEWHERE = {
+    "CAN SIGN": "tests/faults/cluster/test_remedies.py::test_a_trouble_is_reported_and_its_remedy_ends_it",
     "key shares go only to replicas that an operator has approved": (
         "tests/faults/cluster/test_remedies.py::test_split_names_the_command_that_approves_a_new_member"
     ),

@@ -187,7 +187,7 @@ class TestActivationFromAStateFile:
 
     def test_a_state_file_at_height_zero_has_no_effect(self, files):
         put_state(files, SignState(NEVER))
-        with pytest.raises(AssertionError, match="is not activated yet"):
+        with pytest.raises(AssertionError, match="NotActivated"):
             started(files)
         assert started(files, never_signed=True).record.hrs == NEVER
 

@@ -191,7 +191,7 @@ class TestAFailingDisk:
             verdicts = [ask(opened, precommit(height)) for height in (51, 52)]
             assert all(isinstance(verdict, Refused) for verdict in verdicts), verdicts
             # The kernel decides which of the two errors the loop device returns.
-            assert any(f"[Errno {number}]" in opened.disabled for number in (errno.EIO, errno.ENOSPC))
+            assert any(f"[Errno {number}]" in opened.disabled.reason for number in (errno.EIO, errno.ENOSPC))
             (backing / "filler").unlink()
             assert isinstance(ask(opened, precommit(53)), Refused)
             opened.close()

@@ -16,6 +16,7 @@ from cmkms.core.membership.signed_statements import signs
 from cmkms.core.votes.hrs import MAX_ROUND, end_of
 from cmkms.keys.guard_files import store_released
 from cmkms.keys.state_file import SignState
+from cmkms.problems import all_of
 from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.home.guard_recovery import allow_height, export_state, import_state, plan_replacement, replace_guard
 from tests.faults.guard.homes import DISK, OTHER, STORED, accept, exported, started, state_file
@@ -157,7 +158,7 @@ class TestInspect:
                 files.home.activation_marker(CHAIN).write_text("{}")
             case _:
                 looked_at = make_guard_files(files.home.path, identity=bytes(32))
-        assert what in " ".join(inspect_guard(looked_at).problems)
+        assert what in str(all_of(inspect_guard(looked_at).problems))
 
 
 class TestReplace:

@@ -13,6 +13,8 @@ from cmkms.core.guard.roster_id import NO_ROSTER, Member
 from cmkms.core.votes.hrs import NEVER
 from cmkms.keys.guard_files import set_state_file_aside
 from cmkms.keys.state_file import SignState, initial_watermark
+from cmkms.problems.guards import OneGuardOfSeveral
+from cmkms.problems.membership import GuardAwaitsMembers, GuardNotActivated, Inactive
 from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.home.guard_recovery import (
     explain_limits,
@@ -162,9 +164,7 @@ class TestRaisingOneGuardOfSeveral:
         assert done.after == hrs(50, 0, 3)
         assert inspect_guard(files).members == tuple(member.id for member in members)
         warning = explain_limits(files)
-        assert "by itself protects nothing" in warning
-        assert "node-0, node-1, node-2" in warning
-        assert "when 2 of them have it" in warning
+        assert warning == OneGuardOfSeveral(("node-0", "node-1", "node-2"), 3, 2)
 
 
 class TestExportingOneGuardOfSeveral:
@@ -183,12 +183,12 @@ class TestExportingOneGuardOfSeveral:
 
 class TestLooking:
     def test_the_phase_of_a_guard_is_reported(self, files):
-        assert (inspect_guard(files).state, inspect_guard(files).problems) == ("missing", ("not activated yet",))
+        assert (inspect_guard(files).state, inspect_guard(files).problems) == ("missing", (Inactive(),))
         begin(files)
         report = inspect_guard(files)
         assert report.state == "unbound"
-        assert "cmkms cluster begin" in " ".join(report.problems)
+        assert report.problems == (GuardNotActivated(files.chain_id),)
         begin(files, bound=True)
         report = inspect_guard(files)
         assert report.state == "bound"
-        assert "waits for the other members" in " ".join(report.problems)
+        assert report.problems == (GuardAwaitsMembers(report.record.roster_id),)

@@ -8,6 +8,7 @@ from itertools import combinations
 
 from cmkms.cluster.peers.session import SILENCE_SECONDS
 from cmkms.cluster.timing import Timing
+from cmkms.monitoring import can_sign
 from tests.sim.cluster.hosts import TTL_SECONDS
 
 _TIMES = Timing.of(TTL_SECONDS)
@@ -70,7 +71,7 @@ class Watch:
                 if len(pairs) == size * (size - 1) // 2:
                     since[group] = max([self._since.get(group, world.now), *(lost[pair] for pair in pairs)])
         self._since = since
-        says = {process: process.chain.verdict.can_sign for process in world.cluster.running if not process.stopped}
+        says = {process: process.chain.can_sign for process in world.cluster.running if not process.stopped}
         before = self._said
         self._said = {
             process: before[process] if process in before and before[process][0] == can else (can, world.now)
@@ -92,7 +93,7 @@ class Watch:
         says, since = self._said.get(asked.of, (None, now))
         if says is None or id(asked) in self._judged or since > asked.tried_at - 1.0:
             return
-        name, verdict = asked.of.host.name, asked.of.chain.verdict
+        name, verdict = asked.of.host.name, can_sign.judge(asked.of.chain.situation)
         if asked.answer is not None:
             others = asked.of.chain.guards.others
             is_heard = others.leader()[0] in {name, *others.names}

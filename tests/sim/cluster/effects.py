@@ -160,7 +160,7 @@ class Watched:
             after, taken = self._state(), self._taken
             for (_, record, disabled), (_, was, blown_before) in zip(after, before, strict=True):
                 if disabled and not blown_before:
-                    if not disabled.startswith(_DISK_FAILED):
+                    if not disabled.reason.startswith(_DISK_FAILED):
                         self._liveness("guard disabled")
                 elif record is not was and None not in {record, was}:
                     moved = (record.roster_id, record.armed) != (was.roster_id, was.armed)

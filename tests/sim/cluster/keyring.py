@@ -8,6 +8,7 @@ from cmkms.config.rotation import RotatedKey
 from cmkms.core.votes.hrs import place_of
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.monitoring.on_chain import OnChain
+from cmkms.problems import Verbatim
 from cmkms.replica.home.key_loading import LoadedKey
 from tests.unit.signing.messages import CHAIN, KEY
 
@@ -98,7 +99,7 @@ class SimulatedKeyHome:
         self.stored[successor] = replace(self.stored[successor], made_for="", is_discarded=False)
 
     def problem(self, _chain):
-        return self._keyring.problem
+        return Verbatim(self._keyring.problem) if self._keyring.problem else None
 
     def load(self):
         """Serve the stored keys."""

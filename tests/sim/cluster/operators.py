@@ -41,7 +41,8 @@ def begin(cluster, name, *, without=(), above=0):
 def begin_as_told(cluster):
     """Do what an operator does if the replicas wait for a command."""
     for process in cluster.running:
-        if "cmkms cluster begin" in process.chain.waiting_for:
+        remedy = getattr(process.chain.waiting_for, "remedy", None)
+        if remedy is not None and remedy.command[:3] == ("cmkms", "cluster", "begin"):
             reported = []
             process.run(lambda name=process.host.name, reported=reported: reported.append(begin(cluster, name)["ok"]))
             if reported != [False]:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from cmkms.problems.membership import ApprovalsMissing, ClocksDiffer
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import begin_change, change, lower, renew_guard
 from tests.unit.signing.messages import prevote
@@ -121,9 +122,9 @@ def test_signing_continues_if_two_members_have_another_date(tmp_path, days):
     cluster.run(10)
     assert cluster.ask(prevote(100)).signed
     roster_change = cluster.process("node-0").chain.roster_change
-    assert roster_change.why == "node-1 has another date than node-0: set their clocks"
+    assert roster_change.why == ClocksDiffer("node-1", "node-0")
     wrong.wall_jump = 0.0
-    assert cluster.run(60, until=lambda: roster_change.why == "")
+    assert cluster.run(60, until=lambda: roster_change.why is None)
     assert [member.id for member in cluster.process("node-1").chain.roster.members] == ["node-0", "node-1"]
     assert cluster.ask(prevote(101)).signed
 
@@ -131,6 +132,6 @@ def test_signing_continues_if_two_members_have_another_date(tmp_path, days):
 def test_a_withdrawn_change_waits_for_nothing(five):
     lower(five, "node-0")
     roster_change = five.process("node-0").chain.roster_change
-    assert "4 more approvals needed" in roster_change.why
+    assert (type(roster_change.why), roster_change.why.missing) == (ApprovalsMissing, 4)
     roster_change.take_back()
-    assert roster_change.why == ""
+    assert roster_change.why is None

@@ -42,7 +42,7 @@ def test_a_replica_that_signs_through_a_third_one_reports_can_sign(tmp_path, siz
     asked = cluster.ask(prevote(20), within=0.2)
     assert asked.signed
     assert asked.of is process
-    assert process.chain.waiting_for == ""
+    assert process.chain.waiting_for is None
 
 
 @pytest.mark.parametrize("seed", [1, 2])

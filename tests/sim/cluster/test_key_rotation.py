@@ -10,6 +10,8 @@ from cmkms.common.reports import KeyState, NodeSeen
 from cmkms.core.errors import OperatorError
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import encode_key
+from cmkms.problems import Verbatim
+from cmkms.problems.signing import AtReplica
 from cmkms.replica.rotation.keys import MAX_LIVE_KEYS
 from cmkms.signing.answers import Signed
 from cmkms.signing.pending_votes import PendingRequest
@@ -191,7 +193,7 @@ def test_store_that_fails_on_another_replica_is_named_and_the_rotation_continues
     keyring = site.cluster.hosts[site.names[1]].keyring
     keyring.problem = "denied"
     _, obstacle = site.rotate(site.names[0], seconds=3)
-    assert (obstacle.needs_operator, obstacle.text) == (True, f"{site.names[1]}: denied")
+    assert (obstacle.needs_operator, obstacle.problem) == (True, AtReplica(site.names[1], Verbatim("denied")))
     keyring.problem = ""
     assert site.rotate(site.names[0]) == (NEXT, None)
 

@@ -24,7 +24,7 @@ def test_one_of_two_single_replicas_with_one_key_stops_permanently(tmp_path, mon
     cluster.run(PATIENCE_SECONDS + 2)
     [stopped] = [process for process in cluster.running if process.chain.key_handover.is_exported]
     [rival] = [process.host.name for process in cluster.running if process is not stopped]
-    assert stopped.chain.rivals.names == rival
+    assert stopped.chain.rivals.names == (rival,)
     machines.cluster.kill(rival)
     cluster.sentries[0].connect(stopped.host.name)
     asked = cluster.sentries[0].ask(prevote(101))

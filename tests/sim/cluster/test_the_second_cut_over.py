@@ -74,14 +74,14 @@ def test_the_others_report_a_refused_state_file_until_it_is_applied(cluster):
     reported = [process.replica.others.guards(CHAIN)["node-0"].claim.reason for process in others]
     assert ["it is empty, torn" in why for why in reported] == [True, True]
     guards = cluster.process("node-0").chain.guards
-    assert "it is empty, torn" in guards.note
+    assert "it is empty, torn" in str(guards.note)
     assert not any("does not count" in line for _, _, line in cluster.lines)
     assert "nothing to change" in plan(cluster, "node-1")["why"]
     assert "node-0" not in plan(cluster, "node-1")["why"]
     cluster.judge.signed_elsewhere(copy_state(host, 200))
     cluster.run(1)
     assert {process.replica.others.guards(CHAIN)["node-0"].claim.reason for process in others} == {""}
-    assert guards.note == ""
+    assert guards.note is None
 
 
 def test_a_second_state_file_during_the_rename_of_the_first_counts(cluster, monkeypatch):

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.monitoring.can_sign import ELSEWHERE_SECONDS, Refused, judge
+from cmkms.problems.keys import KeyStoreFails
 from cmkms.signing.shares.store import ShareStore, read_key_marker
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import begin, change, renew_guard
@@ -16,7 +17,7 @@ SOON = 1.0
 
 
 def verdicts(cluster):
-    return {process.host.name: process.chain.verdict for process in cluster.running}
+    return {process.host.name: judge(process.chain.situation) for process in cluster.running}
 
 
 def common_status(cluster):
@@ -126,7 +127,7 @@ def test_a_home_from_before_the_last_change_is_named_with_its_remedy(tmp_path):
 def test_replicas_whose_keys_are_out_of_reach_are_no_spare(tmp_path):
     cluster = Cluster(tmp_path).up()
     for name in cluster.others:
-        cluster.process(name).chain.key.trouble = "the HSM does not answer"
+        cluster.process(name).chain.key.trouble = KeyStoreFails("the HSM does not answer")
     cluster.run(1.5)
     assert common_status(cluster) == (True, 0)
     assert cluster.ask(prevote(20), within=SOON).signed

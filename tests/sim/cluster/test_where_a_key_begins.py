@@ -3,6 +3,8 @@
 import pytest
 
 from cmkms.core.guard.status import GuardPhase
+from cmkms.problems.membership import NotActivated
+from cmkms.problems.signing import NotReady
 from cmkms.replica.commands.dispatch import operate
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import begin, change, copy_state
@@ -32,7 +34,7 @@ def test_no_state_file_starts_a_key(cluster):
     cluster.start()
     cluster.run(3)
     assert not any(process.chain.is_active for process in cluster.running)
-    assert "cmkms cluster begin" in cluster.process("node-2").chain.waiting_for
+    assert cluster.process("node-2").chain.waiting_for == NotReady(NotActivated(CHAIN))
 
 
 def test_all_replicas_start_at_the_highest_known_height(cluster):

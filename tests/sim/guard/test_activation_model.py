@@ -133,11 +133,10 @@ def test_after_a_new_home_an_activation_finishes_or_names_a_working_remedy():
         if any(home.file.armed for home in end):
             # A guard that is not armed is no member, or an armed one that forgot its members has to see it: in another
             # roster.
-            texts = [step.what_to_do for step in steps if isinstance(step, Blocked)]
-            assert all("cmkms cluster change" in text for text in texts)
+            assert all(step.what_to_do.code == "guard-not-member" for step in steps if isinstance(step, Blocked))
             ends.add("a change of who signs")
             continue
-        assert all("cluster birth --restart" in step.what_to_do for step in steps if isinstance(step, Blocked))
+        assert all(step.what_to_do.code == "activation-failed" for step in steps if isinstance(step, Blocked))
         restarted = tuple(
             replace(home, files=(*home.files, File())) if home.file.bound is not None else home for home in end
         )

@@ -79,7 +79,7 @@ def deaths(disk, work):
 def is_one_activation_or_none(disk):
     guard = start(disk)
     record = guard.record
-    assert guard.disabled == ""
+    assert guard.disabled is None
     if record.roster_id == NO_ROSTER:
         assert (record.armed, record.hrs, disk.exists(MARKER)) == (False, NEVER, False)
     else:

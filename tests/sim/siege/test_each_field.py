@@ -54,6 +54,6 @@ def test_no_false_field_changes_what_the_others_do(tmp_path, threshold):
                 assert cluster.ask(prevote(height)).signed, told
                 for name in HONEST:
                     chain = cluster.process(name).chain
-                    assert (chain.guard.disabled, chain.roster) == ("", roster), told
+                    assert (chain.guard.disabled, chain.roster) == (None, roster), told
     cluster.kill(LIAR)
     assert cluster.ask(prevote(height + 1)).signed

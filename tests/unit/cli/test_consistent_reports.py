@@ -7,8 +7,9 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms import alive
-from cmkms.monitoring.can_sign import NO_VALIDATOR, Code
+from cmkms.monitoring.can_sign import Code
 from cmkms.monitoring.on_chain import OnChain
+from cmkms.problems.signing import NoValidator
 from tests.statuses import CHAIN, STATUS
 from tests.unit.cli.served import Served
 
@@ -22,7 +23,7 @@ TROUBLES = {
         {"can_sign": False, "waiting_for": TOO_FEW, "code": Code.TOO_FEW},
         {"check": 1, "wait": 1, "doctor": 1, "/readyz": 503},
     ),
-    "a key outside the validator set": ({"notice": NO_VALIDATOR, "code": Code.NO_VALIDATOR}, {"/readyz": 200}),
+    "a key outside the validator set": ({"notice": str(NoValidator()), "code": Code.NO_VALIDATOR}, {"/readyz": 200}),
     "a jailed validator": (
         {"notice": "this validator is jailed", "code": Code.JAILED, "on_chain": OnChain(is_jailed=True)},
         {"check": 1, "doctor": 1, "/readyz": 200},

@@ -9,15 +9,16 @@ from msgspec.structs import replace
 
 from cmkms.cli.commands.status import print_status
 from cmkms.cli.terminal import CommandPrefix
-from cmkms.monitoring.can_sign import NO_VALIDATOR, Code
+from cmkms.monitoring.can_sign import Code
 from cmkms.monitoring.headline import headline, table
+from cmkms.problems.signing import NoValidator
 from tests.statuses import CHAIN, STATUS, peer
 from tests.unit.cli.test_consistent_reports import page
 
 GOOD = replace(CHAIN, served=1)
 TROUBLE = {
     "juno-1": {"served": 0},
-    "a-chain-with-a-name-of-some-length-1": {"notice": NO_VALIDATOR, "code": Code.NO_VALIDATOR},
+    "a-chain-with-a-name-of-some-length-1": {"notice": str(NoValidator()), "code": Code.NO_VALIDATOR},
     "osmosis-1": {"can_sign": False, "waiting_for": "the HSM is gone", "code": Code.KEY_FAILS},
 }
 

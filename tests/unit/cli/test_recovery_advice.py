@@ -232,7 +232,7 @@ def trouble(operator):
         opened = start(operator)
     except OperatorError as error:
         return Advice(str(error))
-    return Advice(recovery_hint(operator.loaded().files)) if opened.disabled else None
+    return Advice(str(recovery_hint(operator.loaded().files))) if opened.disabled else None
 
 
 @pytest.mark.parametrize("happened", TROUBLES, ids=named)

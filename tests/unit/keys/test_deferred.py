@@ -11,6 +11,7 @@ from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.stores import deferred
 from cmkms.keys.stores.deferred import DeferredKey
 from cmkms.keys.stores.store import SILENT, InputRejectedError
+from cmkms.problems.keys import KeyStoreFails, KeyTimesOut
 from tests.patience import eventually
 
 KEY = Ed25519Key(bytes(range(32)))
@@ -33,10 +34,10 @@ async def test_a_signature_is_retried_until_the_store_answers():
 
     key = DeferredKey(KEY.pub_key, connect, SILENT)
     signed = signature_of(key, b"vote")
-    await eventually(lambda: key.trouble == "sealed")
+    await eventually(lambda: key.trouble == KeyStoreFails("sealed"))
     online.set()
     assert await signed == KEY.sign(b"vote")
-    assert key.trouble == ""
+    assert key.trouble is None
 
 
 async def test_an_error_in_the_devices_library_is_reported_and_retried(monkeypatch):
@@ -50,7 +51,7 @@ async def test_an_error_in_the_devices_library_is_reported_and_retried(monkeypat
 
     key = DeferredKey(KEY.pub_key, lambda: sign, SILENT)
     signed = signature_of(key, b"vote")
-    await eventually(lambda: "the consensus key's store failed: RuntimeError. It is asked again" in key.trouble)
+    await eventually(lambda: "the consensus key's store failed: RuntimeError. It is asked again" in str(key.trouble))
     fixed.set()
     assert await signed == KEY.sign(b"vote")
 
@@ -66,7 +67,7 @@ async def test_message_that_a_working_store_fails_on_is_rejected_and_the_next_on
     large, vote = signature_of(key, bytes(2500)), signature_of(key, b"vote")
     assert isinstance(await large, Unsignable)
     assert await vote == KEY.sign(b"vote")
-    assert (key.trouble, "2,500 bytes" in key.rejection, "a secret" in key.rejection) == ("", True, False)
+    assert (key.trouble, "2,500 bytes" in str(key.rejection), "a secret" in str(key.rejection)) == (None, True, False)
 
 
 @pytest.mark.parametrize(
@@ -88,7 +89,7 @@ async def test_message_is_held_rather_than_rejected_while_the_store_is_at_fault(
 
     key = DeferredKey(KEY.pub_key, lambda: sign, SILENT, sign)
     assert await signature_of(key, message) == KEY.sign(message)
-    assert key.rejection == ""
+    assert key.rejection is None
 
 
 async def test_a_hanging_device_is_reported_and_its_late_signature_counts():
@@ -100,10 +101,10 @@ async def test_a_hanging_device_is_reported_and_its_late_signature_counts():
 
     key = DeferredKey(KEY.pub_key, lambda: slow, SILENT, slow)
     signed = signature_of(key, b"vote")
-    await eventually(lambda: "has not signed within" in key.trouble)
+    await eventually(lambda: isinstance(key.trouble, KeyTimesOut))
     free.set()
     assert await signed == KEY.sign(b"vote")
-    assert key.trouble == ""
+    assert key.trouble is None
 
 
 async def test_a_wrong_signature_is_never_returned():
@@ -127,7 +128,7 @@ async def test_a_dead_device_is_noticed_without_a_request(monkeypatch):
     began = key.trouble_since
     key.begin()
     unplugged.set()
-    await eventually(lambda: key.trouble == "unplugged")
+    await eventually(lambda: key.trouble == KeyStoreFails("unplugged"))
     assert key.trouble_since > began
     unplugged.clear()
     await eventually(lambda: not key.trouble)

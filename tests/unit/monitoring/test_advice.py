@@ -10,6 +10,11 @@ from cmkms.cli.terminal import CommandPrefix, printable
 from cmkms.monitoring.advice import advice
 from cmkms.monitoring.can_sign import Code, ReplicaHealth
 from cmkms.monitoring.headline import headline
+from cmkms.monitoring.status import ProblemStatus
+from cmkms.problems import Verbatim
+from cmkms.problems.guards import PeerGuardDisabled
+from cmkms.problems.machine import ConfigUnreadable, RestartNeeded, SettingsNotApplied
+from cmkms.problems.membership import NotActivated
 from tests.docs.test_commands import complaint
 from tests.matrix.commands import named_in
 from tests.statuses import CHAIN, STATUS
@@ -17,7 +22,7 @@ from tests.statuses import CHAIN, STATUS
 PARTS = {
     "offline": (ReplicaHealth("c", guard="not connected", away=True), "`sudo systemctl start cmkms` on c"),
     "a new guard": (
-        ReplicaHealth("c", guard="its guard is disabled; run `cmkms cluster renew-guard c` there"),
+        ReplicaHealth("c", guard="disabled", remedy=PeerGuardDisabled("c", "a fault").remedy),
         "`cmkms cluster renew-guard c` on c",
     ),
     "a key that fails": (ReplicaHealth("c", key="the token is gone"), "`cmkms key check` on c"),
@@ -34,17 +39,40 @@ def advised(**changed):
 
 @pytest.mark.parametrize("code", Code)
 def test_each_advice_has_its_command_and_its_machine(code):
-    waiting = "" if code is Code.NO_SPARE else "run `cmkms cluster begin testnet-1` on one replica"
-    text = advised(code=code, can_sign=code is Code.NO_SPARE, waiting_for=waiting, spare=0)
+    text = advised(code=code, can_sign=code is Code.NO_SPARE, remedy=NotActivated("testnet-1").remedy, spare=0)
+    assert text
     assert "command in the message" not in text
     assert re.findall(r"(?<!prints) there\b(?! is)", text) == []
     assert [why for command in named_in(text) if (why := complaint(shlex.split(command)))] == []
 
 
-def test_no_restart_is_advised_with_wrong_settings():
-    body = replace(STATUS, troubles=("testnet-1: its new settings in config.toml cannot be used yet",))
+@pytest.mark.parametrize(
+    ("problems", "is_restart_advised"),
+    [
+        ([RestartNeeded()], True),
+        ([RestartNeeded(), SettingsNotApplied("testnet-1", Verbatim("no such file"))], False),
+        ([ConfigUnreadable(Verbatim("restart this replica"))], False),
+    ],
+)
+def test_restart_is_advised_only_if_the_replica_would_start_again(problems, is_restart_advised):
+    shown = tuple(ProblemStatus(problem.code, problem.remedy) for problem in problems)
+    body = replace(STATUS, troubles=tuple(map(str, problems)), problems=shown)
     [(_, text)] = advice(body, headline(body))
-    assert named_in(text) == ["config check"]
+    assert (named_in(text), "systemctl restart" in text) == (["config check"], is_restart_advised)
+
+
+@pytest.mark.parametrize("code", Code)
+def test_advice_does_not_depend_on_any_message(code):
+    def worded(text):
+        return advised(code=code, waiting_for=text, alarm=text, notice=text, parts=(ReplicaHealth("c", guard=text),))
+
+    assert worded("restart this replica, or run `cmkms cluster begin` on one replica") == worded("reworded")
+
+
+def test_status_of_an_earlier_release_without_remedies_gets_no_wrong_command():
+    assert named_in(advised(code=Code.NOT_READY, can_sign=False, waiting_for="who signs is being changed")) == [
+        "doctor"
+    ]
 
 
 @pytest.mark.parametrize("lacks", PARTS)

@@ -5,13 +5,33 @@ from msgspec import structs
 
 from cmkms.common.reports import NodeSeen
 from cmkms.core.votes.hrs import HRS, Step
-from cmkms.monitoring.can_sign import NIL_HEIGHTS, ChainView, Code, Refused, ReplicaHealth, judge
+from cmkms.monitoring.can_sign import NIL_HEIGHTS, ChainView, Code, Participant, Refused, evaluate, judge
 from cmkms.monitoring.on_chain import OnChain
+from cmkms.problems import Remedy
+from cmkms.problems.guards import NoShare, Offline
+from cmkms.problems.keys import KeyNotRead
+from cmkms.problems.membership import Inactive
+from cmkms.problems.signing import (
+    AtReplica,
+    ChainReset,
+    Electing,
+    KeyFails,
+    LeaderCutOff,
+    NodeBehind,
+    NodePerhapsTaken,
+    NodeTaken,
+    NodeTooHigh,
+    NotReady,
+    OldSignerSigns,
+    StartsLater,
+    TooFew,
+    UnansweredWithoutReplica,
+)
 
-A, B, C = parts = (ReplicaHealth("a"), ReplicaHealth("b"), ReplicaHealth("c"))
-GONE, NO_SHARE = ReplicaHealth("c", "not connected", away=True), ReplicaHealth("c", key="it has no share of the key")
-BOTH_GONE = (A, ReplicaHealth("b", "not connected", away=True), GONE)
-KEYS_GONE = (A, ReplicaHealth("b", key="HSM"), ReplicaHealth("c", key="HSM"))
+A, B, C = parts = (Participant("a"), Participant("b"), Participant("c"))
+GONE, NO_SHARE = Participant("c", Offline(), away=True), Participant("c", key=NoShare())
+BOTH_GONE = (A, Participant("b", Offline(), away=True), GONE)
+KEYS_GONE = (A, Participant("b", key=KeyNotRead()), Participant("c", key=KeyNotRead()))
 
 SIGNED = [
     ("all are there", ChainView(parts, 2), 1, "and 1 more replica can fail"),
@@ -20,7 +40,12 @@ SIGNED = [
     ("all three sign together", ChainView(parts, 3, shared=True), 0, "but if one more replica fails"),
     ("one has no share", ChainView((A, B, NO_SHARE), 2, shared=True), 0, "but if one more replica fails"),
     ("the others' keys are out of reach", ChainView(KEYS_GONE, 2), 0, "but if one more replica fails"),
-    ("it has yet to join the others", ChainView(parts, 2, first="join", holder="b"), 1, "and 1 more replica can fail"),
+    (
+        "it has yet to join the others",
+        ChainView(parts, 2, first=Inactive(), holder="b"),
+        1,
+        "and 1 more replica can fail",
+    ),
     ("the holder reaches more than we do", ChainView(BOTH_GONE, 2, holder="b"), 0, "but if one more replica fails"),
 ]
 
@@ -32,23 +57,27 @@ def test_it_can_sign(view, spare, prospects):
     assert verdict.prospects.startswith(prospects)
 
 
-TOO_FEW = "2 of 3 replicas must sign together; b: not connected; c: not connected"
+TOO_FEW = TooFew(2, 3, (AtReplica("b", Offline()), AtReplica("c", Offline())))
 UNSIGNED = [
-    ("it has yet to begin", ChainView(parts, 2, first="run `cluster begin`", is_able=False), "run `cluster begin`"),
-    ("it is alone, and has yet to begin", ChainView((A,), 1, first="begin", why_no_leader="an election"), "begin"),
+    ("it has yet to begin", ChainView(parts, 2, first=Inactive(), is_able=False), NotReady(Inactive())),
+    (
+        "it is alone, and has yet to begin",
+        ChainView((A,), 1, first=Inactive(), why_no_leader=Electing()),
+        NotReady(Inactive()),
+    ),
     ("two are gone", ChainView(BOTH_GONE, 2, is_able=False), TOO_FEW),
-    ("two are gone, nobody leads", ChainView(BOTH_GONE, 2, why_no_leader="x"), TOO_FEW),
-    ("an election", ChainView(parts, 2, why_no_leader="an election is on its way"), "an election is on its way"),
-    ("its key is out of reach", ChainView(parts, 2, is_able=False, key="the HSM is gone"), "the HSM is gone"),
+    ("two are gone, nobody leads", ChainView(BOTH_GONE, 2, why_no_leader=Electing()), TOO_FEW),
+    ("an election", ChainView(parts, 2, why_no_leader=Electing()), Electing()),
+    ("its key is out of reach", ChainView(parts, 2, is_able=False, key=KeyNotRead()), KeyFails(KeyNotRead())),
     (
         "the holder reaches fewer than we do",
         ChainView(parts, 2, holder="b", is_able=False),
-        "b is the leader, and does not reach enough replicas",
+        LeaderCutOff("b"),
     ),
     (
         "too few shares",
-        ChainView((A, GONE, ReplicaHealth("b", key="it has no share")), 2, shared=True, is_able=False),
-        "2 of 3 replicas must sign together; c: not connected; b: it has no share",
+        ChainView((A, GONE, Participant("b", key=NoShare())), 2, shared=True, is_able=False),
+        TooFew(2, 3, (AtReplica("c", Offline()), AtReplica("b", NoShare()))),
     ),
 ]
 
@@ -57,25 +86,22 @@ SERVED, WAITS, WAITED = (
     NodeSeen("c-1", "tcp://n", state, seconds) for state, seconds in (("served", 60), ("waits", 3), ("waits", 60))
 )
 AT_ANOTHER = structs.replace(SERVED, address="tcp://m")
-HAS_ANOTHER = (
-    "the node at tcp://n uses another signer, or does not respond. Stop that signer permanently, or restart the node"
-)
+HAS_ANOTHER = NodeTaken("tcp://n")
 NODES = [
-    ("one serves it, the others wait", {"a": (SERVED,), "b": (WAITED,), "c": (WAITED,)}, True, ""),
-    ("it takes the next one", {"a": (WAITS,), "b": (WAITED,), "c": (WAITED,)}, True, ""),
+    ("one serves it, the others wait", {"a": (SERVED,), "b": (WAITED,), "c": (WAITED,)}, True, None),
+    ("it takes the next one", {"a": (WAITS,), "b": (WAITED,), "c": (WAITED,)}, True, None),
     ("a forgotten signer has it", {"a": (WAITED,), "b": (WAITED,), "c": (WAITED,)}, False, HAS_ANOTHER),
     ("it has one of two nodes", dict.fromkeys("abc", (WAITED, AT_ANOTHER)), True, HAS_ANOTHER),
-    ("one of them is another's node, by its address", {"a": (WAITED,), "b": ()}, True, ""),
-    ("an older replica may serve it", {}, True, ""),
+    ("one of them is another's node, by its address", {"a": (WAITED,), "b": ()}, True, None),
+    ("an older replica may serve it", {}, True, None),
 ]
 
 
 @pytest.mark.parametrize(("nodes", "can_sign", "alarm"), [row[1:] for row in NODES], ids=[row[0] for row in NODES])
 def test_a_node_that_accepts_no_replica_uses_another_signer(nodes, can_sign, alarm):
-    verdict = judge(ChainView(parts, 2, nodes=nodes))
-    assert (verdict.can_sign, verdict.alarm) == (can_sign, alarm)
-    assert verdict.waiting_for == ("" if can_sign else alarm)
-    assert not judge(ChainView(parts, 2, nodes=nodes, first="it has yet to begin")).alarm
+    health = evaluate(ChainView(parts, 2, nodes=nodes))
+    assert (health.obstacle, health.alarm) == (None if can_sign else alarm, alarm)
+    assert not judge(ChainView(parts, 2, nodes=nodes, first=Inactive())).alarm
 
 
 def test_a_replica_that_reaches_no_node_is_no_spare():
@@ -86,17 +112,17 @@ def test_a_replica_that_reaches_no_node_is_no_spare():
     assert (verdict.spare, len(verdict.lacking)) == (1, 1)
     both = judge(ChainView(parts, 2, nodes={"a": (SERVED,), "b": (gone,), "c": (gone,)}))
     assert (both.can_sign, both.spare) == (True, 0)
-    assert both.lacking[0] == "b: it reaches no node, so it cannot replace another replica: run `cmkms doctor` there"
+    assert both.parts[1].remedy == Remedy(("cmkms", "doctor"), "b")
 
 
 def test_disconnected_replicas_are_not_another_signer():
     """Else each that is cut off would wake somebody, and each restart would report one for a moment."""
     waited = dict.fromkeys("ab", (WAITED,))
-    cut_off = judge(ChainView(BOTH_GONE, 2, is_able=False, nodes=waited))
-    assert (cut_off.waiting_for, cut_off.alarm) == (TOO_FEW, "")
+    cut_off = evaluate(ChainView(BOTH_GONE, 2, is_able=False, nodes=waited))
+    assert (cut_off.obstacle, cut_off.alarm) == (TOO_FEW, None)
     left = judge(ChainView((A, B, structs.replace(GONE, left=True)), 2, nodes=waited))
     assert (left.can_sign, left.alarm) == (True, "")
-    assert "unless c serves it" in judge(ChainView((A, B, GONE), 2, nodes=waited)).alarm
+    assert evaluate(ChainView((A, B, GONE), 2, nodes=waited)).alarm == NodePerhapsTaken("tcp://n", ("c",))
 
 
 @pytest.mark.parametrize(
@@ -115,45 +141,44 @@ def test_validator_whose_votes_do_not_count_is_reported_although_the_replicas_ca
 
 @pytest.mark.parametrize(("signed", "is_warned"), [(20, True), (0, False), (None, False)])
 def test_inactive_cluster_warns_while_the_old_signer_signs(signed, is_warned):
-    verdict = judge(ChainView(parts, 2, first="not activated", is_able=False, awaits_cut_over=True, on_chain=signed))
-    assert (verdict.code, "Stop that signer first" in verdict.notice) == (Code.NOT_READY, is_warned)
+    verdict = judge(ChainView(parts, 2, first=Inactive(), is_able=False, awaits_cut_over=True, on_chain=signed))
+    assert (verdict.code, verdict.notice) == (Code.NOT_READY, str(OldSignerSigns()) if is_warned else "")
 
 
 def test_before_the_first_signature_the_first_height_is_shown():
-    alone = ChainView((ReplicaHealth("a"),), 1, passed=SEALED)
+    alone = ChainView((Participant("a"),), 1, passed=SEALED)
     assert judge(alone).prospects == "from height 45 on, with a alone"
     assert judge(structs.replace(alone, passed=SIGNED_UP_TO)).prospects == "with a alone"
 
 
 SEALED, SIGNED_UP_TO = HRS(44, 2**31 - 1, Step.PRECOMMIT), HRS(44, 0, Step.PRECOMMIT)
 ASKED = [
-    (SEALED, 30, "sealed", "signing starts at height 45, as you set with `--above`; the node is at 30"),
-    (SEALED, 45, "conflict", ""),
-    (SIGNED_UP_TO, 30, "regression", "the node asks for height 30, and the key has signed up to 44"),
-    (SIGNED_UP_TO, 44, "regression", ""),
-    (SIGNED_UP_TO, 20_000_000, "ceiling", "the node asks for height 20000000, too far above 44"),
+    (SEALED, 30, "sealed", StartsLater(45, 30)),
+    (SEALED, 45, "conflict", None),
+    (SIGNED_UP_TO, 30, "regression", NodeBehind(30, 44)),
+    (SIGNED_UP_TO, 1, "regression", ChainReset("c-1", 44)),
+    (SIGNED_UP_TO, 44, "regression", None),
+    (SIGNED_UP_TO, 20_000_000, "ceiling", NodeTooHigh("c-1", 20_000_000, 44)),
 ]
 
 
 @pytest.mark.parametrize(("passed", "height", "reason", "why"), ASKED)
 def test_the_reason_of_a_refusal_is_shown(passed, height, reason, why):
-    verdict = judge(ChainView(parts, 2, passed=passed, refused=Refused("c-1", height, reason)))
-    assert (verdict.can_sign, verdict.waiting_for.startswith(why)) == (not why, True)
+    assert evaluate(ChainView(parts, 2, passed=passed, refused=Refused("c-1", height, reason))).obstacle == why
 
 
 def test_a_silent_node_without_other_signatures_hangs():
     waited = dict.fromkeys("abc", (structs.replace(WAITED, seconds=300),))
     view = ChainView(parts, 2, passed=HRS(20, 0, Step.PRECOMMIT), nodes=waited)
-    assert judge(view).alarm == HAS_ANOTHER
+    assert evaluate(view).alarm == HAS_ANOTHER
     assert judge(structs.replace(view, on_chain=20)).code == Code.NODE_HANGS
 
 
 def test_it_cannot_sign_if_requests_are_not_answered():
     """Two nodes that disagree, and one guard away: each of the others may hold another vote."""
     assert judge(ChainView((A, B, GONE), 2, in_vain=5.0)).can_sign
-    verdict = judge(ChainView((A, B, GONE), 2, in_vain=15.2))
-    why = "a node has waited 15 s for a signature: a missing replica may be needed for it (c: not connected)"
-    assert verdict.waiting_for == why
+    health = evaluate(ChainView((A, B, GONE), 2, in_vain=15.2))
+    assert health.obstacle == UnansweredWithoutReplica(15.2, (AtReplica("c", Offline()),))
 
 
 def test_an_unknown_signature_on_the_chain_is_of_another_signer():
@@ -168,11 +193,10 @@ def test_a_node_that_votes_nil_is_reported():
     """The signer signs that, as it must, and an empty record is first blamed on the signer."""
     verdict = judge(ChainView(parts, 2, nil_heights=NIL_HEIGHTS))
     assert (verdict.can_sign, verdict.code) == (True, Code.NODE_VOTES_NIL)
-    assert "the node voted for no block" in verdict.notice
     assert not judge(ChainView(parts, 2, nil_heights=NIL_HEIGHTS - 1)).notice
 
 
 @pytest.mark.parametrize(("view", "why"), [row[1:] for row in UNSIGNED], ids=[row[0] for row in UNSIGNED])
 def test_it_cannot_sign(view, why):
     verdict = judge(view)
-    assert (verdict.can_sign, verdict.waiting_for, verdict.spare) == (False, why, 0)
+    assert (verdict.can_sign, verdict.code, verdict.waiting_for, verdict.spare) == (False, why.code, str(why), 0)

@@ -27,7 +27,7 @@ def activated(tmp_path):
 class TestTheRightKey:
     def test_a_chain_is_served_without_its_lost_guard(self, activated):
         chain = activated.start().replica.chains[CHAIN]
-        assert "is lost" in chain.guard.refused
+        assert chain.guards.refusal.code == "guard-lost"
         assert chain.roster.members == activated.marker.members
         assert not activated.config.home.guard_file(CHAIN).exists()
 

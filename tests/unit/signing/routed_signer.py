@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from cmkms.core.votes.signbytes import extension_sign_bytes
 from cmkms.privval.messages import SignProposalRequest, SignVoteRequest, decode_request
+from cmkms.problems.signing import CutOff, Electing
 from cmkms.signing.answers import Signed
 from cmkms.signing.keys import UnsharedKey
 from cmkms.signing.messages import Forward, Forwarded
@@ -20,8 +21,8 @@ __all__ = ["CUT_OFF", "ELECTION", "FAR", "THIRD", "RoutedSigner", "answer_to", "
 
 FAR = ViaPeer("node-1", "node-1", 3)
 THIRD = ViaPeer("node-2", "node-1", 3)
-ELECTION = NoLeader("an election is on its way", cut_off=False)
-CUT_OFF = NoLeader("cut off: 1 of 3 replicas are heard", cut_off=True)
+ELECTION = NoLeader(Electing(), cut_off=False)
+CUT_OFF = NoLeader(CutOff(1, 3), cut_off=True)
 
 
 def verify(sign_bytes, signature):

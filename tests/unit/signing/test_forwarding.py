@@ -194,4 +194,4 @@ class TestRefusing:
         routed.clock.advance(2.4)
         assert asked.answers == []
         routed.clock.advance(0.2)
-        assert asked.answer == Rejected(RejectedBecause.OUTAGE, to.why)
+        assert asked.answer == Rejected(RejectedBecause.OUTAGE, str(to.why))

@@ -52,7 +52,7 @@ def history(
             f"chain {files.key_id} has no member list in this home. Activate it with `cmkms cluster begin`"
         )
     checked = check_history(rosters, identities) if verify else ((roster, None) for roster in rosters)
-    found: list[tuple[KeptRoster, str | None]] = [*checked]
+    found = [(roster, str(error or "") if verify else None) for roster, error in checked]
     if output is OutputFormat.JSON:
         print_json([_fields(*roster) for roster in found])
     else:

@@ -9,6 +9,14 @@ from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWat
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, RosterId, activation_digest, first_roster
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.votes.hrs import NEVER
+from cmkms.problems.membership import (
+    ActivationFailed,
+    AwaitingMembers,
+    CopiedHome,
+    GuardFileChanged,
+    NotActivated,
+    OtherStart,
+)
 from cmkms.replica.membership.activation_rules import Blocked, Wait, next_step
 from tests.unit.core.guard.world import CHAIN, KEY_HASH, NOW, hrs, precommit
 
@@ -64,46 +72,46 @@ def waiting(done):
 
 
 def test_if_no_replica_knows_the_last_signature_a_command_is_named():
-    assert "cmkms cluster begin guarded-1" in waiting(step(*(unbound(name, UNKNOWN) for name in NAMES)))
+    assert waiting(step(*(unbound(name, UNKNOWN) for name in NAMES))) == NotActivated("guarded-1")
 
 
 class TestWhatCannotBeFinished:
-    restart = "cmkms cluster birth --restart --home HOME guarded-1"
-
     def test_a_replica_that_returned_with_another_file(self):
         for known in ((), MEMBERS):
-            text = stuck(step(bound("node-0"), bound("node-1"), with_new_file(unbound("node-2")), known=known))
-            assert f"Stop node-0 and node-1, run there: {self.restart}" in text
+            problem = stuck(step(bound("node-0"), bound("node-1"), with_new_file(unbound("node-2")), known=known))
+            assert problem == ActivationFailed(GuardFileChanged(), ("node-0", "node-1"), "guarded-1")
 
     def test_two_that_are_bound_to_different_activations(self):
         elsewhere = bound("node-1", roster_id=RosterId(1, bytes(32)))
-        text = stuck(step(bound("node-0"), elsewhere, unbound("node-2")))
-        assert "node-1 activates member list 1:00000000" in text
-        assert self.restart in text
+        problem = stuck(step(bound("node-0"), elsewhere, unbound("node-2")))
+        assert (problem.code, problem.cause.member, problem.cause.theirs) == (
+            "activation-failed",
+            "node-1",
+            RosterId(1, bytes(32)),
+        )
 
     def test_two_that_are_bound_to_begin_at_different_points(self):
-        assert self.restart in stuck(
-            step(bound("node-0"), bound("node-1", hrs(50, 0, 3), precommit(50)), bound("node-2"))
-        )
+        problem = stuck(step(bound("node-0"), bound("node-1", hrs(50, 0, 3), precommit(50)), bound("node-2")))
+        assert (problem.code, problem.cause) == ("activation-failed", OtherStart("node-1", hrs(50, 0, 3)))
 
     def test_no_restart_is_advised_while_a_missing_guard_may_be_armed(self):
         """An armed one would let this guard arm; to set its file aside would lose a member permanently."""
         done = step(bound("node-0"), with_new_file(unbound("node-1")), known=MEMBERS)
-        assert "waiting for node-2" in waiting(done)
-        assert "waiting for node-0" in waiting(step(unbound("node-2", HIGH), bound("node-1")))
+        assert AwaitingMembers(("node-2 (not connected)",)) in waiting(done).causes
+        assert (
+            AwaitingMembers(("node-0 (not connected)",))
+            in waiting(step(unbound("node-2", HIGH), bound("node-1"))).causes
+        )
 
     @pytest.mark.parametrize(
         "mine", [with_new_file(unbound("node-0")), bound("node-0", roster_id=RosterId(1, bytes(32)))]
     )
     def test_a_guard_that_an_armed_roster_does_not_name_is_lost(self, mine):
-        text = stuck(step(mine, armed("node-1"), armed("node-2")))
-        assert text.startswith("node-1 and node-2 are activated already (member list")
-        assert "the guard of node-0 is new" in text
-        assert "the others sign without it" in text
+        problem = stuck(step(mine, armed("node-1"), armed("node-2")))
+        assert (problem.code, problem.members, problem.local) == ("guard-not-member", ("node-1", "node-2"), "node-0")
 
 
 class TestWhoCannotBeMembersTogether:
     def test_the_same_identity_is_a_copied_home(self):
         copied = replace(unbound("node-2"), identity=identity("node-1"))
-        text = stuck(step(unbound("node-0"), unbound("node-1"), copied))
-        assert text.startswith("node-1 and node-2 have the same identity")
+        assert stuck(step(unbound("node-0"), unbound("node-1"), copied)) == CopiedHome(("node-1", "node-2"), "identity")

@@ -1,0 +1,31 @@
+"""Write the troubleshooting pages from the catalogue in `cmkms/problems/manual.toml`: `make docs`."""
+
+from pathlib import Path
+
+from cmkms.problems.manual import Entry, Section, sections
+
+NOTICE = "<!-- Generated from cmkms/problems/manual.toml by `make docs`. -->"
+
+
+def pages() -> dict[Path, str]:
+    """Return the content of each page."""
+    parts: dict[Path, list[str]] = {}
+    for section in sections():
+        parts.setdefault(Path(__file__).parent / section.page, []).append(_section(section))
+    return {path: "\n\n".join([*texts, NOTICE]) + "\n" for path, texts in parts.items()}
+
+
+def _section(section: Section) -> str:
+    rows = ["| you see | code | it means | run |", "|---|---|---|---|", *map(_row, section.entries)]
+    table = "\n".join(rows) if section.entries else ""
+    return "\n\n".join(filter(None, (section.heading, section.intro, table)))
+
+
+def _row(entry: Entry) -> str:
+    anchors = "".join(f'<a id="{name}"></a>' for name in entry.names)
+    return f"| {anchors}{entry.symptoms} | {entry.code} | {entry.explanation} | {entry.remedy} |"
+
+
+if __name__ == "__main__":
+    for path, text in pages().items():
+        path.write_text(text, encoding="utf-8")

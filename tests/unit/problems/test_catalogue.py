@@ -1,0 +1,81 @@
+"""Every problem of the catalogue renders, can be looked up by its message, and has a command that can be pasted."""
+
+import shlex
+from pathlib import PurePath
+from typing import get_type_hints
+
+import pytest
+
+from cmkms.core.errors import OperatorError
+from cmkms.core.guard.roster_id import NO_ROSTER, RosterId
+from cmkms.core.votes.hrs import HRS, end_of
+from cmkms.problems import Problem, Remedy, Verbatim, all_of, problem_of
+from cmkms.problems.guards import GuardIsNew, Offline
+from cmkms.problems.manual import outline, problem_types, search
+from cmkms.problems.membership import ReadyToBegin
+from cmkms.problems.signing import AtReplica, NodeTooHigh, TooFew
+from tests.docs.test_commands import complaint
+
+HOSTILE = "a b;$(c) {d}"
+SAMPLES = {
+    str: HOSTILE,
+    int: 7,
+    float: 7.0,
+    bool: True,
+    PurePath: PurePath(HOSTILE),
+    HRS: end_of(7),
+    RosterId: NO_ROSTER,
+    Problem: Verbatim("a cause"),
+    tuple[str, ...]: ("x", "y"),
+    tuple[Problem, ...]: (Verbatim("a cause"),),
+}
+
+
+def sample(kind):
+    types = get_type_hints(kind)
+    return kind(*(SAMPLES[types[name]] for name in kind.__struct_fields__))
+
+
+def test_each_message_renders_and_explain_finds_its_code():
+    worded = [kind for kind in problem_types() if len(outline(kind)) > 15]
+    assert len(worded) > 100
+    assert [kind for kind in worded if kind.code not in [entry.code for entry in search(str(sample(kind)))[:3]]] == []
+
+
+def test_each_command_exists_and_survives_the_shell():
+    for kind in filter(lambda kind: kind.command, problem_types()):
+        remedy = sample(kind).remedy
+        assert len(remedy.command) == len(kind.command.split())
+        assert tuple(shlex.split(Remedy(remedy.command).render().strip("`"))) == remedy.command
+        assert remedy.command[0] != "cmkms" or not complaint(list(remedy.command[1:])), kind
+
+
+def test_message_contains_the_quoted_command():
+    assert "`cmkms chain allow-height 'a b' 9`" in str(NodeTooHigh("a b", 9, 1))
+
+
+def test_remedy_names_the_replica_unless_the_operator_is_there():
+    remedy = Remedy(("cmkms", "doctor"), "b", "stop it")
+    assert (remedy.render("a"), remedy.render("b")) == (
+        "stop it, then `cmkms doctor` on b",
+        "stop it, then `cmkms doctor`",
+    )
+
+
+def test_problem_without_a_command_has_that_of_its_cause():
+    problem = TooFew(2, 3, (AtReplica("b", Offline()), AtReplica("c", GuardIsNew("c"))))
+    assert problem.remedy == Remedy(("cmkms", "cluster", "renew-guard", "c"), "c")
+
+
+@pytest.mark.parametrize(("members", "text"), [("a", "a is"), ("ab", "a and b are"), ("abc", "a, b and c are")])
+def test_lists_are_rendered_as_english(members, text):
+    assert str(ReadyToBegin(tuple(members))) == f"{text} ready to begin"
+
+
+def test_error_keeps_the_problem_that_it_was_raised_with():
+    assert (problem_of(OperatorError(Offline())), problem_of(OperatorError("x"))) == (Offline(), Verbatim("x"))
+    assert str(OperatorError(Offline())) == str(Offline())
+
+
+def test_no_problems_combine_to_none():
+    assert (all_of([None]), all_of([None, Offline()])) == (None, Offline())
