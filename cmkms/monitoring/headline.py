@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
+from enum import StrEnum
 from operator import attrgetter
-from typing import Final, Literal, get_args
+from typing import Final, Literal
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -31,16 +32,26 @@ from cmkms.problems.signing import NotListed, Removed, TurnedAway
 _TRANSIENT_STATES: Final = frozenset({"unborn", "bound", "moved", "missing"})
 """States of a guard that need no repair. `missing`: the replica does not sign for a chain, or not yet."""
 
-Outcome = Literal["Danger", "Tombstoned", "Jailed", "Cannot sign", "No node is connected", "Can sign"]
-_WORST_FIRST: Final[tuple[Outcome, ...]] = get_args(Outcome)
+
+class Outcome(StrEnum):
+    """The first words of a headline, the worst first."""
+
+    DANGER = "Danger"
+    TOMBSTONED = "Tombstoned"
+    JAILED = "Jailed"
+    CANNOT_SIGN = "Cannot sign"
+    NO_NODE = "No node is connected"
+    CAN_SIGN = "Can sign"
+
+
 _TONES: Final[tuple[Tone, ...]] = ("bad", "doubt", "good")
 _COUNTS: Final[Mapping[Outcome, str]] = {
-    "Danger": "on {} of {} chains",
-    "Tombstoned": "on {} of {} chains",
-    "Jailed": "on {} of {} chains",
-    "Cannot sign": "for any of {1} chains",
-    "No node is connected": "for any of {1} chains",
-    "Can sign": "{} of {} chains",
+    Outcome.DANGER: "on {} of {} chains",
+    Outcome.TOMBSTONED: "on {} of {} chains",
+    Outcome.JAILED: "on {} of {} chains",
+    Outcome.CANNOT_SIGN: "for any of {1} chains",
+    Outcome.NO_NODE: "for any of {1} chains",
+    Outcome.CAN_SIGN: "{} of {} chains",
 }
 
 
@@ -66,7 +77,7 @@ class Headline(Struct, frozen=True):
 
 def headline(status: NodeStatus) -> Headline:
     if not status.chains:
-        summary = Headline("bad", "Cannot sign", "", tuple(status.obstacles()))
+        summary = Headline("bad", Outcome.CANNOT_SIGN, "", tuple(status.obstacles()))
     elif len(status.chains) == 1:
         summary = _chain_headline(status, status.chains[0])
     else:
@@ -94,7 +105,7 @@ def _at_best_doubtful(summary: Headline) -> Tone:
 
 
 def _rank(summary: Headline) -> tuple[int, int, bool]:
-    return _WORST_FIRST.index(summary.verdict), _TONES.index(summary.tone), summary.code == Code.NO_SPARE
+    return [*Outcome].index(summary.verdict), _TONES.index(summary.tone), summary.code == Code.NO_SPARE
 
 
 def _many_chains_headline(status: NodeStatus) -> Headline:
@@ -102,13 +113,13 @@ def _many_chains_headline(status: NodeStatus) -> Headline:
     all_headlines = chain_summaries(status)
     by_chain = {chain.chain_id: summary for chain, summary in all_headlines}
     worst = next(iter(by_chain.values()))
-    able = [chain for chain in status.chains if by_chain[chain.chain_id].verdict == "Can sign"]
-    verdict = worst.verdict if worst.verdict == "Danger" or not able else "Can sign"
+    able = [chain for chain in status.chains if by_chain[chain.chain_id].verdict == Outcome.CAN_SIGN]
+    verdict = worst.verdict if worst.verdict == Outcome.DANGER or not able else Outcome.CAN_SIGN
     troubles = [(chain.chain_id, line) for chain, summary in all_headlines for line in _own_lines(chain, summary)]
     total = len(by_chain)
     codes = group_by_text((code, chain_id) for chain_id, summary in by_chain.items() for code in summary.codes)
     prospects = worst.prospects
-    if verdict == "Can sign":
+    if verdict == Outcome.CAN_SIGN:
         weakest = min(able, key=lambda chain: chain.spare or 0)
         alike = [chain.chain_id for chain in able if chain.spare == weakest.spare]
         whose = f" for {name_some(alike)}" if not weakest.spare and len(alike) < len(able) else ""
@@ -128,7 +139,7 @@ def _many_chains_headline(status: NodeStatus) -> Headline:
 
 def _own_lines(chain: ChainStatus, summary: Headline) -> tuple[str, ...]:
     lines = tuple(line.removeprefix(f"{chain.chain_id}: ") for line in summary.lines)
-    if summary.verdict != "No node is connected":
+    if summary.verdict != Outcome.NO_NODE:
         return lines
     # Chains with a node may have the same troubles of replicas.
     why = "; ".join(line for line in lines if line not in chain.lacking)
@@ -148,23 +159,23 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
     if chain.jail == "Tombstoned":
         # Advice on how to sign again would be pointless, but another signer may still endanger other chains.
         codes = {Code.TOMBSTONED: ""} | (codes if chain.is_danger else {})
-        return Headline("bad", "Tombstoned", "", notices + alarms, "", codes)
+        return Headline("bad", Outcome.TOMBSTONED, "", notices + alarms, "", codes)
     if chain.is_danger:
         more = tuple(dict.fromkeys((*alarms, *unable, *chain.lacking, *notices)))
-        return Headline("bad", "Danger", "this validator may double-sign", more, chain.since, codes)
+        return Headline("bad", Outcome.DANGER, "this validator may double-sign", more, chain.since, codes)
     if chain.jail:
         return _jailed_headline(status, chain, (*notices, *alarms, *(unable or chain.lacking)))
     if not chain.can_sign and status.peers and all(peer.turns_away for peer in status.peers):
         peers = tuple(peer.id for peer in status.peers)
         rejected = NotListed(peers) if chain.guard.state == "unborn" else TurnedAway(peers)
-        return Headline("bad", "Cannot sign", "", (str(rejected), *unable), chain.since, {rejected.code: ""})
+        return Headline("bad", Outcome.CANNOT_SIGN, "", (str(rejected), *unable), chain.since, {rejected.code: ""})
     if not chain.can_sign:
         # The other replicas may sign without this one.
         reached = sum(not part.away for part in chain.parts)
         sees = f"as far as {status.id} can see: it reaches {reached} of {len(chain.parts)} replicas"
         is_cut_off = bool(chain.parts) and len(chain.parts) - reached >= chain.needed
         prospects = sees if is_cut_off else ""
-        return Headline("bad", "Cannot sign", prospects, unable + notices, chain.since, codes)
+        return Headline("bad", Outcome.CANNOT_SIGN, prospects, unable + notices, chain.since, codes)
     missing = (
         f"{status.id} has no connection to {peer.id}, but {peer.reported_by} has: {peer.detail}"
         for peer in status.peers
@@ -172,15 +183,15 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
     )
     lines: tuple[str, ...] = (*chain.lacking, *notices, *missing)
     if alarms:
-        return Headline("bad", "Can sign", chain.prospects, alarms + lines, chain.since, codes)
+        return Headline("bad", Outcome.CAN_SIGN, chain.prospects, alarms + lines, chain.since, codes)
     if not status.served(chain):
         why = tuple(f"{link.address}: {link.detail}" for link in chain.connections if link.detail)
         ready = "the replicas are ready, but no node sends requests"
         code = Code.OTHER_CHAIN if chain.foreign_nodes else Code.NO_NODE
-        return Headline("bad", "No node is connected", ready, why + lines, "", {code: ""})
+        return Headline("bad", Outcome.NO_NODE, ready, why + lines, "", {code: ""})
     lines += chain.foreign_nodes
     doubtful = bool(lines) or (len(chain.parts) > 1 and not chain.spare)
-    return Headline("doubt" if doubtful else "good", "Can sign", chain.prospects, lines, chain.since, codes)
+    return Headline("doubt" if doubtful else "good", Outcome.CAN_SIGN, chain.prospects, lines, chain.since, codes)
 
 
 def _jailed_headline(status: NodeStatus, chain: ChainStatus, lines: tuple[str, ...]) -> Headline:
@@ -190,7 +201,7 @@ def _jailed_headline(status: NodeStatus, chain: ChainStatus, lines: tuple[str, .
         prospects = "and the replicas cannot sign"
     elif not status.served(chain):
         prospects, cause = "and no node is connected", Code.NO_NODE
-    return Headline("bad", "Jailed", prospects, tuple(dict.fromkeys(lines)), "", {cause: "", Code.JAILED: ""})
+    return Headline("bad", Outcome.JAILED, prospects, tuple(dict.fromkeys(lines)), "", {cause: "", Code.JAILED: ""})
 
 
 # ----------------------------------------------------------------------------------------------------------- the chains
@@ -218,7 +229,7 @@ def _chain_row(chain: ChainStatus, summary: Headline, now: float) -> ChainRow:
     missed = f"{chain.heights_missed}/{chain.heights_counted}" if chain.heights_missed else ""
     if on_chain is not None and on_chain.missed:
         missed = ", ".join(filter(None, (f"{on_chain.missed}/{on_chain.window}", on_chain.describe_age(now))))
-    state = {"Can sign": "signs", "No node is connected": "NO NODE"}.get(summary.verdict, summary.verdict.upper())
+    state = {Outcome.CAN_SIGN: "signs", Outcome.NO_NODE: "NO NODE"}.get(summary.verdict, summary.verdict.upper())
     code = "" if summary.code in {Code.NO_NODE, summary.verdict.lower()} else summary.code
     return ChainRow(
         chain.chain_id,

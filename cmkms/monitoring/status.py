@@ -20,7 +20,8 @@ from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.can_sign import Verdict
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import to_second
-from cmkms.problems import Remedy
+from cmkms.problems import Problem, Remedy, text_of
+from cmkms.problems.keys import RelayListsFormerMembers
 
 _MAX_NAMED: Final = 4
 
@@ -222,20 +223,17 @@ class ChainStatus(Verdict, frozen=True):
         return "Tombstoned" if self.on_chain.is_tombstoned else "Jailed"
 
     @property
-    def relay_notice(self) -> str:
+    def relay_notice(self) -> Problem | None:
         """What to do about a relay that counts former members, and so needs more than a majority for a new key."""
         link = max(self.connections, key=lambda link: link.relay_quorum, default=None)
         if link is None or self.roster is None or link.relay_quorum <= majority(len(self.roster.members)):
-            return ""
-        return (
-            f"the relay at {link.address} needs {link.relay_quorum} replicas to accept a rotated key, because it lists "
-            f"former members. Keep only {', '.join(self.roster.members)} in its `replica` setting, and restart it"
-        )
+            return None
+        return RelayListsFormerMembers(link.address, link.relay_quorum, self.roster.members)
 
     @property
     def to_do(self) -> tuple[str, ...]:
         """What the operator must do for the key, the guard and the relay."""
-        return tuple(filter(None, (self.key_notice, self.guard.reason, self.relay_notice)))
+        return tuple(filter(None, (self.key_notice, self.guard.reason, text_of(self.relay_notice))))
 
 
 class LeaseStatus(Struct, frozen=True):

@@ -164,3 +164,15 @@ class ForeignKey(Problem, frozen=True):
     message = "someone else signed block {height} with it. A replica may be compromised"
 
     height: int
+
+
+class RelayListsFormerMembers(Problem, frozen=True):
+    code = "relay-lists-former-members"
+    message = (
+        "the relay at {address} needs {needed} replicas to accept a rotated key, because it lists former members. "
+        "Keep only {members} in its `replica` setting, and restart it"
+    )
+
+    address: str
+    needed: int
+    members: tuple[str, ...]

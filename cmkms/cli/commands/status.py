@@ -295,7 +295,7 @@ def _own_lines(body: NodeStatus, chain: ChainStatus) -> Iterator[_Line]:
     if chain.key_notice:
         yield _Line(chain.key_notice, _BAD, label="key")
     if chain.relay_notice:
-        yield _Line(chain.relay_notice, _DOUBTFUL, label="relay")
+        yield _Line(str(chain.relay_notice), _DOUBTFUL, label="relay")
     # Every new guard is blocked at 0/0/0, where nothing can be signed anyway.
     blocked = f", blocked up to {guard.height}" if guard.sealed and guard.height else ""
     of = f": {', '.join(guard.members)}" if len(guard.members) > 1 else ""

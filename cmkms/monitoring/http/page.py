@@ -60,7 +60,7 @@ class Page:
             runs=[(chains, run.split("`")) for chains, run in advice(status, shown)],
             since=shown.since,
             lasts="" if (since := unix(shown.since)) is None else duration(max(0.0, time() - since)),
-            trouble=self._trouble(shown.since) if status.can_sign else "",
+            trouble=self._last_lost_vote(shown.since) if status.can_sign else "",
             parts=[] if worst is None else [not part.trouble for part in worst.parts],
             replicas=[self._replica(row, pages.get(row.id, "")) for row in table(status)],
             # With many chains, each has only a row, because the page is made on the event loop that signs.
@@ -69,7 +69,7 @@ class Page:
             events=self._history.latest,
         )
 
-    def _trouble(self, since: str) -> str:
+    def _last_lost_vote(self, since: str) -> str:
         """Return the last recent entry about a request without a signature, though the cluster can sign now."""
         since = max(since, rfc3339(time() - _FRESH_SECONDS))
         lost = (entry for entry in self._history.latest if entry.kind == "bad" and entry.time >= since)

@@ -22,7 +22,7 @@ def test_a_relay_that_needs_at_most_a_majority_is_not_reported(quorum, capsys):
 def test_a_relay_that_needs_every_member_gets_a_warning(capsys):
     _check_relays(behind_relay(3))
     assert "unix:///run/n.sock needs 3 replicas" in capsys.readouterr().err
-    assert behind_relay(3).to_do == (behind_relay(3).relay_notice,)
+    assert behind_relay(3).to_do == (str(behind_relay(3).relay_notice),)
 
 
 def test_a_relay_that_needs_more_than_all_members_prevents_a_rotation():
