@@ -30,12 +30,13 @@ def answers() -> bool:
             return bool(answer.read(1))
     # Loaded only here: a key server has no such home.
     from cmkms.config.home import Home  # noqa: PLC0415
-    from cmkms.replica.control.client import control  # noqa: PLC0415
+    from cmkms.replica.control.client import call  # noqa: PLC0415
+    from cmkms.replica.control.requests import GetStatus  # noqa: PLC0415
 
     home = os.environ.get("CMKMS_HOME", "/var/lib/cmkms")
     if "--home" in words:
         home = words[words.index("--home") + 1]
-    return bool(control(Home(Path(home)).control_socket, {"do": "status"}))
+    return bool(call(Home(Path(home)).control_socket, GetStatus()).document)
 
 
 def _http_addr(words: list[str]) -> str:

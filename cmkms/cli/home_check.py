@@ -18,7 +18,8 @@ from cmkms.config.value_sources import SERVICE_HOME, Flags, adopt_settings, find
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import user_name
 from cmkms.core.limits import is_service, why_hidden
-from cmkms.replica.control.client import control
+from cmkms.replica.control.client import call
+from cmkms.replica.control.requests import GetSettings
 
 _REPLICA: Final = frozenset({Kind.REPLICA, Kind.IN_PLACE})
 _ACCEPTED_KINDS: Final = {"init": NEW | _REPLICA, "relay": NEW | {Kind.RELAY}}
@@ -42,7 +43,7 @@ def check_home_kind(command: str, options: Mapping[str, Any]) -> None:
         raise OperatorError(f"{found.description}{_remedy(found)}")
     if command not in {*_ACCEPTED_KINDS, "start"} and found.kind in _REPLICA:
         with suppress(CmkmsError):  # The replica does not run, or is of an older release.
-            adopt_settings(control(home.control_socket, {"do": "settings"})["settings"])
+            adopt_settings(call(home.control_socket, GetSettings()).settings)
     if options["home"] is not None:
         CommandPrefix.after = f" --home {shlex.quote(options['home'])}"
     if found.kind in _REPLICA and (owner := home.path.stat().st_uid) != os.geteuid() and shutil.which("sudo"):

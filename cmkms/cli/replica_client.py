@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import os
-import time
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Iterable
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import typer
-from msgspec import convert
+from msgspec import Struct
+from msgspec.structs import replace
 
 from cmkms.cli.options import parse_given
-from cmkms.cli.terminal import confirm_by_chain_id, printable
+from cmkms.cli.terminal import confirm_by_chain_id
 from cmkms.config.home import Home
 from cmkms.config.model import HostPort
 from cmkms.config.syntax import parse_listen_addr
@@ -23,20 +22,22 @@ from cmkms.core.errors import UnavailableError
 from cmkms.core.json_text import read_json_as
 from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.monitoring.status import NodeStatus
-from cmkms.replica.commands.served_keys import ServedKey
-from cmkms.replica.control import Fields
-from cmkms.replica.control.client import MAX_ANSWER_BYTES, UnknownRequestError, control
-
-STEP_SECONDS: Final = 0.1
-"""How often `wait_for` asks. An answer takes a millisecond."""
-
-REPORT_AFTER_SECONDS: Final = 1.0
-"""`wait_for` reports what it waits for after this time, and then this often. Most waits are shorter."""
+from cmkms.replica.control import compat
+from cmkms.replica.control.client import MAX_ANSWER_BYTES, call
+from cmkms.replica.control.replies import (
+    ServedKey,
+)
+from cmkms.replica.control.requests import (
+    CheckApprovals,
+    GetStatus,
+    OpenHeight,
+    Request,
+)
 
 TIMEOUT_SECONDS: Final = 2.0
 """A replica on this machine answers within milliseconds, and one in another city within a tenth of a second."""
 
-_Answer = TypeVar("_Answer")
+_Reply = TypeVar("_Reply", bound=Struct)
 
 
 def home_at(home: str | None) -> Home:
@@ -56,20 +57,23 @@ class ReplicaClient:
     def __init__(self, home: str | None, chain: str | None = None, key: KeyId | None = None) -> None:
         self._home = home
         self._socket = home_at(home).control_socket
-        self._key = {} if key is None else {"chain": key, "exact": True}
+        self._key = key
         self.chain = chain
 
-    def ask(self, do: str, **more: Any) -> Fields:
-        """Send a request. Raises OperatorError if the replica refuses, UnavailableError if it does not run."""
-        return control(self._socket, {"do": do, "chain": self.chain, **self._key, **more})
+    def call(self, request: Request[_Reply]) -> _Reply:
+        """Send a request, addressed to this client's chain or key unless it names its own.
+
+        Raises:
+            OperatorError: The replica refuses.
+            UnavailableError: It is not running.
+        """
+        if request.chain is None:
+            request = replace(request, chain=self._key or self.chain, is_exact=self._key is not None)
+        return call(self._socket, request)
 
     def served_keys(self) -> list[ServedKey]:
-        """Return the live keys of the chain, the one in use first. Raises as `ask`."""
-        try:
-            return convert(self.ask("keys")["keys"], list[ServedKey])
-        except UnknownRequestError:
-            progress = self.ask("progress")  # An earlier release takes commands for one key only.
-            return [ServedKey(progress["chain"], in_shares=progress["in_shares"])]
+        """Return the live keys of the chain, the one in use first. Raises as `call`."""
+        return compat.served_keys(self)
 
     def for_key(self, key: ServedKey) -> ReplicaClient:
         return ReplicaClient(self._home, key.chain_id, key.id)
@@ -82,8 +86,7 @@ class ReplicaClient:
             changing: For a membership change, the replicas that it adds or removes. Only the other members need an
                 approval then, and only on this machine.
         """
-        with suppress(UnknownRequestError):  # An earlier release finds the difference when it deals the shares.
-            self.for_key(key).ask("check approvals", changing=None if changing is None else [*changing])
+        compat.check_approvals(self.for_key(key), CheckApprovals(changing=None if changing is None else [*changing]))
 
 
 def open_skipped(replica: ReplicaClient, key_id: KeyId, height: int, confirm: str | None, *, yes: bool = False) -> None:
@@ -93,43 +96,12 @@ def open_skipped(replica: ReplicaClient, key_id: KeyId, height: int, confirm: st
     )
     what = f"sign height {height}: this key has signed nothing there, here or elsewhere, and no other signer runs"
     confirm_by_chain_id(key_id, confirm, what, yes=yes)
-    if replica.ask("open", height=height).get("needs_second_replica"):
+    if replica.call(OpenHeight(height=height)).needs_second_replica:
         typer.echo(f"height {height} is confirmed here, but {ON_A_SECOND_REPLICA}")
         return
     typer.echo(
         f"done: {chain_of(key_id)} can sign height {height}. If its node does not ask for that again, restart the node"
     )
-
-
-def wait_for(
-    seconds: float, ask: Callable[[], _Answer], pending: Callable[[_Answer], str], on_timeout: str = ""
-) -> _Answer:
-    """Ask until `pending` returns nothing for the answer, and report what it returns.
-
-    A replica that does not answer may be starting. Raises UnavailableError after `seconds`; `on_timeout` ends its text,
-    and is printed after Ctrl-C.
-    """
-    begun, reported = time.monotonic(), ""
-    report_at = begun + REPORT_AFTER_SECONDS
-    try:
-        while True:
-            try:
-                answer = ask()
-            except UnavailableError as error:
-                why = str(error)
-            else:
-                if not (why := pending(answer)):
-                    return answer
-            now = time.monotonic()
-            if now >= begun + seconds:
-                raise UnavailableError(f"gave up after {seconds:g} s: {why}{on_timeout and f'. {on_timeout}'}")
-            if why != reported and now >= report_at:
-                typer.echo(printable(why), err=True)
-                reported, report_at = why, now + REPORT_AFTER_SECONDS
-            time.sleep(STEP_SECONDS)
-    except KeyboardInterrupt:
-        typer.echo(f"\n{on_timeout}", err=True)
-        raise
 
 
 # ---------------------------------------------------------------------------------------------------------- its status
@@ -149,7 +121,7 @@ def fetch_status(home: str | None, http_addr: str | None) -> tuple[NodeStatus, s
         http_addr = os.environ.get("CMKMS_HTTP_ADDR")
     if http_addr is None:
         path = home_at(home).control_socket
-        where, text = str(path), str(control(path, {"do": "status"}).get("status"))
+        where, text = str(path), call(path, GetStatus()).document
     else:
         address = parse_given("--http-addr", http_addr, parse_listen_addr)
         if address.is_every_interface:

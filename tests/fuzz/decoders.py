@@ -96,7 +96,7 @@ from cmkms.privval.messages import (
 )
 from cmkms.privval.secret_connection import SecretConnection
 from cmkms.privval.session import ValidatorSession
-from cmkms.replica.control import encode_line, parse_line
+from cmkms.replica.control import codec as control_codec
 from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.membership import messages as roster_messages
 from cmkms.secrets.config import Operator
@@ -486,9 +486,8 @@ def flags(data):
 
 
 def control_line(data):
-    found = parse_line(data)
-    if found is not None:
-        assert encode_line(parse_line(encode_line(found)) or {}) == encode_line(found)
+    request = control_codec.decode_request(data)
+    assert control_codec.decode_request(control_codec.encode_request(request)).chain == request.chain
 
 
 def status_page(data):
@@ -607,7 +606,7 @@ DECODERS = (
     of_file("config-file", lambda at: at.home.config_file, config_file, CONFIGS, (ConfigError,), TEXT_TOKENS),
     of_file("other-signer", lambda at: at.home.path / "other", other_signer, other_signers(), (CmkmsError,), SHALLOW),
     Decoder("flags", flags, [FLAGS], (ConfigError,), TEXT_TOKENS),
-    Decoder("control-line", control_line, CONTROL, (), JSON_TOKENS),
+    Decoder("control-line", control_line, CONTROL, (OperatorError,), JSON_TOKENS),
     Decoder("kms-question", partial(open_question, {"1": KMS_OPERATOR}), [KMS_QUESTION.seal(KMS_KEY)], (PeerError,)),
     Decoder("kms-answer", partial(ANSWER.unpack, what="an answer"), [ANSWER.write(KMS_ANSWER)], (PeerError,)),
     Decoder("kms-registry", registry_answer, [REGISTRY], (UnavailableError,)),

@@ -78,7 +78,7 @@ def test_each_server_reports_the_others_and_their_shares(tmp_path):
     operators, _ = started(tmp_path)
     operators.kill("2")
     operators.run(5)
-    assert operators.live["1"].status()["holders"] == {"1": "has a share", "2": "away", "3": "has a share"}
+    assert operators.live["1"].status().holders == {"1": "has a share", "2": "away", "3": "has a share"}
 
 
 def test_a_removed_server_deletes_its_share_when_it_returns(tmp_path):
@@ -142,7 +142,7 @@ def test_a_new_server_gets_a_share_while_another_is_offline(tmp_path, dead):
     current = operators.live["4"].current
     assert ({*current.holders}, current.threshold) == (there, 2)
     # Applications have a list of four, and believe no two of them.
-    assert operators.live["4"].status()["needed"] == 3
+    assert operators.live["4"].status().needed == 3
     # Now another one dies, and the first comes back: its old share is of no use.
     operators.kill(*min(there))
     operators.start(dead)

@@ -13,8 +13,9 @@ import typer
 
 from cmkms.cli.commands.guard import allow_height
 from cmkms.cli.options import Chain, HomeDir, Output, OutputFormat, Yes, flag, parse_given
-from cmkms.cli.replica_client import ReplicaClient, ask_status, home_at, wait_for
+from cmkms.cli.replica_client import ReplicaClient, ask_status, home_at
 from cmkms.cli.terminal import confirm, print_json, printable
+from cmkms.cli.waiting import NotYetError, wait_for
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.ids import chain_named, key_named
@@ -30,6 +31,9 @@ from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.keys.types import ED25519, WholeKey
 from cmkms.monitoring.status import ChainStatus
+from cmkms.replica.control.requests import (
+    Reload,
+)
 
 LOADING_SECONDS: Final = 30.0
 """A key store can be slow. The replica serves the chain as soon as the store answers, also after this time."""
@@ -184,20 +188,20 @@ def _write_config(home: Home, content: str, instead: str) -> None:
 def _reload(home: str | None, chain: str, *, is_served: bool) -> None:
     replica = ReplicaClient(home)
     try:
-        replica.ask("load", **({} if is_served else {"removed": chain}))
+        replica.call(Reload(removed=None if is_served else chain))
     except UnavailableError:
         typer.echo("done. The replica is not running: it uses the new settings from its next start")
         return
 
-    def shown(chains: dict[ChainId, ChainStatus]) -> ChainStatus | None:
+    def loaded() -> ChainStatus | None:
+        chains = {one.chain_id: one for one in ask_status(home).chains}
         # The status lists a served `net#2` as `net`. After a removal, `net` may be another chain that stays.
-        return chains.get(ChainId(chain)) or (chains.get(chain_named(chain)) if is_served else None)
+        shown = chains.get(ChainId(chain)) or (chains.get(chain_named(chain)) if is_served else None)
+        if (shown is not None) != is_served:
+            raise NotYetError("the replica has not read it yet")
+        return shown
 
-    def pending(chains: dict[ChainId, ChainStatus]) -> str:
-        return "" if (shown(chains) is not None) == is_served else "the replica has not read it yet"
-
-    chains = wait_for(LOADING_SECONDS, lambda: {one.chain_id: one for one in ask_status(home).chains}, pending)
-    if (status := shown(chains)) is None:
+    if (status := wait_for(LOADING_SECONDS, loaded)) is None:
         typer.echo(f"done: this machine signs no more for {chain}. Its key and its guard stay")
         return
     typer.echo(printable(f"{chain}: {_state(status)}"))

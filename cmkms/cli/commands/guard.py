@@ -13,7 +13,6 @@ from shlex import quote
 from typing import Annotated, Any, Final
 
 import typer
-from msgspec import convert
 
 from cmkms.cli.chain_keys import load_chains, load_keys, signer_of
 from cmkms.cli.migration.export import WHERE_TO, Signer, render_for
@@ -29,8 +28,9 @@ from cmkms.cli.options import (
     argument,
     flag,
 )
-from cmkms.cli.replica_client import ReplicaClient, ask_status, open_skipped, wait_for
+from cmkms.cli.replica_client import ReplicaClient, ask_status, open_skipped
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, print_json, printable
+from cmkms.cli.waiting import NotYetError, wait_for
 from cmkms.config.home import HomeLockedError
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.files import create_durably
@@ -46,7 +46,13 @@ from cmkms.monitoring.status import describe_guard
 from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.validator import ValidatorReader
-from cmkms.replica.control import Fields
+from cmkms.replica.control.replies import (
+    ExportReply,
+)
+from cmkms.replica.control.requests import (
+    ExportKey,
+    GetProgress,
+)
 from cmkms.replica.home import guard_recovery
 from cmkms.replica.home.guard_opening import GuardReport, inspect_guard, member_ids, others_that_sign
 from cmkms.replica.home.key_loading import LoadedKey
@@ -450,19 +456,23 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
     """
     replica = ReplicaClient(home, chain_id)
 
-    def missing(answer: Fields) -> str:
-        """Return what it waits for: no node is connected, and the remaining guards are too few to sign."""
-        if served := answer.get("served"):
-            return f"a node is connected to {served}, and may request more signatures. Stop the node"
-        if answer.get("is_returning"):
-            return "some replicas may not know yet that the key was reclaimed. Start them, or let the node connect once"
-        progress = replica.ask("progress")
-        stopped, members = answer["left"], len(progress["members"])
-        if members - stopped >= progress["together"]:
-            return f"only {stopped} of {members} replicas stopped"
-        return "too few replicas have stopped signing with the new key" if answer.get("can_sign") else ""
+    def export() -> ExportReply:
+        """Succeed once no node is connected, and the remaining guards are too few to sign."""
+        reply = replica.call(ExportKey())
+        if reply.serving:
+            raise NotYetError(f"a node is connected to {reply.serving}, and may request more signatures. Stop the node")
+        if reply.is_returning:
+            raise NotYetError(
+                "some replicas may not know yet that the key was reclaimed. Start them, or let the node connect once"
+            )
+        progress = replica.call(GetProgress())
+        if len(progress.members) - reply.stopped >= progress.quorum_size:
+            raise NotYetError(f"only {reply.stopped} of {len(progress.members)} replicas stopped")
+        if reply.can_sign:
+            raise NotYetError("too few replicas have stopped signing with the new key")
+        return reply
 
-    left = wait_for(_LEAVING_SECONDS, lambda: replica.ask("leave"), missing)
+    exported = wait_for(_LEAVING_SECONDS, export)
     status = ask_status(home)
     (chain,) = status.only(chain_id).chains
     watermarks = [
@@ -477,8 +487,7 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
         raise UnavailableError(
             f"only {len(watermarks)} of {len(members)} guards answer, and the others may have accepted a later vote"
         )
-    of_all_keys = convert(left["stands"], HRS) if "stands" in left else NEVER  # An earlier release has one key.
-    hrs, last = max(of_all_keys, *watermarks), chain.last_signed
+    hrs, last = max(exported.highest_vote, *watermarks), chain.last_signed
     if last is None or (last.height, last.round, last.step) != (hrs.height, hrs.round, hrs.step):
         return SignState(hrs)
     return SignState(hrs, bytes.fromhex(last.signbytes), b64decode(last.signature))

@@ -22,7 +22,10 @@ from cmkms.config.value_sources import Flags
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.keys.types import address_of
-from cmkms.replica.control.client import NotRunningError
+from cmkms.replica.control.errors import NotRunningError
+from cmkms.replica.control.requests import (
+    Reload,
+)
 from cmkms.replica.home.key_deletion import KeyInUseError, delete_key
 from cmkms.replica.home.key_loading import KeyToComeError, load_key
 from cmkms.replica.status.rotation import danger_of
@@ -80,8 +83,8 @@ def _unload_discarded(home: str | None, *, yes: bool) -> bool:
         typer.echo(printable(f"{chain_of(key_id)}: discarded key {addresses[key_id] or 'that was never generated'}"))
     confirm("If the transaction for such a key reaches the chain, the validator stops signing. Delete?", yes=yes)
     for key_id in key_ids:
-        update_rotated_key(config.home, key_id, pub_key=pub_keys[key_id], is_deleted=not pub_keys[key_id])
-    ReplicaClient(home).ask("load")
+        update_rotated_key(config.home, key_id, pub_key=pub_keys[key_id] or "", is_deleted=not pub_keys[key_id])
+    ReplicaClient(home).call(Reload())
     return True
 
 
@@ -91,11 +94,11 @@ def _discarded_keys(home: str | None) -> set[tuple[str, str]]:
     return {(chain.chain_id, key.address) for chain in chains for key in chain.keys if key.state is KeyState.DISCARDED}
 
 
-def _pub_key(config: NodeConfig, key: ChainConfig) -> str:
+def _pub_key(config: NodeConfig, key: ChainConfig) -> str | None:
     try:
         return load_key(config, key, ask=False).key.pub_key.hex()
     except KeyToComeError:
-        return ""
+        return None
 
 
 def _chains_served_with(home: str | None, address: str) -> list[str]:

@@ -10,12 +10,12 @@ from functools import partial
 from typing import Annotated, Final
 
 import typer
-from msgspec import convert
 from msgspec.structs import replace
 
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, Yes, flag
-from cmkms.cli.replica_client import ReplicaClient, ask_status, wait_for
+from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import confirm, print_json, printable
+from cmkms.cli.waiting import NotYetError, WaitAbortedError, wait_for
 from cmkms.common.reports import KeyState
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError, UnavailableError
@@ -28,8 +28,15 @@ from cmkms.monitoring.status import ChainStatus
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.validator import ValidatorReader
-from cmkms.replica.control import Fields
-from cmkms.replica.rotation.rotation import RotationPlan
+from cmkms.replica.control.replies import (
+    RotationPlan,
+)
+from cmkms.replica.control.requests import (
+    AbortRotation,
+    CheckApprovals,
+    PlanRotation,
+    RotateKey,
+)
 
 _MAX_LAG_BLOCKS: Final = 5
 """An RPC node that is further behind the validator's last vote would report the change of keys too late."""
@@ -64,9 +71,9 @@ def rotate(
             raise OperatorError("--abort creates no key, so it takes no --shares")
         _abort(replica, output, timeout, yes=yes)
         return
-    plan = convert(replica.ask("plan rotation", shares=shares)["plan"], RotationPlan)
+    plan = replica.call(PlanRotation(in_shares=shares)).plan
     if plan.in_shares and plan.key_id not in plan.states:
-        replica.ask("check approvals")
+        replica.call(CheckApprovals())
     _check_chain(plan)
     _check_relays(ask_status(home).only(chain_of(plan.key_id)).chains[0])
     confirm_further_key(plan, yes=yes)
@@ -144,33 +151,35 @@ def confirm_further_key(plan: RotationPlan, *, yes: bool) -> None:
 
 def _wait_until_ready(replica: ReplicaClient, plan: RotationPlan, timeout: float, *, shares: bool) -> bytes:
     """Return the new public key. A problem that needs the operator ends the wait early."""
-    problem, since = "", 0.0
+    stuck_since: float | None = None
 
-    def waiting(reply: Fields) -> str:
-        nonlocal problem, since
-        text = str(reply["waiting"])
-        if not reply["needs_operator"]:
-            problem = ""
-        elif not problem:
-            problem, since = text, time.monotonic()
-        elif time.monotonic() > since + _GRACE_SECONDS:
-            raise UnavailableError(f"the new key is not ready: {text}. Then run `cmkms key rotate` again")
-        return text
+    def advance() -> bytes:
+        nonlocal stuck_since
+        progress = replica.call(RotateKey(key_id=plan.key_id, in_shares=shares))
+        if not progress.needs_operator:
+            stuck_since = None
+        elif stuck_since is None:
+            stuck_since = time.monotonic()
+        elif time.monotonic() > stuck_since + _GRACE_SECONDS:
+            raise WaitAbortedError(
+                f"the new key is not ready: {progress.waiting_for}. Then run `cmkms key rotate` again"
+            )
+        if progress.waiting_for:
+            raise NotYetError(progress.waiting_for)
+        return bytes.fromhex(progress.pub_key)
 
-    ask = partial(replica.ask, "rotate key", key=plan.key_id, shares=shares)
-    ready = wait_for(timeout, ask, waiting, "Run this command again to finish, or with --abort to discard the key")
-    return bytes.fromhex(str(ready["pub_key"]))
+    return wait_for(timeout, advance, "Run this command again to finish, or with --abort to discard the key")
 
 
 def _abort(replica: ReplicaClient, output: OutputFormat, timeout: float, *, yes: bool) -> None:
-    key_id = str(replica.ask("abort rotation")["key"])
+    key_id = replica.call(AbortRotation()).key_id
     confirm(f"Discard the pending key of {printable(chain_named(key_id))}? It will never be offered again", yes=yes)
 
-    def waiting(reply: Fields) -> str:
-        members = ", ".join(reply["pending_on"])
-        return members and f"the key is still pending on {members}"
+    def discard() -> None:
+        if members := replica.call(AbortRotation(key_id=key_id)).pending_on:
+            raise NotYetError(f"the key is still pending on {', '.join(members)}")
 
-    wait_for(timeout, partial(replica.ask, "abort rotation", key=key_id), waiting, "See `cmkms status` there")
+    wait_for(timeout, discard, "See `cmkms status` there")
     if output is OutputFormat.JSON:
         print_json({"name": key_id, "state": KeyState.DISCARDED.value})
         return

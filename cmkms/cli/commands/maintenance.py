@@ -11,6 +11,9 @@ from cmkms.cli.replica_client import ReplicaClient
 from cmkms.config.syntax import parse_duration
 from cmkms.core.errors import OperatorError
 from cmkms.monitoring.times import to_minute
+from cmkms.replica.control.requests import (
+    AnnounceMaintenance,
+)
 
 app = typer.Typer()
 
@@ -27,12 +30,12 @@ def on(
     lasts = int(parse_given("--for", seconds, parse_duration))
     if not lasts:
         raise OperatorError("--for: expected at least 1s. `cmkms maintenance off` ends a maintenance")
-    until = ReplicaClient(home).ask("maintenance", seconds=lasts)["until"]
+    until = ReplicaClient(home).call(AnnounceMaintenance(seconds=lasts)).until
     typer.echo(f"maintenance until {to_minute(until)} UTC")
 
 
 @app.command()
 def off(home: HomeDir = None) -> None:
     """End the maintenance."""
-    ReplicaClient(home).ask("maintenance", seconds=0)
+    ReplicaClient(home).call(AnnounceMaintenance(seconds=0))
     typer.echo("the maintenance has ended")

@@ -6,7 +6,6 @@ import os
 import shlex
 import time
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
 from typing import Annotated, NamedTuple
 
@@ -18,8 +17,9 @@ from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.commands.cluster.approve_change import show_plan
 from cmkms.cli.migration.export import key_for_tmkms
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, argument, flag, parse_given
-from cmkms.cli.replica_client import ReplicaClient, wait_for
+from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import print_json, printable
+from cmkms.cli.waiting import NotYetError, WaitAbortedError, wait_for
 from cmkms.common.hardening import harden_process
 from cmkms.config.home import Home, HomeLock, check_private_dir
 from cmkms.config.ids import chain_named, key_named
@@ -30,15 +30,26 @@ from cmkms.config.settings import RECOVERY, SEALED_BY, SHARES_TABLE
 from cmkms.config.syntax import parse_chain_id, parse_secret_source
 from cmkms.config.value_sources import Flags, read_config_text
 from cmkms.config.writing import with_table_value, write_setting
-from cmkms.core.errors import OperatorError, UnavailableError
+from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, keys_of, number_of
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.file import write_key_file
 from cmkms.keys.loading import KeyStores, Owner
 from cmkms.keys.sealed import EitherSealer, OwnSealer
-from cmkms.replica.commands.served_keys import ServedKey
-from cmkms.replica.control import Fields
+from cmkms.replica.control.codec import reply_document
+from cmkms.replica.control.replies import (
+    ServedKey,
+    SharesReply,
+)
+from cmkms.replica.control.requests import (
+    DeleteOldShares,
+    GetProgress,
+    GetShares,
+    Plan,
+    RenewShares,
+    SetThreshold,
+)
 from cmkms.replica.home.key_life import key_in_use, key_states, stored_heights
 from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.group import ED25519
@@ -52,10 +63,10 @@ app = typer.Typer()
 def show(chain: OnlyChain = None, home: HomeDir = None, output: Output = OutputFormat.TEXT) -> None:
     """Show which replicas have a key share, since when, and how many sign together."""
     replica = ReplicaClient(home, chain)
-    in_use = replica.ask("shares")
-    others = [replica.for_key(key).ask("shares") for key in _keys_in_shares(replica) if key.id != in_use["chain"]]
+    in_use = replica.call(GetShares())
+    others = [replica.for_key(key).call(GetShares()) for key in _keys_in_shares(replica) if key.id != in_use.key_id]
     if output is OutputFormat.JSON:
-        print_json(in_use | {"other_keys": others})
+        print_json({**reply_document(in_use), "other_keys": [*map(reply_document, others)]})
     else:
         _show_all([in_use, *others])
 
@@ -70,31 +81,32 @@ def renew(chain: OnlyChain = None, home: HomeDir = None, seconds: Timeout = 30) 
     _show_all([_renew(client, seconds) for client in [*map(replica.for_key, keys)] or [replica]])
 
 
-def _renew(key: ReplicaClient, seconds: float) -> Fields:
-    before = key.ask("shares")
-    key.ask("renew shares")
+def _renew(key: ReplicaClient, seconds: float) -> SharesReply:
+    before = key.call(GetShares())
+    key.call(RenewShares())
 
-    def pending(info: Fields) -> str:
-        if info["epoch"] != before["epoch"]:
-            return ""
-        if not info["under_way"] and info["why"]:
-            raise UnavailableError(f"nothing was changed: {info['why']}")
-        return info["why"] or "new shares are being made"
+    def renewed() -> SharesReply:
+        info = key.call(GetShares())
+        if info.epoch != before.epoch:
+            return info
+        if not info.is_under_way and info.waiting_for:
+            raise WaitAbortedError(f"nothing was changed: {info.waiting_for}")
+        raise NotYetError(info.waiting_for or "new shares are being made")
 
-    return wait_for(seconds, partial(key.ask, "shares"), pending, "`cmkms shares show` shows the progress")
+    return wait_for(seconds, renewed, "`cmkms shares show` shows the progress")
 
 
 def _keys_in_shares(replica: ReplicaClient) -> list[ServedKey]:
     """Return the chain's keys in shares that sign or may come to sign, the one in use first."""
-    if not replica.ask("shares")["key"]:
+    if not replica.call(GetShares()).pub_key:
         return []  # The first key does not exist yet, so the chain is not served.
     return [key for key in replica.served_keys() if key.in_shares and not key.is_outgoing]
 
 
 def _awaits_first_share(replica: ReplicaClient) -> bool:
     """Return whether the key does not exist yet, or this is a new machine that has not been added yet."""
-    info = replica.ask("shares")
-    return not info["key"] or not (info["shares"] or any(key.is_active for key in replica.served_keys()))
+    info = replica.call(GetShares())
+    return not info.pub_key or not (info.share_count or any(key.is_active for key in replica.served_keys()))
 
 
 @app.command()
@@ -112,23 +124,23 @@ def threshold(
     """
     replica = ReplicaClient(home, chain)
     if _awaits_first_share(replica):
-        replica.ask("set threshold", threshold=number, why=why)
-        typer.echo(f"{replica.ask('shares')['next_threshold']} sign together when this replica has a share")
+        replica.call(SetThreshold(threshold=number, reason=why))
+        typer.echo(f"{replica.call(GetShares()).next_threshold} sign together when this replica has a share")
         return
     keys = _keys_in_shares(replica)
     if not keys:
         raise OperatorError("each replica has the whole key. `cmkms cluster change --shares` splits it into shares")
     first = replica.for_key(keys[0])
     replica.require_approved(keys[0], changing=())
-    members = first.ask("progress")["members"]
+    members = first.call(GetProgress()).members
     wanted = number or usual_threshold(len(members))
-    request = {"members": members, "threshold": wanted}
-    plan = first.ask("plan", **request)
-    if plan.get("changes", True):
+    request = Plan(members=members, threshold=wanted)
+    plan = first.call(request)
+    if plan.has_effect:
         show_plan(plan)
     approve([ReplicaClient(home, keys[0].id)], lambda key: request if key.in_shares else None, seconds, confirmed=plan)
     for key in keys if why else ():
-        replica.for_key(key).ask("set threshold", threshold=wanted, why=why)
+        replica.for_key(key).call(SetThreshold(threshold=wanted, reason=why))
     typer.echo(f"{wanted} of {len(members)} replicas sign together")
 
 
@@ -141,8 +153,8 @@ def delete_old(chain: OnlyChain = None, home: HomeDir = None) -> None:
     """
     replica = ReplicaClient(home, chain)
     shared = [replica.for_key(key) for key in replica.served_keys() if key.in_shares]
-    for key in [key for key in shared if key.ask("shares").get("keeps_old")] or shared[:1] or [replica]:
-        key.ask("delete old shares")  # If there is nothing to delete, the replica says why.
+    for key in [key for key in shared if key.call(GetShares()).keeps_old] or shared[:1] or [replica]:
+        key.call(DeleteOldShares())  # If there is nothing to delete, the replica says why.
     typer.echo("done: this machine has no old share")
 
 
@@ -280,36 +292,36 @@ def _open_store(config: NodeConfig, stores: KeyStores, key_id: KeyId, marker: Ke
     return ShareStore(config.home, key_id, marker, sealer=sealer)
 
 
-def _show_all(keys: Sequence[Fields]) -> None:
-    typer.echo(f"chain       {printable(chain_named(keys[0]['chain']))}")
+def _show_all(keys: Sequence[SharesReply]) -> None:
+    typer.echo(f"chain       {printable(chain_named(keys[0].key_id))}")
     for info in keys:
         if info is not keys[0]:
             typer.echo()
         _show(info)
 
 
-def _show(info: Fields) -> None:
-    typer.echo(f"public key  {info['key'] or 'none yet: the replicas make it when all are connected'}")
-    if info["whole"]:
+def _show(info: SharesReply) -> None:
+    typer.echo(f"public key  {info.pub_key or 'none yet: the replicas make it when all are connected'}")
+    if info.is_whole:
         typer.echo("shares      none: each replica has the whole key")
         return
-    why = f" ({printable(info['why_threshold'])})" if info["why_threshold"] else ""
-    if info["epoch"]:
-        since = f"since {_local_time(info['since'])}" if info["since"] else "all made by one machine"
-        hours, rest = divmod(info["renew_seconds"], 3600)
+    why = f" ({printable(info.threshold_reason)})" if info.threshold_reason else ""
+    if info.epoch:
+        since = f"since {_local_time(info.dealt_at)}" if info.dealt_at else "all made by one machine"
+        hours, rest = divmod(info.renew_seconds, 3600)
         every = f"{hours:g}h" * bool(hours) + f"{rest / 60:g}m" * bool(rest)
         renewed = f"every {every}" if every else "never by itself"
-        typer.echo(f"shares      set {info['epoch']}, {since}; renewed {renewed}")
-        typer.echo(f"sign        {info['threshold']} of {info['shares']} together{why}")
-    if info["next_threshold"] != info["threshold"]:
-        typer.echo(f"from next   {info['next_threshold']} together{why}")
-    for holder, state in info["holders"].items():
+        typer.echo(f"shares      set {info.epoch}, {since}; renewed {renewed}")
+        typer.echo(f"sign        {info.threshold} of {info.share_count} together{why}")
+    if info.next_threshold != info.threshold:
+        typer.echo(f"from next   {info.next_threshold} together{why}")
+    for holder, state in info.holders.items():
         typer.echo(f"  {holder}  {state}")
-    if info["overdue"]:
-        since = f"since {_local_time(info['overdue'])}: " if info["since"] else ""
+    if info.overdue_since:
+        since = f"since {_local_time(info.overdue_since)}: " if info.dealt_at else ""
         typer.echo(f"overdue     {since}stolen shares are still valid")
-    if info["why"]:
-        typer.echo(f"waits       {printable(info['why'])}")
+    if info.waiting_for:
+        typer.echo(f"waits       {printable(info.waiting_for)}")
 
 
 def _local_time(seconds: float) -> str:

@@ -8,10 +8,11 @@ hostile replica cannot stop a validator that signs.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from cmkms.common.reports import NodeSeen
-from cmkms.core.errors import DiskError
+from cmkms.core.errors import DiskError, OperatorError
 from cmkms.core.guard.status import GuardStatus
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.logs import Log
@@ -92,25 +93,32 @@ class KeyHandover:
         claims = [guard.claim for guard in self._guards.peers.values()]
         return [claim for claim in claims if roster is not None and claim.answers_for(roster.id)]
 
-    def give_away(self) -> str:
-        """Sign nothing from now on. Returns why not. A command must check `served` before."""
-        return "" if self.is_exported else self._hand_over(gone=True)
+    def give_away(self) -> None:
+        """Sign nothing from now on. A command must check `served` before. Raises OperatorError."""
+        if not self.is_exported:
+            self._hand_over(gone=True)
 
-    def take_back(self) -> str:
-        """Sign again, even if only other members have stopped so far. Returns why not.
+    def try_give_away(self) -> None:
+        """Like `give_away`, for callers with no operator to tell. A guard that fails here cannot sign anyway."""
+        with suppress(OperatorError):
+            self.give_away()
+
+    def take_back(self) -> None:
+        """Sign again, even if only other members have stopped so far. Raises OperatorError.
 
         The guard is in doubt then, because the other signer may have signed more than it knows.
         """
-        return self._hand_over(gone=False) if self.is_exported or (self._guards.is_active and self.gone) else ""
+        if self.is_exported or (self._guards.is_active and self.gone):
+            self._hand_over(gone=False)
 
-    def _hand_over(self, *, gone: bool) -> str:
+    def _hand_over(self, *, gone: bool) -> None:
         guard = self._guards.local
         if guard.refused:
-            return "this replica has no guard"
+            raise OperatorError("this replica has no guard")
         try:
             guard.give_away() if gone else guard.take_back()
         except DiskError as error:
-            return str(error)
+            raise OperatorError(str(error)) from error
         self._said.has_returned, self._changed_at = not gone, self._others.clock()
         event = (
             "the key is back"
@@ -118,16 +126,16 @@ class KeyHandover:
             else "the key goes to another signer: nothing is signed any more"
         )
         self._log.warning(event, chain=self._guards.key_id)
-        return ""
 
     def follow(self) -> None:
         """Follow the order of an operator at another replica."""
         claims, roster = self._claims, self._guards.roster
         if self.is_exported:
             if roster is not None and sum(claim.has_returned for claim in claims) >= roster.believes:
-                self.take_back()
+                with suppress(OperatorError):  # The guard reports its own failure.
+                    self.take_back()
         elif any(claim.is_exported for claim in claims):
             if not self._said.has_returned and not self.served:
-                self.give_away()
+                self.try_give_away()
         elif self._said.has_returned and (self.served or self._is_return_known):
             self._said.has_returned = False

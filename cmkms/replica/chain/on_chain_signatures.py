@@ -190,7 +190,7 @@ class OnChainSignatures:
         self._seen_at = now
         if sum(height > self._stopped_at for height in self._elsewhere) >= HEIGHTS:
             self._stopped_at, self._confirming_until = max(self._elsewhere), 0.0
-            self._key_handover.give_away()
+            self._key_handover.try_give_away()
 
     @property
     def is_confirming(self) -> bool:

@@ -48,7 +48,7 @@ class RivalSigners:
             return
         self.names = " and ".join(heard)
         if self.why_stopped:
-            self._key_handover.give_away()
+            self._key_handover.try_give_away()
 
     @property
     def _heard(self) -> list[str]:

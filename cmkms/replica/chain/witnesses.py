@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from cmkms.cluster.peers.messages import UnsignedHeight
+from cmkms.core.errors import OperatorError
 from cmkms.core.votes.hrs import MAX_ROUND
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Send
@@ -27,12 +28,11 @@ class Witnesses:
         self._standing: tuple[int, float] = (0, 0.0)
         self._reported: dict[str, UnsignedHeight] = {}
 
-    def open(self, height: int) -> str:
-        """Sign this height, because an operator confirmed it. Returns why not."""
+    def open(self, height: int) -> None:
+        """Sign this height, because an operator confirmed it. Raises OperatorError unless the guards skip it."""
         if not height or height != self.last:
-            return f"the guards skip {f'height {self.last}' if self.last else 'no height'}, not {height}"
+            raise OperatorError(f"the guards skip {f'height {self.last}' if self.last else 'no height'}, not {height}")
         self._report(UnsignedHeight(self._guards.key_id, height, by_operator=True))
-        return ""
 
     def needs_second_opening(self, height: int) -> bool:
         """Return whether the others will sign this height only after an operator has opened it on a second replica."""

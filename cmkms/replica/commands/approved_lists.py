@@ -86,18 +86,23 @@ def explain_differences(differences: Iterable[ListDifference]) -> str:
     return "\n  ".join((_NOT_APPROVED, *map(str, differences)))
 
 
-def why_not_ready_for_new_chain(replica: Replica) -> str:
-    """Return the remedy if membership changes have left the machines with different peer lists; otherwise nothing.
+def explain_outdated(differences: Iterable[ListDifference]) -> str:
+    """Return why a further chain cannot be activated, with one remedy for each machine."""
+    return "\n  ".join((_OUTDATED, *map(str, differences)))
+
+
+def outdated_lists(replica: Replica) -> list[ListDifference]:
+    """Return the peer lists to update if membership changes have left the machines with different ones.
 
     A new chain has no roster yet, so the peer lists decide who activates it.
     """
     active = next((key for key in reversed(replica.chains.values()) if key.roster is not None), None)
     if active is None or active.roster is None:
-        return ""
+        return []
     members = frozenset(member.id for member in active.roster.members)
     lists = {owner: frozenset(listed) for owner, listed in _peer_lists(replica).items() if owner in members}
     outdated = [found for found in list_differences(replica, active) if lists.get(found.replica) != members]
-    return "\n  ".join((_OUTDATED, *map(str, outdated))) if outdated and len({*lists.values()}) > 1 else ""
+    return outdated if len({*lists.values()}) > 1 else []
 
 
 def _peer_lists(replica: Replica) -> dict[str, Mapping[str, bytes]]:

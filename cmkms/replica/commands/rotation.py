@@ -1,49 +1,54 @@
-"""The control requests behind `cmkms key rotate`."""
+"""Handlers for `cmkms key rotate`."""
 
 from __future__ import annotations
 
-from typing import Final
-
-from msgspec import to_builtins
-
-from cmkms.config.ids import chain_named, key_named
+from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
-from cmkms.replica.control import Fields
+from cmkms.replica.commands.context import Context, list_chains
+from cmkms.replica.control.replies import (
+    AbortRotationReply,
+    RotationPlanReply,
+    RotationProgress,
+)
+from cmkms.replica.control.requests import (
+    AbortRotation,
+    AnyRequest,
+    PlanRotation,
+    RotateKey,
+)
+from cmkms.replica.replica import Replica
 from cmkms.replica.rotation.keys import ValidatorKeys
-from cmkms.replica.rotation.rotation import KeyRotation
-
-ROTATION_REQUESTS: Final = frozenset({"plan rotation", "rotate key", "abort rotation"})
 
 
-def answer_rotation_request(rotation: KeyRotation, chains: str, request: Fields) -> Fields:
-    """Carry out one of `ROTATION_REQUESTS`. `chains` lists the chains of this replica, for an error message."""
-    chain = request.get("chain")
-    keys = rotation.keys(chain_named(chain)) if isinstance(chain, str) else None
+def plan_rotation(context: Context, request: PlanRotation) -> RotationPlanReply:
+    keys = _keys(context.replica, request)
+    return RotationPlanReply(context.replica.key_rotation.plan(keys, shares=request.in_shares))
+
+
+def rotate_key(context: Context, request: RotateKey) -> RotationProgress:
+    rotation, keys = context.replica.key_rotation, _keys(context.replica, request)
+    plan = rotation.plan(keys, shares=request.in_shares)  # Also with a pinned key, because planning checks the chain.
+    key_id = request.key_id or plan.key_id
+    obstacle, new = rotation.advance(keys, key_id, shares=request.in_shares), keys.served.get(key_id)
+    return RotationProgress(
+        key_id=key_id,
+        pub_key="" if new is None else new.key.pub_key.hex(),
+        waiting_for="" if obstacle is None else obstacle.text,
+        needs_operator=obstacle is not None and obstacle.needs_operator,
+    )
+
+
+def abort_rotation(context: Context, request: AbortRotation) -> AbortRotationReply:
+    keys = _keys(context.replica, request)
+    if request.key_id:
+        return AbortRotationReply(request.key_id, context.replica.key_rotation.abort(keys, request.key_id))
+    if not keys.pending:
+        raise OperatorError(f"no key of {keys.chain} is pending, so there is nothing to abort. See `cmkms key show`")
+    return AbortRotationReply(keys.pending, [])
+
+
+def _keys(replica: Replica, request: AnyRequest) -> ValidatorKeys:
+    keys = None if request.chain is None else replica.key_rotation.keys(chain_named(request.chain))
     if keys is None:
-        return {"ok": False, "why": f"which chain? This replica serves {chains}"}
-    try:
-        return {"ok": True, **_answer(rotation, keys, request)}
-    except OperatorError as error:
-        return {"ok": False, "why": str(error)}
-
-
-def _answer(rotation: KeyRotation, keys: ValidatorKeys, request: Fields) -> Fields:
-    # A command names the key that it began with, so that repeating a request never acts on a later key.
-    named, shares = request.get("key"), request.get("shares") is True
-    if request["do"] == "abort rotation":
-        if not (key_id := key_named(str(named)) if named else keys.pending):
-            raise OperatorError(
-                f"no key of {keys.chain} is pending, so there is nothing to abort. See `cmkms key show`"
-            )
-        return {"key": key_id, "pending_on": rotation.abort(keys, key_id) if named else []}
-    plan = rotation.plan(keys, shares=shares)
-    if request["do"] == "plan rotation":
-        return {"plan": to_builtins(plan)}
-    key_id = key_named(str(named or plan.key_id))
-    obstacle, new = rotation.advance(keys, key_id, shares=shares), keys.served.get(key_id)
-    return {
-        "chain": key_id,
-        "pub_key": "" if new is None else new.key.pub_key.hex(),
-        "waiting": "" if obstacle is None else obstacle.text,
-        "needs_operator": obstacle is not None and obstacle.needs_operator,
-    }
+        raise OperatorError(f"which chain? This replica serves {list_chains(replica.chains)}")
+    return keys

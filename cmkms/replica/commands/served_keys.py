@@ -4,43 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from msgspec import Struct
-
 from cmkms.common.reports import KeyState
-from cmkms.core.votes.names import ChainId, KeyId, chain_of
+from cmkms.replica.control.replies import ServedKey
 
 if TYPE_CHECKING:
     from cmkms.replica.chain.chain import Chain
     from cmkms.replica.replica import Replica
-
-
-class ServedKey(Struct, frozen=True):
-    """One live key, as the control socket reports it.
-
-    Attributes:
-        id: The key id.
-        is_outgoing: Whether the key is on its way out, so that no command waits for it.
-        is_active: Whether it has members.
-        in_shares: Whether it is in key shares.
-        is_exported: Whether a member has stopped signing with it for another signer.
-        height: The highest height that a guard reports for it.
-    """
-
-    id: KeyId
-    is_outgoing: bool = False
-    is_active: bool = True
-    in_shares: bool = False
-    is_exported: bool = False
-    height: int = 0
-
-    @property
-    def chain_id(self) -> ChainId:
-        return chain_of(self.id)
-
-    @property
-    def is_current(self) -> bool:
-        """Whether the key signs now, or will as soon as its transaction is in a block."""
-        return self.is_active and not self.is_outgoing
 
 
 def served_keys(replica: Replica, in_use: Chain) -> list[ServedKey]:

@@ -6,12 +6,17 @@ import os
 import socket
 import time
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final, TypeVar
+
+from msgspec import Struct
 
 from cmkms.common.systemd import start_command
 from cmkms.config.home import as_user
 from cmkms.core.errors import OperatorError, UnavailableError
-from cmkms.replica.control import UNKNOWN_BEFORE, UNKNOWN_REQUEST, Fields, encode_line, parse_line, short_name
+from cmkms.replica.control.codec import decode_reply, encode_request
+from cmkms.replica.control.errors import NotRunningError
+from cmkms.replica.control.requests import AnyRequest, Request
+from cmkms.replica.control.socket_path import short_name
 
 TIMEOUT_SECONDS: Final = 5.0
 """A replica answers within milliseconds, unless its disk hangs."""
@@ -19,23 +24,8 @@ MAX_ANSWER_BYTES: Final = 4 * 1024 * 1024
 """A status of a thousand chains has about 2 MiB."""
 _CHUNK: Final = 65536
 _RETRY_SECONDS: Final = 0.05
-_OTHER_RELEASE: Final = "the running replica is of another release, and"
-_REMEDY: Final = "Use the cmkms that started it, or restart it with this one"
 
-
-class NotRunningError(UnavailableError):
-    """No replica listens on the control socket, as opposed to one that does not respond."""
-
-
-class UnknownRequestError(OperatorError):
-    """The running replica is of a release that does not know the request."""
-
-
-class _Answer(Fields):
-    """The answer of a replica. One of another release may lack fields that a command needs."""
-
-    def __missing__(self, name: str) -> NoReturn:
-        raise UnavailableError(f"{_OTHER_RELEASE} does not report {name!r}. {_REMEDY}")
+_Reply = TypeVar("_Reply", bound=Struct)
 
 
 def _connect(sock: socket.socket, name: str) -> None:
@@ -52,20 +42,23 @@ def _connect(sock: socket.socket, name: str) -> None:
             time.sleep(_RETRY_SECONDS)
 
 
-def _exchange(path: Path, request: Fields) -> bytes:
+def _exchange(path: Path, request: AnyRequest) -> bytes:
     answer = b""
     with short_name(path) as name, socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         sock.settimeout(TIMEOUT_SECONDS)
         _connect(sock, name)
-        sock.sendall(encode_line(request))
+        sock.sendall(encode_request(request))
         while len(answer) <= MAX_ANSWER_BYTES and (more := sock.recv(_CHUNK)):
             answer += more
     return answer
 
 
-def control(path: Path, request: Fields) -> Fields:
-    """Send a request and return the answer. Raises UnavailableError if no replica answers, OperatorError if it
-    refuses.
+def call(path: Path, request: Request[_Reply]) -> _Reply:
+    """Send a request to the socket at `path`, and return the reply.
+
+    Raises:
+        OperatorError: The replica refused the request.
+        UnavailableError: No replica responded, or its reply is unusable.
     """
     try:
         try:
@@ -86,14 +79,9 @@ def control(path: Path, request: Fields) -> Fields:
             f"{path}: the replica did not answer ({error.strerror or error}). Check its log, then run the "
             f"command again. It may have worked already"
         ) from None
-    fields = parse_line(answer)
-    if fields is None:
+    try:
+        return decode_reply(answer, request.reply_type())
+    except ValueError:
         raise UnavailableError(
             f"{path}: the answer is not from a cmkms of this release. Use the cmkms that started the replica"
-        )
-    if fields.get("ok") is not True:
-        why = str(fields.get("why", "the replica refused, and gave no reason"))
-        if fields.get("code") == UNKNOWN_REQUEST or why.endswith(UNKNOWN_BEFORE):
-            raise UnknownRequestError(f"{_OTHER_RELEASE} does not know this command. {_REMEDY}")
-        raise OperatorError(why)
-    return _Answer(fields)
+        ) from None

@@ -14,7 +14,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from cmkms.replica.control import Fields, encode_line, parse_line, short_name
+from msgspec import Struct
+
+from cmkms.core.errors import OperatorError
+from cmkms.replica.control.codec import decode_request, encode_reply
+from cmkms.replica.control.compat import refuse_unknown
+from cmkms.replica.control.errors import UnknownRequestError
+from cmkms.replica.control.replies import Refusal
+from cmkms.replica.control.requests import AnyRequest
+from cmkms.replica.control.socket_path import short_name
 
 MAX_LINE_BYTES: Final = 64 * 1024
 """A plan of five members has 2 KiB."""
@@ -26,16 +34,37 @@ _UCRED: Final = struct.Struct("iII")
 """struct ucred of unix(7): pid, uid, gid."""
 
 
+Handle = Callable[[AnyRequest], Struct]
+"""Carries out a request without blocking. Raises OperatorError to refuse it."""
+ReportFailure = Callable[[AnyRequest, Exception], Exception]
+"""Reports an unexpected error in a handler, and returns the form of it that the client may see."""
+
+
+def respond(line: bytes, handle: Handle, report: ReportFailure) -> bytes:
+    """Return the reply to one line from a client. Every error becomes a refusal, so no request can end the process."""
+    try:
+        request = decode_request(line)
+    except OperatorError as error:
+        return _refuse(error)
+    try:
+        return encode_reply(handle(request))
+    except OperatorError as error:
+        return _refuse(error)
+    except Exception as error:  # noqa: BLE001 - a command must not end the process
+        return _refuse(report(request, error))
+
+
+def _refuse(error: Exception) -> bytes:
+    return encode_reply(refuse_unknown(str(error)) if isinstance(error, UnknownRequestError) else Refusal(str(error)))
+
+
 class ControlServer:
     """Listens from `start` to `stop`."""
 
-    def __init__(
-        self, path: Path, answer: Callable[[Fields], Fields], failed: Callable[[Fields, Exception], str]
-    ) -> None:
-        """`answer` must not block. If it raises, `failed` reports the error and returns the text for the client."""
+    def __init__(self, path: Path, handle: Handle, report: ReportFailure) -> None:
         self._path = path
-        self._answer = answer
-        self._failed = failed
+        self._handle = handle
+        self._report = report
         self._server: asyncio.Server | None = None
         self._open = 0
 
@@ -78,16 +107,8 @@ class ControlServer:
             writer.close()
 
     async def _exchange(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(self._respond(parse_line(await reader.readline())))
+        writer.write(respond(await reader.readline(), self._handle, self._report))
         await writer.drain()
-
-    def _respond(self, request: Fields | None) -> bytes:
-        if request is None:
-            return encode_line({"ok": False, "why": "expected one JSON object on one line"})
-        try:
-            return encode_line(self._answer(request))
-        except Exception as error:  # noqa: BLE001 - a command must not end the process
-            return encode_line({"ok": False, "why": self._failed(request, error)})
 
 
 def _is_owner(sock: socket.socket) -> bool:

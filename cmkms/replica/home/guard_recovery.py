@@ -307,8 +307,7 @@ def plan_replacement(files: GuardFiles, source: Path | int, *, lowers: bool = Fa
         seal, origin = end_of(source), f"the operator's word (--above {source})"
     readable, released = readable_record(files.path), load_released(files)
     if lowers:
-        if why := lowering_objection(files.state_file):
-            raise GuardRefusedError(why)
+        check_may_lower(files.state_file)
         return Replacement(source, readable, seal, origin, lowers=True, state=state)
     if seal == NEVER:
         raise GuardRefusedError(f"{origin} says that nothing was ever signed; a guard that is activated has signed")
@@ -387,11 +386,12 @@ def _keep_a_copy(path: Path, disk: Disk) -> None:
         return  # It is lost, or unreadable.
 
 
-def lowering_objection(state_file: Path) -> str:
-    """Return why no guard may be lowered while there is a state file in its home; empty if there is none."""
-    if not state_file.exists():
-        return ""
-    return f"{state_file} lies there, and would raise the guard again to what was signed before: take it away first"
+def check_may_lower(state_file: Path) -> None:
+    """Raise GuardRefusedError if the home has a state file, which would undo a watermark reset."""
+    if state_file.exists():
+        raise GuardRefusedError(
+            f"{state_file} lies there, and would raise the guard again to what was signed before: take it away first"
+        )
 
 
 def _why_not_alone(files: GuardFiles) -> str:

@@ -100,15 +100,14 @@ class Activation:
         self.waiting = guard.refused or "it starts"
         """What the activation waits for."""
 
-    def begin(self, initial: InitialWatermark, members: tuple[str, ...]) -> str:
-        """Set where the key starts, and which guards start. Returns why not."""
+    def begin(self, initial: InitialWatermark, members: tuple[str, ...]) -> None:
+        """Set where the key starts, and which guards start. Raises OperatorError."""
         guard = self._guards.local
         if self._said.refused or guard.phase is not GuardPhase.UNBOUND or not self._takes_part:
-            return self._said.refused or f"the guard of this replica has no part in it: {self.waiting}"
+            raise OperatorError(self._said.refused or f"the guard of this replica has no part in it: {self.waiting}")
         if not self._is_majority_with_me(members):
-            return f"{', '.join(members)} are no majority of the replicas with this one"
+            raise OperatorError(f"{', '.join(members)} are no majority of the replicas with this one")
         self._said.initial, self.members = initial, members
-        return ""
 
     def begin_with(self, members: tuple[str, ...]) -> None:
         """Another replica starts with these guards, because its operator left the others out.

@@ -122,15 +122,14 @@ class RosterChange:
 
     # -------------------------------------------------------------------------------------------------- by the operator
 
-    def approve(self, machines: tuple[Machine, ...], needed: int, lowers_to: HRS | None = None) -> str:
-        """Approve these machines as members, for this replica's operator. Returns why not."""
+    def approve(self, machines: tuple[Machine, ...], needed: int, lowers_to: HRS | None = None) -> None:
+        """Approve these machines as members, for this replica's operator. Raises OperatorError."""
         roster = self._guards.roster
         if roster is None or all(member.identity != self._info.identity for member in roster.members):
-            return "this replica does not sign, and approves nothing: run this at one that does"
+            raise OperatorError("this replica does not sign, and approves nothing: run this at one that does")
         self.approvals.approve(roster, machines, needed, lowers_to)
         self._send_news()
         self.step()
-        return ""
 
     def take_back(self) -> None:
         self.approvals.take_back()

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from typing import Final
 
 from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
+from cmkms.core.errors import OperatorError
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.hrs import NEVER
@@ -47,7 +49,7 @@ class LeaderPlacement:
         self._looked = clock()
         self._resigned = False
         self._left = False
-        self._next = ""
+        self._next: str | None = None
         """The next leader, if an operator chose it."""
 
     # ------------------------------------------------------------------------------------------ what is done about it
@@ -57,32 +59,31 @@ class LeaderPlacement:
         self._resigned = True
         self.yield_leadership()
         leadership = self._others.leadership
-        return leadership.leads and leadership.hand_over(self.better_leader() or None)
+        return leadership.leads and leadership.hand_over(self.better_leader())
 
-    def hand_over(self, to: str) -> str:
-        """Transfer the leadership to another replica, because an operator ordered it. Returns why not.
+    def hand_over(self, to: str | None) -> None:
+        """Transfer the leadership on an operator's order; by default to the best replica. Raises OperatorError.
 
         A replica that does not lead first asks the leader to transfer it to this one.
         """
         leadership = self._others.leadership
         leader, _ = self._others.leader()
         if to and to == leader:
-            return f"{to} is the leader already"
+            raise OperatorError(f"{to} is the leader already")
         if to and to != self._others.me and not self._others.reaches(to):
-            return f"{to}: no such replica is connected"
+            raise OperatorError(f"{to}: no such replica is connected")
         if not leadership.leads:
-            if not (leader and leadership.request_leadership(leader)):
-                return (
-                    f"{leader} is the leader: run this there" if leader else "no replica is the leader: wait a moment"
-                )
-            self._next = "" if to == self._others.me else to
+            if not leader:
+                raise OperatorError("no replica is the leader: wait a moment")
+            if not leadership.request_leadership(leader):
+                raise OperatorError(f"{leader} is the leader: run this there")
+            self._next = None if to == self._others.me else to
             # Nodes still ask the former leader, and some replicas do not know yet that it should not lead again.
             self._looked = self._clock() + LOOK_AFTER_REQUEST_SECONDS
-            return ""
-        if not leadership.hand_over(to or self.better_leader() or None):
-            return "no other replica would follow at this moment; see `cmkms status`"
+            return
+        if not leadership.hand_over(to or self.better_leader()):
+            raise OperatorError("no other replica would follow at this moment; see `cmkms status`")
         self._left = True
-        return ""
 
     @property
     def has_handed_over(self) -> bool:
@@ -94,9 +95,9 @@ class LeaderPlacement:
         """Offer the leadership to another replica if that is better."""
         # During a change of members every replica looks unfit for a moment. So only a lasting difference counts.
         changing = any(chain.guards.is_closed for chain in self._chains.values())
-        fitter = "" if changing else self.better_leader()
+        fitter = None if changing else self.better_leader()
         self._others.leadership.yield_leadership(
-            aside=self._resigned or bool(fitter), to=None if self._resigned else fitter or None
+            aside=self._resigned or bool(fitter), to=None if self._resigned else fitter
         )
 
     def reconsider(self) -> None:
@@ -107,20 +108,23 @@ class LeaderPlacement:
         if self._others.leadership.yields_leadership:
             self.yield_leadership()
 
-    def offer(self) -> str:
+    def offer(self) -> str | None:
         """Transfer the leadership to a better replica, if there is one. Returns which."""
         leadership = self._others.leadership
         if self._next and leadership.leads and self._clock() > self._looked:
-            following, self._next = self._next, ""
-            return "" if self.hand_over(following) else following
+            following, self._next = self._next, None
+            with suppress(OperatorError):
+                self.hand_over(following)
+                return following
+            return None
         # Also without the leadership, because requests before this replica led do not count.
         better = self.handover_target()
-        return better if better and leadership.leads and leadership.hand_over(better) else ""
+        return better if better and leadership.leads and leadership.hand_over(better) else None
 
     # -------------------------------------------------------------------------------------------------- who would be it
 
-    def better_leader(self) -> str:
-        """Return the replica that should lead instead of this one; empty if this one is as good as any.
+    def better_leader(self) -> str | None:
+        """Return the replica that should lead instead of this one; None if this one is as good as any.
 
         The first criterion is the number of chains for which a replica reaches a majority of guards. The second is
         whether its own guards work.
@@ -132,7 +136,7 @@ class LeaderPlacement:
         sound = wanted <= self._chains.keys() and all(chain.healthy for chain in chains)
         ranks = {other.member: (_able(other, wanted), _is_sound(other, wanted)) for other in heard}
         best = max(ranks, key=lambda member: ranks[member], default="")
-        return best if best and ranks[best] > (able, sound) else ""
+        return best if best and ranks[best] > (able, sound) else None
 
     def _signed_for(self, heard: Iterable[OtherReplica]) -> set[KeyId]:
         """Return the chains that the leader should serve: those here, and those that most other replicas have guards
@@ -160,16 +164,16 @@ class LeaderPlacement:
         signed = {chain_of(key_id): number_of(key_id) for key_id in sorted(later, key=number_of)}
         return {key_id for key_id in key_ids if not later or number_of(key_id) >= signed.get(chain_of(key_id), 1)}
 
-    def handover_target(self) -> str:
-        """Return the replica that should lead now; empty if this one is the best, or if it is too early."""
+    def handover_target(self) -> str | None:
+        """Return the replica that should lead now; None if this one is the best, or if it is too early."""
         now = self._clock()
         if now - self._looked < LOOK_SECONDS or (now - self._looked < LOOK_BESIDE_A_NODE_SECONDS and self._nodes()):
-            return ""
+            return None
         serves = self._nodes() > 0
         self._looked = now
         asked = sum((chain.signer.take_signed_counts() for chain in self._chains.values()), Counter[str]())
         if serves and asked[""]:
-            return ""
+            return None
         own = self._without_replaced(self._chains)
         fit = (len(own), True)
         prompt = (
@@ -180,7 +184,7 @@ class LeaderPlacement:
         )
         sound = (other.member for other in prompt if (_able(other, own), _is_sound(other, own)) == fit)
         most = max(sound, key=lambda member: asked[member], default="")
-        return most if asked[most] >= (MIN_ASKED if serves else 1) else ""
+        return most if asked[most] >= (MIN_ASKED if serves else 1) else None
 
 
 def _able(other: OtherReplica, chains: Collection[KeyId]) -> int:

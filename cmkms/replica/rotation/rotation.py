@@ -24,31 +24,12 @@ from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, keys_of,
 from cmkms.keys.file import generate_key
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.replica.chain.chain import Chain
+from cmkms.replica.control.replies import RotationPlan
 from cmkms.replica.ports import KeyHome, Send
 from cmkms.replica.rotation.exchange import KeyExchange
 from cmkms.replica.rotation.keys import ValidatorKeys, members_digest
 from cmkms.replica.rotation.retirement import Retirement
 from cmkms.signing.shares.sharing import Sharing
-
-
-class RotationPlan(Struct, frozen=True):
-    """What `cmkms key rotate` is about to do.
-
-    Attributes:
-        key_id: The key to offer, which is created unless it is pending already.
-        in_shares: Whether a key that is created will be in shares.
-        signing: The id of the key in use, with its `address` and the `height` of its last vote.
-        rpc: The nodes that this replica asks which key votes.
-        states: The states of the keys that exist.
-    """
-
-    key_id: KeyId
-    in_shares: bool
-    signing: KeyId
-    address: str
-    height: int
-    rpc: tuple[str, ...]
-    states: dict[KeyId, KeyState]
 
 
 class Obstacle(Struct, frozen=True):
@@ -167,7 +148,8 @@ class KeyRotation:
         self._unstored.pop(key_id, None)
         new = keys.served.get(key_id)
         if new is not None and not new.is_active and _is_unknown_to_chain(new) and not self.exchange.missing(keys):
-            new.activation.begin(NEVER_SIGNED, tuple(sorted(member for member, _ in keys.in_use.guard.founders)))
+            with suppress(OperatorError):  # `obstacle` reports why the key stays inactive.
+                new.activation.begin(NEVER_SIGNED, tuple(sorted(member for member, _ in keys.in_use.guard.founders)))
         self.exchange.step(keys)
         return self.obstacle(keys, key_id)
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Annotated, Any, Final, TypeVar, cast
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, to_builtins
 from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
@@ -296,7 +296,12 @@ class _Routes:
 
     def _status(self) -> dict[str, Any]:
         server = self._server
-        status = server.master.status() | {"operator": server.id, "chain": server.chain_id, "release": __version__}
+        status: dict[str, Any] = to_builtins(server.master.status())
+        status |= {
+            "operator": server.id,
+            "chain": server.chain_id,
+            "release": __version__,
+        }
         status |= {"loss": server.master.loss, "file": server.service.digest, "trouble": server.trouble}
         return status | {"time": int(time.time())}
 

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
+from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import KeyId
 from cmkms.secrets.answers import needed_answers
 from cmkms.secrets.config import Operator
@@ -21,6 +23,7 @@ from cmkms.signing.shares.recipients import SharingPorts
 from cmkms.signing.shares.saved_peers import SavedPeers
 from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.sharing import Sharing
+from cmkms.signing.shares.status import SharesStatus
 from cmkms.signing.shares.store import ShareStore
 
 KEY_NAME: Final = KeyId("kms")
@@ -93,6 +96,12 @@ class FileList(SavedPeers):
         return f"{'; '.join(lists)}: copy the same file to all key servers" if lists else ""
 
 
+class MasterKeyStatus(SharesStatus, frozen=True, kw_only=True):
+    """The state of the master key. `needed` is how many key servers an application has to reach."""
+
+    needed: int
+
+
 class MasterKey(Sharing):
     """The master key as one key server sees it."""
 
@@ -156,8 +165,7 @@ class MasterKey(Sharing):
         is_concerned = self._me in self.listed.members or holders
         return {*self.listed.members, *holders} - {self._me} if is_concerned else set()
 
-    def status(self) -> dict[str, Any]:
-        """`holders`: the state of each key server. `needed`: how many an application needs."""
+    def status(self) -> MasterKeyStatus:
         having = () if self.current is None else self._held.having(self.current)
         states = {
             server: "has a share" if server in having else "has no share" if server in self._held.connected else "away"
@@ -166,7 +174,7 @@ class MasterKey(Sharing):
         without = [states[server] for server in self.listed.members].count("has no share")
         answers = needed_answers(len(self.listed.members), without)
         needed = 0 if self.current is None else max(self.current.threshold, answers)
-        return super().status() | {"holders": states, "needed": needed}
+        return MasterKeyStatus(**asdict(replace(super().status(), holders=states)), needed=needed)
 
     @property
     def loss(self) -> str:
@@ -238,7 +246,8 @@ class MasterKey(Sharing):
     def tick(self, operators: Mapping[str, Operator], interval: float) -> None:
         """Continue the work, a few times in a second. `operators`: the holders; `interval`: between renewals (s)."""
         if {*operators} != {*self.listed.members}:
-            self.hand_to(dict.fromkeys(operators, b""), self.listed.threshold(len(operators)))
+            with suppress(OperatorError):  # The failure is logged, and the next tick tries again.
+                self.hand_to(dict.fromkeys(operators, b""), self.listed.threshold(len(operators)))
         self.renew_seconds = interval
         self.run_periodic(self.listed.members)
         if self._answers is not None and self._answers.epoch is not self._serving_epoch:

@@ -68,11 +68,11 @@ class Metrics(Collector):
                 "Since the shares were made; 0 without one.",
                 0 if epoch is None else time.time() - epoch.since,
             ),
-            "cmkms_kms_renew_seconds": ("How often they are renewed.", status["renew_seconds"]),
-            "cmkms_kms_shares_needed": ("Key servers with a share that an application needs.", status["needed"]),
+            "cmkms_kms_renew_seconds": ("How often they are renewed.", status.renew_seconds),
+            "cmkms_kms_shares_needed": ("Key servers with a share that an application needs.", status.needed),
             "cmkms_kms_shares_connected": (
                 "Key servers with such a share that this one reaches, itself among them.",
-                [*status["holders"].values()].count("has a share"),
+                [*status.holders.values()].count("has a share"),
             ),
         }
         for name, (meaning, value) in gauges.items():

@@ -23,7 +23,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.core.errors import DiskError
+from cmkms.core.errors import DiskError, OperatorError
 from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.monitoring.logs import Log
 from cmkms.signing.shares.dealing_session import DealingPlan, plan_first, plan_next
@@ -95,18 +95,17 @@ class Dealing:
         """The public key; empty until it was made."""
         return self._store.marker.key
 
-    def hand_to(self, machines: Mapping[str, bytes], needed: int) -> str:
-        """Let these replicas hold the key, by id and identity, so many of whom sign together. Returns why not.
+    def hand_to(self, machines: Mapping[str, bytes], needed: int) -> None:
+        """Let these replicas hold the key, by id and identity, so many of whom sign together.
 
-        Only a command on this machine may call this.
+        Only a command on this machine may call this. Raises OperatorError.
         """
         self._ports.save_peers(tuple(sorted(machines)))
         if self.listed.threshold(len(machines)) != needed and (
-            why := self._write(lambda: self._store.mark(replace(self._store.marker, threshold=needed, why="")))
+            failure := self._write(lambda: self._store.mark(replace(self._store.marker, threshold=needed, why="")))
         ):
-            return why
+            raise OperatorError(str(failure))
         self.listed.change(machines)
-        return ""
 
     # ------------------------------------------------------------------------------------------------------------ plans
 

@@ -11,12 +11,13 @@ import dataclasses
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 from nacl.public import PublicKey, SealedBox
 
 from cmkms.common.binary import quoted
+from cmkms.core.errors import OperatorError
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.names import KeyId
@@ -40,6 +41,7 @@ from cmkms.signing.shares.messages import (
 from cmkms.signing.shares.recipients import Dealing, SharingPorts
 from cmkms.signing.shares.saved_peers import SavedPeers
 from cmkms.signing.shares.shamir import usual_threshold
+from cmkms.signing.shares.status import SharesStatus
 from cmkms.signing.shares.store import ShareStore
 
 AGAIN_SECONDS: Final = 2.0
@@ -159,33 +161,32 @@ class Sharing(Dealing):
         members = {*guards}
         return [member for member in self._held.connected if member not in members and self._held.of(member)]
 
-    def status(self) -> dict[str, Any]:
-        """Return the state as plain values for JSON, without secrets."""
+    def status(self) -> SharesStatus:
         current, marker, guards = self.current, self._store.marker, self._held.guards
         holders = {} if current is None else current.holders
         since = 0 if current is None else current.since
         overdue = self._due_since(since) if holders and not self.is_whole else 0
-        return {
-            "chain": self.key_id,
-            "key": self.key.hex() if current is None else current.group_key.hex(),
-            "whole": self.is_whole,
-            "epoch": 0 if current is None else current.number,
-            "since": since,
-            "overdue": overdue,
-            "threshold": 0 if current is None else current.threshold,
-            "shares": len(holders),
-            "next_threshold": self.listed.threshold(len(guards)),
-            "why_threshold": marker.why if marker.threshold else "",
-            "renew_seconds": self.renew_seconds,
-            "keeps_old": self._held.kept is not None,
-            "splitting": self.leaves_whole_key and self.is_whole,
-            "under_way": self.under_way or bool(self._store.staged),
+        return SharesStatus(
+            key_id=self.key_id,
+            pub_key=self.key.hex() if current is None else current.group_key.hex(),
+            is_whole=self.is_whole,
+            epoch=0 if current is None else current.number,
+            dealt_at=since,
+            overdue_since=overdue,
+            threshold=0 if current is None else current.threshold,
+            share_count=len(holders),
+            next_threshold=self.listed.threshold(len(guards)),
+            threshold_reason=marker.why if marker.threshold else "",
+            renew_seconds=self.renew_seconds,
+            keeps_old=self._held.kept is not None,
+            is_splitting=self.leaves_whole_key and self.is_whole,
+            is_under_way=self.under_way or bool(self._store.staged),
             # Only the replica that starts the next session knows the reason.
-            "why": self.why or (self._absent(guards) if overdue else ""),
-            "holders": {
+            waiting_for=self.why or (self._absent(guards) if overdue else ""),
+            holders={
                 member: self._describe_holder(member) for member in sorted({*guards, *holders, *self.listed.members})
             },
-        }
+        )
 
     def _describe_holder(self, member: str) -> str:
         if member not in self._held.connected:
@@ -282,50 +283,54 @@ class Sharing(Dealing):
 
     # ------------------------------------------------------------------------------------------------- by the operator
 
-    def renew(self) -> str:
-        """Start a session for new shares. Returns why not."""
+    def renew(self) -> None:
+        """Start a session for new shares. Raises OperatorError."""
         self._make_room()
         if self.under_way:
-            return _BEING_MADE
+            raise OperatorError(_BEING_MADE)
         plan = self._plan_next(self.listed.members)
         if isinstance(plan, str):
-            return plan
+            raise OperatorError(plan)
         self._begin(plan, "by `cmkms shares renew`")
-        return ""
 
-    def put_into_shares(self) -> str:
-        """Split the whole key that each replica has. Needs the command on each machine. Returns why not."""
+    def put_into_shares(self) -> None:
+        """Split the whole key that each replica has. Needs the command on each machine.
+
+        Raises:
+            OperatorError: The session cannot start yet. The order stands, and the schedule retries it.
+        """
         self.leaves_whole_key, self._backoff = True, AGAIN_SECONDS
-        return self.renew()
+        self.renew()
 
-    def hand_to(self, machines: Mapping[str, bytes], needed: int) -> str:
+    def hand_to(self, machines: Mapping[str, bytes], needed: int) -> None:
         """Also send the new list to the others."""
         before = self.listed.typed, self.listed.needed
-        why = super().hand_to(machines, needed)
+        super().hand_to(machines, needed)
         if (self.listed.typed, self.listed.needed) != before:
             self._send_list(self._connected)
             if self._session is not None and self.under_way and self.objection(self._session.plan):
                 self._abandon("another list was typed here")  # A removed replica must not delay it.
-        return why
 
-    def set_threshold(self, threshold: int, why: str) -> str:
-        """Set the threshold from the next epoch on; 0 for the default. Returns why not."""
+    def set_threshold(self, threshold: int, why: str) -> None:
+        """Set the threshold from the next epoch on; 0 for the default. Raises OperatorError."""
         count = len(self.listed.members)
         if threshold and not count // 2 < threshold <= count:
-            return f"expected {majority(count)} to {count}: a majority of the {count} at least"
-        refused = self._write(lambda: self._store.mark(replace(self._store.marker, threshold=threshold, why=why)))
+            raise OperatorError(f"expected {majority(count)} to {count}: a majority of the {count} at least")
+        failure = self._write(lambda: self._store.mark(replace(self._store.marker, threshold=threshold, why=why)))
         self._send_list(self._connected)
-        return refused
+        if failure:
+            raise OperatorError(str(failure))
 
-    def delete_old(self) -> str:
-        """Delete the old epoch that rule 4 of `holdings.py` keeps. Returns why not."""
+    def delete_old(self) -> None:
+        """Delete the old epoch that rule 4 of `holdings.py` keeps. Raises OperatorError."""
         kept = self._held.kept
         if kept is None:
-            return "no old shares are kept here"
-        refused = self._write(lambda: self._store.wipe(kept.id))
+            raise OperatorError("no old shares are kept here")
+        failure = self._write(lambda: self._store.wipe(kept.id))
         self._choose_epoch()
         self._announce()
-        return refused
+        if failure:
+            raise OperatorError(str(failure))
 
     def _send_list(self, members: Iterable[str]) -> None:
         listed = Listed(tuple(Line(member, self.listed.typed[member]) for member in self.listed.members))
@@ -594,23 +599,23 @@ class Sharing(Dealing):
         self._ports.send(member, MESSAGES.write(message))
 
 
-def whole_key_status(key_id: KeyId, pub_key: bytes, members: Sequence[str]) -> dict[str, Any]:
-    """Return the fields of `Sharing.status` for a whole key that has no `Sharing` yet."""
-    return {
-        "chain": key_id,
-        "key": pub_key.hex(),
-        "whole": True,
-        "epoch": 0,
-        "since": 0,
-        "overdue": 0,
-        "threshold": 1,
-        "shares": len(members),
-        "next_threshold": usual_threshold(len(members)),
-        "why_threshold": "",
-        "renew_seconds": 0.0,
-        "keeps_old": False,
-        "splitting": False,
-        "under_way": False,
-        "why": "",
-        "holders": dict.fromkeys(members, "no share"),
-    }
+def whole_key_status(key_id: KeyId, pub_key: bytes, members: Sequence[str]) -> SharesStatus:
+    """Return the status of a whole key that has no `Sharing` yet."""
+    return SharesStatus(
+        key_id=key_id,
+        pub_key=pub_key.hex(),
+        is_whole=True,
+        epoch=0,
+        dealt_at=0,
+        overdue_since=0,
+        threshold=1,
+        share_count=len(members),
+        next_threshold=usual_threshold(len(members)),
+        threshold_reason="",
+        renew_seconds=0.0,
+        keeps_old=False,
+        is_splitting=False,
+        is_under_way=False,
+        waiting_for="",
+        holders=dict.fromkeys(members, "no share"),
+    )

@@ -7,7 +7,10 @@ from contextlib import AsyncExitStack
 import pytest
 
 from cmkms.config.home import Home
-from cmkms.replica.control.client import control
+from cmkms.replica.control.client import call
+from cmkms.replica.control.requests import (
+    GetKeyHistory,
+)
 from judge.node import SimulatedNode
 from tests.faults.node.process import KEY, Replica, signs
 from tests.faults.node.test_beginning import precommit
@@ -55,7 +58,7 @@ async def begin(replica, *words):
 
 
 async def known(replica, chain):
-    return await asyncio.to_thread(control, Home(replica.home).control_socket, {"do": "known", "chain": chain})
+    return await asyncio.to_thread(call, Home(replica.home).control_socket, GetKeyHistory(chain=chain))
 
 
 async def states(replica):
@@ -86,7 +89,7 @@ async def test_what_a_chain_shows_during_the_prompt_counts_for_that_chain(replic
     served = [asking(chain, 1) for chain in CHAINS]
     async with replica.begin_at_its_prompt("--never-signed") as command:
         asking("gamma-1", 400)
-        while (await known(replica, "gamma-1"))["asked"] != 400:  # noqa: ASYNC110 - a process sets no event
+        while (await known(replica, "gamma-1")).requested_height != 400:  # noqa: ASYNC110 - a process sets no event
             await asyncio.sleep(0.05)
         output, why = await command.communicate(b"y\n")
     assert command.returncode == 1

@@ -8,7 +8,11 @@ import pytest
 
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import write_key_file
-from cmkms.replica.control.client import control
+from cmkms.replica.control.client import call
+from cmkms.replica.control.requests import (
+    Reload,
+    SetPeers,
+)
 from judge.signer_process import SignerProcessError
 from judge.values import MessageType
 from tests.faults.node.process import CHAIN, OTHER, PATIENCE, signs, vote
@@ -95,7 +99,7 @@ async def test_no_change_of_config_toml_stops_a_chain_that_is_signed(replica, no
     await replica.start(never_signed=True)
 
     async def troubles(*, expected):
-        control(replica.home / "data/@control", {"do": "load"})
+        call(replica.home / "data/@control", Reload())
         async with asyncio.timeout(PATIENCE):
             while True:
                 found = json.loads(await replica.cmkms("status", "-o", "json"))["troubles"]
@@ -136,6 +140,6 @@ async def test_a_new_peer_list_loses_no_key_whose_store_is_offline(replica, node
     await replica.start(never_signed=True)
     assert await signs(node, vote(1))
     replica.key_file(CHAIN).unlink()
-    control(replica.home / "data/@control", {"do": "list replicas", "lines": ["node-0=127.0.0.1:9431"]})
+    call(replica.home / "data/@control", SetPeers(lines=["node-0=127.0.0.1:9431"]))
     await replica.logged("this replica is loading the new peer list")
     assert await signs(node, vote(2))

@@ -10,7 +10,14 @@ import pytest
 from cmkms.core.errors import OperatorError
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import write_key_file
-from cmkms.replica.control.client import control
+from cmkms.replica.control.client import call
+from cmkms.replica.control.requests import (
+    AnnounceMaintenance,
+    GetKeyHistory,
+    GetProgress,
+    GetStatus,
+    Reload,
+)
 from judge.node import SimulatedNode
 from judge.signer_process import run_cmkms
 from tests.faults.node.process import CHAIN, OTHER, PATIENCE, SECRET, signs, vote
@@ -51,7 +58,7 @@ RUNNING = {
     "reload": ("cmkms.config.load:read_values", "True"),
     "status": ("cmkms.replica.status.chain:ChainStatuses.status", f"chain.chain_id == {OTHER!r}"),
     "history": ("cmkms.monitoring.history:History.record_changes", "True"),
-    "command": ("cmkms.replica.commands.dispatch:_progress", "True"),
+    "command": ("cmkms.replica.commands.membership:_progress", "True"),
     "request": ("cmkms.signing.signer:Signer.submit", f"pending.request.chain_id == {OTHER!r}"),
 }
 
@@ -65,16 +72,16 @@ def inject(replica, faults, error="KeyError"):
     return triggers
 
 
-async def ask(replica, **request):
-    return await asyncio.to_thread(control, replica.home / "data/@control", request)
+async def ask(replica, request):
+    return await asyncio.to_thread(call, replica.home / "data/@control", request)
 
 
 async def reload_until(replica, condition):
     """Reload the configuration until the status satisfies a condition, and return that status."""
     async with asyncio.timeout(PATIENCE):
         while True:
-            await ask(replica, do="load")
-            if condition(status := json.loads((await ask(replica, do="status"))["status"])):
+            await ask(replica, Reload())
+            if condition(status := json.loads((await ask(replica, GetStatus())).document)):
                 return status
             await asyncio.sleep(0.05)
 
@@ -127,11 +134,11 @@ async def test_errors_in_a_running_replica_are_reported_and_do_not_stop_another_
 
     triggers["command"].touch()
     with pytest.raises(OperatorError, match="internal error"):
-        await ask(replica, do="progress", chain=OTHER)
+        await ask(replica, GetProgress(chain=OTHER))
     assert f"{OTHER}: internal error" in " ".join((await replica.status())["troubles"])
     for name in ("reload", "history", "status"):
         triggers[name].touch()
-    await ask(replica, do="maintenance", seconds=1)  # The history records this at once.
+    await ask(replica, AnnounceMaintenance(seconds=1))  # The history records this at once.
     status = await reload_until(replica, lambda status: len(status["troubles"]) == 3)
     assert ("internal error" in problem_of(status), problem_of(status, CHAIN)) == (True, "")
     assert await signs(node, vote(next(heights)))
@@ -153,7 +160,7 @@ async def test_error_in_a_nodes_request_closes_only_that_connection(replica, nod
 async def test_broken_invariant_in_a_command_ends_the_process(replica):
     inject(replica, RUNNING, "BrokenInvariantError")["command"].touch()
     await replica.start(never_signed=True)
-    await asyncio.gather(ask(replica, do="progress"), return_exceptions=True)
+    await asyncio.gather(ask(replica, GetProgress()), return_exceptions=True)
     assert await replica.ended() == 1
 
 
@@ -161,7 +168,7 @@ async def test_malformed_requests_and_damaged_files_do_not_end_the_process(repli
     await replica.start(never_signed=True)
     for chain in ([], {}, 7):
         with pytest.raises(OperatorError, match="expected what to do"):
-            await ask(replica, do="known", chain=chain)
+            await ask(replica, GetKeyHistory(chain=chain))
     for content in ("[", json.dumps({f"{CHAIN}#2": {"key": "vault"}})):
         (replica.home / "priv/keys.json").write_text(content)
         await reload_until(replica, lambda status: "keys.json is damaged" in " ".join(status["troubles"]))

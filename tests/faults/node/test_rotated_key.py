@@ -12,7 +12,7 @@ from cmkms.cli.commands.key_rotation import confirm_further_key
 from cmkms.common.reports import KeyState
 from cmkms.config.home import Home
 from cmkms.config.rotation import RotatedKey, read_rotated_keys, write_rotated_key
-from cmkms.replica.rotation.rotation import RotationPlan
+from cmkms.replica.control.replies import RotationPlan
 from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode
 from tests.faults.node.process import CHAIN, KEY, signs, vote

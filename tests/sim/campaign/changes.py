@@ -5,7 +5,7 @@ Uses the same requests as `cmkms guard replace` and `cmkms cluster change`.
 
 from functools import partial
 
-from cmkms.replica.commands.dispatch import operate
+from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import give_up_guard
 from tests.unit.signing.messages import CHAIN
 

@@ -7,7 +7,7 @@ judged separately.
 from functools import partial
 
 from cmkms.core.votes.hrs import HRS, Step
-from cmkms.replica.commands.dispatch import operate
+from tests.sim.cluster.control import operate
 from tests.unit.signing.messages import CHAIN
 
 TRY_SECONDS = 0.7

@@ -11,9 +11,9 @@ from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, Waterm
 from cmkms.core.votes.hrs import HRS, Step, end_of
 from cmkms.keys.guard_files import home_state
 from cmkms.keys.state_file import SignState, initial_watermark, render_state
-from cmkms.replica.commands.dispatch import operate
 from cmkms.replica.home.guard_recovery import import_state
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
+from tests.sim.cluster.control import operate
 from tests.sim.guard.disk import Medium
 from tests.unit.signing.messages import BLOCK_A, CHAIN, KEY, precommit
 

@@ -5,10 +5,10 @@ import pytest
 from cmkms.core.errors import DiskError
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.membership.signed_statements import signs
-from cmkms.replica.commands.dispatch import operate
 from cmkms.replica.home.guard_recovery import plan_replacement, replace_guard
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.cluster.cluster import Cluster
+from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import change, copy_state, home_alone, lower, renew_guard
 from tests.unit.signing.messages import BLOCK_B, CHAIN, KEY, precommit, prevote
 

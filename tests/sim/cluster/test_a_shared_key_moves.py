@@ -2,10 +2,10 @@
 
 import pytest
 
-from cmkms.replica.commands.dispatch import operate
 from cmkms.signing.shares.store import KeyMarker, write_key_marker
 from tests.sim.cluster import operators
 from tests.sim.cluster.cluster import Cluster
+from tests.sim.cluster.control import operate
 from tests.sim.cluster.machines import Machines
 from tests.sim.cluster.shares import split_among
 from tests.unit.signing.messages import CHAIN, KEY, prevote

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cmkms.replica.commands.dispatch import operate
+from tests.sim.cluster.control import operate
 from tests.sim.cluster.machines import Machines
 from tests.unit.signing.messages import CHAIN, prevote
 

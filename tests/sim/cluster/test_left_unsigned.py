@@ -5,8 +5,8 @@ A node that still needs that vote must get it. If another signer had the key mea
 
 import pytest
 
-from cmkms.replica.commands.dispatch import operate
 from tests.sim.cluster.cluster import Cluster
+from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import (
     change,
     copy_state,

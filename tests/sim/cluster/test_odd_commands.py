@@ -6,15 +6,14 @@ import pytest
 from msgspec import to_builtins
 
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
-from cmkms.replica.commands.dispatch import operate
-from cmkms.replica.control import encode_line, parse_line
 from tests.sim.cluster.cluster import Cluster
+from tests.sim.cluster.control import operate
 from tests.unit.signing.messages import CHAIN, prevote
 
 COMMANDS = (
     "known", "begin", "progress", "plan", "change", "shares", "renew shares", "set threshold", "share the key", "?",
-    "keys", "check approvals",
-    "hand over", "rotate key",
+    "keys", "check approvals", "hand over", "rotate key", "plan rotation", "abort rotation", "open",
+    "delete old shares",
 )  # fmt: skip
 FIELDS = {
     "chain": CHAIN,
@@ -41,7 +40,6 @@ def test_a_request_of_any_shape_is_answered(tmp_path, threshold):
     requests = [{"do": odd, "chain": chain} for odd, chain in product(ODD, (*ODD, CHAIN))]
     requests += [{"do": do, **FIELDS, name: odd} for do, name, odd in product(COMMANDS, (*FIELDS, "lower_to"), ODD)]
     for request in requests:
-        asked = parse_line(encode_line(request))
-        assert parse_line(encode_line(operate(replica, asked)))["ok"] in {True, False}, request
+        assert operate(replica, request)["ok"] in {True, False}, request
     cluster.run(5)
     assert cluster.ask(prevote(7), within=10).signed

@@ -7,8 +7,8 @@ import pytest
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.status import GuardPhase
 from cmkms.keys.guard_files import write_joins_note
-from cmkms.replica.commands.approved_lists import list_differences, why_not_ready_for_new_chain
-from cmkms.replica.commands.dispatch import operate
+from cmkms.replica.commands.approved_lists import list_differences, outdated_lists
+from tests.sim.cluster.control import operate
 from tests.sim.cluster.machines import Machines
 from tests.sim.cluster.operators import give_up_guard
 from tests.unit.signing.messages import CHAIN, prevote
@@ -92,9 +92,9 @@ def test_renewed_guard_rejoins_although_most_of_its_peer_list_is_gone(shrunk):
 
 def test_new_chain_waits_until_the_peer_lists_agree(shrunk):
     cluster = shrunk.cluster
-    assert re.findall(r"` on (.+)", why_not_ready_for_new_chain(cluster.process("node-0").replica)) == [*THREE[1:]]
+    assert [found.replica for found in outdated_lists(cluster.process("node-0").replica)] == [*THREE[1:]]
     cluster.kill(*THREE[1:])
     shrunk.list_at(THREE, THREE)
     cluster.start(*THREE[1:])
     cluster.run(3)
-    assert why_not_ready_for_new_chain(cluster.process("node-0").replica) == ""
+    assert outdated_lists(cluster.process("node-0").replica) == []

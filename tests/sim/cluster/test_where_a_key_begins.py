@@ -3,8 +3,8 @@
 import pytest
 
 from cmkms.core.guard.status import GuardPhase
-from cmkms.replica.commands.dispatch import operate
 from tests.sim.cluster.cluster import Cluster
+from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import begin, change, copy_state
 from tests.unit.signing.messages import BLOCK_B, CHAIN, precommit
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from cmkms.replica.commands.dispatch import operate
 from tests.sim.cluster.cluster import Cluster
+from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import begin_change, change
 
 

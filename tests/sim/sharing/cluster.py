@@ -95,11 +95,12 @@ class SharingCluster:
     def have_sign_together(self, threshold, seconds=60.0):
         """Run `cmkms shares threshold` everywhere, and `delete-old` if needed."""
         for sharing in self.live.values():
-            assert sharing.set_threshold(threshold, "a test says so") == ""
+            sharing.set_threshold(threshold, "a test says so")
         self.until(lambda: all(sharing.current.threshold == threshold for sharing in self.live.values()), seconds)
         self.run(10)
         for sharing in self.live.values():
-            sharing.delete_old()
+            if sharing.status().keeps_old:
+                sharing.delete_old()
         self.until(self.settled, seconds)
 
     def part(self, one, other):

@@ -4,6 +4,7 @@ from itertools import count
 
 import pytest
 
+from cmkms.core.errors import OperatorError
 from cmkms.signing.shares.dealing_session import plan_next
 from cmkms.signing.shares.holdings import StoredEpoch
 from cmkms.signing.shares.messages import Asked
@@ -115,15 +116,15 @@ def test_a_single_machine_gets_nothing_from_any_other(tmp_path):
 def test_a_higher_threshold_deletes_the_old_shares(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc")
     for replica in cluster.live.values():
-        assert replica.set_threshold(3, "a test says so") == ""
+        replica.set_threshold(3, "a test says so")
     cluster.run(0.1)
-    assert cluster.live["a"].renew() == ""
+    cluster.live["a"].renew()
     cluster.run(1)
     assert {sharing.current.threshold for sharing in cluster.live.values()} == {3}
     cluster.run(10)
     for one in cluster.live.values():
         assert [epoch.threshold for epoch in one._store.epochs] == [2, 3]
-        assert one.delete_old() == ""
+        one.delete_old()
     assert cluster.settled()
 
 
@@ -160,7 +161,7 @@ def test_a_relayed_order_names_its_origin(tmp_path):
     reported.clear()
     send = hiding._send
     hiding._send = lambda member, message: late.append(message) if member == "a" else send(member, message)
-    assert hiding.renew() == ""
+    hiding.renew()
     cluster.run(0.1)
     hiding._send = send
     for message in late:
@@ -175,7 +176,7 @@ def test_a_relayed_order_names_its_origin(tmp_path):
 @pytest.mark.parametrize("messages", range(4, 24, 4))
 def test_another_identity_key_than_the_typed_one_gets_nothing(tmp_path, messages):
     cluster, _ = sharing(tmp_path, "abc", "abc")
-    assert cluster.live["a"].renew() == ""
+    cluster.live["a"].renew()
     left = count(messages, -1)
 
     def take_the_place_of_c():
@@ -186,7 +187,8 @@ def test_another_identity_key_than_the_typed_one_gets_nothing(tmp_path, messages
 
     cluster.run(1, take_the_place_of_c)
     number = cluster.live["a"]._store.epochs[-1].number
-    assert "c has another identity key than the list of a" in cluster.live["a"].renew()
+    with pytest.raises(OperatorError, match="c has another identity key than the list of a"):
+        cluster.live["a"].renew()
     cluster.run(100)
     assert cluster.live["a"]._store.epochs[-1].number == number
 
@@ -198,7 +200,7 @@ def test_a_replacement_gets_a_share_without_one_of_the_operators(tmp_path):
     cluster.kill("e")
     cluster.members, cluster.lists = "abcdf", dict.fromkeys("abcdf", "abcdf") | {"d": "abcde"}
     cluster.start("f")
-    assert cluster.live["f"].set_threshold(3, "as the others") == ""
+    cluster.live["f"].set_threshold(3, "as the others")
     cluster.run(0.1)
     type_list(cluster, "abc", "abcdf", 3)
     cluster.run(0.2)
@@ -213,11 +215,11 @@ def test_a_replacement_gets_a_share_without_one_of_the_operators(tmp_path):
 def test_no_share_with_another_threshold_than_the_typed_one_is_accepted(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc", renew=30)
     for name in "ab":
-        assert cluster.live[name].set_threshold(3, "a test says so") == ""
+        cluster.live[name].set_threshold(3, "a test says so")
     cluster.run(100)
     assert {epoch.threshold for name in "abc" for epoch in cluster.stored(name)} == {2}
     assert "run the same command on c" in cluster.live["a"].why
-    assert cluster.live["c"].set_threshold(3, "a test says so") == ""
+    cluster.live["c"].set_threshold(3, "a test says so")
     cluster.until(lambda: all(sharing.current.threshold == 3 for sharing in cluster.live.values()), 700)
 
 
@@ -250,7 +252,7 @@ def test_a_removed_member_deals_only_if_too_few_stay(tmp_path):
 def test_a_removal_does_not_wait_for_a_session_with_the_removed_member(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc")
     cluster.live["c"].received = lambda *_: None
-    assert cluster.live["a"].renew() == ""
+    cluster.live["a"].renew()
     cluster.run(0.2)
     type_list(cluster, "ab", "ab", 2)
     cluster.until(lambda: cluster.live["a"].deal_to_list() == "", 5)
@@ -267,7 +269,7 @@ def test_replicas_that_a_liar_divided_agree_again(tmp_path):
     cluster.kill("a")
     cluster.start("a")
     cluster.run(1)
-    assert cluster.live["b"].renew() == ""
+    cluster.live["b"].renew()
     cluster.until(cluster.settled, 20)
     assert cluster.recoverable() == {key}
 

@@ -142,7 +142,7 @@ def _replace(cluster, key, liar, threshold):
     if threshold != cluster.live["x"].listed.threshold(len(wanted)):
         # Typed at every replica, also at the new one.
         cluster.live["x"].run_periodic(wanted)
-        assert cluster.live["x"].set_threshold(threshold, "a test says so") == ""
+        cluster.live["x"].set_threshold(threshold, "a test says so")
     cluster.until(lambda: cluster.live[wanted[0]].deal_to_list() == "", HEALED_SECONDS)
     cluster.run(3)
     cluster.guards = wanted

@@ -11,6 +11,12 @@ from cmkms.monitoring.http.server import HttpServer
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.status import status_json
+from cmkms.replica.control.replies import (
+    StatusReply,
+)
+from cmkms.replica.control.requests import (
+    GetStatus,
+)
 from cmkms.replica.control.server import ControlServer
 from tests.statuses import STATUS
 from tests.web import loop_in_a_thread
@@ -23,7 +29,7 @@ class Served:
         self.status = STATUS
         self.address = HostPort("127.0.0.1", 0)
         self._thread = loop_in_a_thread()
-        self._control = home and ControlServer(Home(home).control_socket, self._answer, lambda *_: "unexpected request")
+        self._control = home and ControlServer(Home(home).control_socket, self._answer, lambda _, error: error)
         sources = Metrics([]), RecentRequests("a", [], lambda _request: None), History(Path("/nowhere"))
         self._server = HttpServer(create_app(lambda: self.status, *sources, self.address))
 
@@ -35,8 +41,8 @@ class Served:
         return self
 
     def _answer(self, request):
-        assert request == {"do": "status"}
-        return {"ok": True, "status": status_json(self.status)}
+        assert request == GetStatus()
+        return StatusReply(status_json(self.status))
 
     def __exit__(self, *error):
         for server in filter(None, (self._server, self._control)):

@@ -1,29 +1,48 @@
 """Keys in shares by command, without a running replica: they are laid out, shown, and put together again."""
 
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
+from msgspec.structs import asdict
 from nacl.public import PrivateKey, SealedBox
 
 from cmkms.cli.migration.export import key_for_tmkms
 from cmkms.config.home import Home
+from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.file import load_key_file
 from cmkms.monitoring.logs import Log
-from cmkms.replica.commands.dispatch import operate
+from cmkms.replica.control.codec import decode_reply
+from cmkms.replica.control.replies import (
+    Done,
+    KeysReply,
+    Progress,
+    ServedKey,
+    SharesReply,
+)
+from cmkms.replica.control.requests import (
+    Change,
+    CheckApprovals,
+    GetKeys,
+    GetProgress,
+    GetShares,
+)
 from cmkms.signing.shares.epoch import encode_epoch, split_key, whole_key
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.saved_peers import SavedPeers
 from cmkms.signing.shares.sharing import Sharing, SharingPorts
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
 from tests.sim.cluster.cluster import Cluster
+from tests.sim.cluster.control import handle
 from tests.sim.sharing.cluster import SharingCluster
 from tests.unit.cli.conftest import replace_in
 from tests.unit.cli.served import Served
 from tests.unit.cli.test_import import ADDRESS, NODES
 from tests.unit.cli.test_init import tree
 from tests.unit.core.guard.world import GOLDEN_PUB_KEY, SIGNERS
+from tests.unit.replica.control.golden import golden_reply
 
 
 @pytest.fixture
@@ -91,9 +110,15 @@ class ServedShares(Served):
         self._replica = replica
 
     def _answer(self, request):
-        assert request["do"] in {"shares", "keys", "check approvals", "progress"}
-        key = {"id": self._replica.key_id, "in_shares": not self._replica.is_whole}
-        return {"ok": True, "keys": [key], "together": 2, **self._replica.status()}
+        match request:
+            case GetKeys():
+                return KeysReply([ServedKey(self._replica.key_id, in_shares=not self._replica.is_whole)])
+            case GetShares():
+                return SharesReply(**asdict(self._replica.status()))
+            case GetProgress():
+                return decode_reply(golden_reply("progress"), Progress)
+        assert isinstance(request, CheckApprovals)
+        return Done()
 
 
 def test_it_shows_the_holders_and_what_they_wait_for(operator, tmp_path):
@@ -120,10 +145,13 @@ class ServedCluster(Served):
         self._cluster = cluster
 
     def _answer(self, request):
-        typed = ("node-0", "node-1", "node-2") if request["do"] == "change" else ("node-0",)
-        answers = [operate(self._cluster.process(name).replica, request) for name in typed]
-        self._cluster.run(0.5)
-        return answers[0]
+        try:
+            return handle(self._cluster.process("node-0").replica, request)
+        finally:
+            for name in ("node-1", "node-2") if isinstance(request, Change) else ():
+                with suppress(OperatorError):
+                    handle(self._cluster.process(name).replica, request)
+            self._cluster.run(0.5)
 
 
 def test_a_new_threshold_needs_enough_approvals(operator, tmp_path):

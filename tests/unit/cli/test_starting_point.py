@@ -4,11 +4,14 @@ import json
 import shutil
 
 import pytest
+from msgspec.structs import replace
 
-from cmkms.cli.commands.cluster.starting_point import MARGIN, NOW, Doubt, KeyHistory, find, why_silent
+from cmkms.cli.commands.cluster.starting_point import MARGIN, NOW, Doubt, find, missing_request
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, WatermarkKind
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
+from cmkms.problems.commands import NodeNotStarted, NodeRequestsNothing
+from cmkms.replica.control.replies import KeyHistory
 from tests.unit.core.guard.world import GOLDEN_CHAIN, GOLDEN_PUB_KEY, SIGNERS
 
 TMKMS = SIGNERS / "tmkms"
@@ -17,10 +20,35 @@ TMKMS = SIGNERS / "tmkms"
 
 def history(**changed):
     """One replica of three is asked, and a node asks it for height 32 at this moment."""
-    key = {"chain": GOLDEN_CHAIN, "pub_key": GOLDEN_PUB_KEY.hex(), "begun": False, "stands": NEVER}
-    others = {"members": (*"abc",), "signing": (), "absent": {}, "refused": {}, "found": dict.fromkeys("abc", UNKNOWN)}
-    node = {"nodes": 1, "elsewhere": "", "asked": 32, "asks": True}
-    return KeyHistory(**key | others | node | {"why": "", "state_file": "state.json"} | changed)
+    usual = KeyHistory(
+        key_id=GOLDEN_CHAIN,
+        is_active=False,
+        signers=(),
+        waiting_for="",
+        pub_key=GOLDEN_PUB_KEY.hex(),
+        members=(*"abc",),
+        peer_list_error="",
+        absent={},
+        node_count=1,
+        chain_node_count=1,
+        foreign_node="",
+        requested_height=32,
+        is_requesting=True,
+        latest_block=0,
+        rpc_responds=False,
+        has_rpc=False,
+        rpc_lag="",
+        request_age=0.0,
+        initial_watermarks=dict.fromkeys("abc", UNKNOWN),
+        guard_errors={},
+        highest_vote=NEVER,
+        state_file="state.json",
+        skipped_height=0,
+        is_exported=False,
+        node_problems=(),
+        rpc_problems=(),
+    )
+    return replace(usual, **changed)
 
 
 def state(height):
@@ -32,17 +60,27 @@ def doubts(history, *source, above=None, never_signed=False):
 
 
 DOUBTS = {
-    "an old state": (history(asked=400), (TMKMS,), None, Doubt.TOO_LOW),
-    "an absurd state": (history(found={"a": state(10**9)}), (), None, Doubt.TOO_HIGH),
-    "a height below the chain": (history(asked=400), (), "31", Doubt.TOO_LOW),
-    "a height that no node bears out": (history(asked=0, asks=False), (), "31", Doubt.UNPROVEN),
-    "a state that was written by hand": (history(asks=False, found={"a": state(31)}), (), None, Doubt.UNPROVEN),
-    "one digit too many": (history(asked=400), (), "4000", Doubt.TOO_HIGH),
-    "a node that waits since another signer's last vote": (history(asked_seconds=60.0), (), NOW, Doubt.OLD),
-    "a node that asks for an absurd height": (history(asked=10**9, newest=400), (), NOW, Doubt.TOO_HIGH),
-    "an RPC that lies about its height": (history(asked=400, newest=10**9), (), NOW, Doubt.TOO_HIGH),
-    "an RPC that is behind": (history(behind="its newest block is 5 h old"), (), NOW, Doubt.BEHIND),
-    "a signer that still has the node": (history(elsewhere="tcp://n"), (), "40", Doubt.IN_USE),
+    "an old state": (history(requested_height=400), (TMKMS,), None, Doubt.TOO_LOW),
+    "an absurd state": (history(initial_watermarks={"a": state(10**9)}), (), None, Doubt.TOO_HIGH),
+    "a height below the chain": (history(requested_height=400), (), "31", Doubt.TOO_LOW),
+    "a height that no node bears out": (history(requested_height=0, is_requesting=False), (), "31", Doubt.UNPROVEN),
+    "a state that was written by hand": (
+        history(is_requesting=False, initial_watermarks={"a": state(31)}),
+        (),
+        None,
+        Doubt.UNPROVEN,
+    ),
+    "one digit too many": (history(requested_height=400), (), "4000", Doubt.TOO_HIGH),
+    "a node that waits since another signer's last vote": (history(request_age=60.0), (), NOW, Doubt.OLD),
+    "a node that asks for an absurd height": (
+        history(requested_height=10**9, latest_block=400),
+        (),
+        NOW,
+        Doubt.TOO_HIGH,
+    ),
+    "an RPC that lies about its height": (history(requested_height=400, latest_block=10**9), (), NOW, Doubt.TOO_HIGH),
+    "an RPC that is behind": (history(rpc_lag="its newest block is 5 h old"), (), NOW, Doubt.BEHIND),
+    "a signer that still has the node": (history(foreign_node="tcp://n"), (), "40", Doubt.IN_USE),
 }
 
 
@@ -54,20 +92,20 @@ def test_a_doubtful_starting_point_is_reported(now, source, above, doubt):
 @pytest.mark.parametrize(("seconds", "height", "is_old"), [(7.0, 52, False), (19.0, 82, False), (21.0, 82, True)])
 def test_a_script_skips_more_heights(seconds, height, is_old):
     """At 0.4 s a block. People are asked when that signer was stopped."""
-    point = find(history(asked_seconds=seconds), (), NOW, unattended=True)
+    point = find(history(request_age=seconds), (), NOW, unattended=True)
     assert (point.height, Doubt.OLD in point.doubts) == (height, is_old)
-    assert find(history(asked_seconds=seconds), (), NOW).height == 32 + MARGIN
+    assert find(history(request_age=seconds), (), NOW).height == 32 + MARGIN
 
 
 def test_the_newest_of_all_states_counts():
-    assert find(history(found={"a": state(20), "b": state(40)}), [str(TMKMS)], None).height == 40
+    assert find(history(initial_watermarks={"a": state(20), "b": state(40)}), [str(TMKMS)], None).height == 40
 
 
 def test_a_state_without_a_proof_is_doubted_until_a_node_asks(tmp_path):
     alone = tmp_path / "state.json"
     shutil.copy(TMKMS / "tmkms-state.json", alone)
-    assert doubts(history(asks=False), alone) == {Doubt.UNPROVEN}
-    assert doubts(history(asks=False), TMKMS) == set()
+    assert doubts(history(is_requesting=False), alone) == {Doubt.UNPROVEN}
+    assert doubts(history(is_requesting=False), TMKMS) == set()
     assert doubts(history(), alone) == set()
 
 
@@ -79,15 +117,15 @@ def test_a_state_at_height_0_shows_nothing(tmp_path):
 
 
 def test_a_new_key_is_doubted_on_an_old_chain():
-    assert find(history(asked=1), [], None, never_signed=True).initial == NEVER_SIGNED
-    assert doubts(history(asked=400), never_signed=True) == {Doubt.TOO_LOW}
+    assert find(history(requested_height=1), [], None, never_signed=True).initial == NEVER_SIGNED
+    assert doubts(history(requested_height=400), never_signed=True) == {Doubt.TOO_LOW}
 
 
 def test_the_newest_block_only_raises_now():
-    assert find(history(asked=400, newest=500), [], NOW).height == 500 + MARGIN
-    assert find(history(asked=400, newest=100), [], NOW).initial.hrs == end_of(400 + MARGIN)
+    assert find(history(requested_height=400, latest_block=500), [], NOW).height == 500 + MARGIN
+    assert find(history(requested_height=400, latest_block=100), [], NOW).initial.hrs == end_of(400 + MARGIN)
 
 
 def test_a_silent_node_is_not_a_missing_node():
-    assert "start the node" in why_silent(history(nodes=0))
-    assert "--above HEIGHT" in why_silent(history())
+    assert missing_request(history(node_count=0)) == NodeNotStarted()
+    assert missing_request(history()) == NodeRequestsNothing(MARGIN)

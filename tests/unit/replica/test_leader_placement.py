@@ -24,7 +24,7 @@ def fitter(own, *others, healthy=True, unserved=()):
 
 
 def test_the_leader_stays_among_equals():
-    assert fitter(("a",), other("node-1", "a"), other("node-2", "a")) == ""
+    assert fitter(("a",), other("node-1", "a"), other("node-2", "a")) is None
 
 
 def test_a_replica_with_a_disabled_guard_does_not_lead():
@@ -42,8 +42,8 @@ def test_a_replica_that_reaches_only_a_better_one_does_not_lead():
 
 
 def test_a_chain_without_guards_does_not_change_the_leader():
-    assert fitter(("b",), other("node-1", "b"), other("node-2", "b"), unserved=("a",)) == ""
+    assert fitter(("b",), other("node-1", "b"), other("node-2", "b"), unserved=("a",)) is None
 
 
 def test_chains_invented_by_one_replica_do_not_count():
-    assert fitter(("a",), other("node-1", "a", "b", "c"), other("node-2", "a")) == ""
+    assert fitter(("a",), other("node-1", "a", "b", "c"), other("node-2", "a")) is None

@@ -9,16 +9,27 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import typer
+from msgspec.structs import replace
 
-from cmkms.cli.replica_client import ReplicaClient, wait_for
+from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import printable
-from cmkms.core.errors import OperatorError, UnavailableError
-from cmkms.core.votes.names import KeyId
-from cmkms.replica.commands.served_keys import ServedKey
-from cmkms.replica.control import Fields
+from cmkms.cli.waiting import NotYetError, WaitAbortedError, wait_for
+from cmkms.core.errors import OperatorError
+from cmkms.core.votes.names import ChainId, KeyId
+from cmkms.replica.control.replies import (
+    PlanReply,
+    Progress,
+    ServedKey,
+)
+from cmkms.replica.control.requests import (
+    Change,
+    GetMachines,
+    GetProgress,
+    Plan,
+)
 
 _FOLLOW_SECONDS: Final = 2.0
 """How long to wait for the last members after the change is in force. Each needs one heartbeat."""
@@ -32,15 +43,15 @@ _CONTINUE: Final = (
 
 def approve(
     chains: Sequence[ReplicaClient],
-    request: Callable[[ServedKey], Fields | None],
+    request: Callable[[ServedKey], Plan | None],
     seconds: float,
-    confirmed: Fields | None = None,
+    confirmed: PlanReply | None = None,
 ) -> None:
     """Approve a change on this replica, and wait until all keys that sign or may come to sign have it.
 
     Args:
         chains: A client for each chain.
-        request: Returns the fields of the change for a key, or None to leave the key alone.
+        request: Returns the change for a key, or None to leave the key alone.
         seconds: How long to wait.
         confirmed: The plan for one key that the operator has seen. That key gets exactly this change or none.
 
@@ -48,116 +59,146 @@ def approve(
         OperatorError: The confirmed plan is no longer possible.
         UnavailableError: The time is up. The message says what the change waits for.
     """
-    changes: dict[KeyId, _KeyChange] = {}
-    unfinished = [*chains]
+    unfinished = [_ChainChange(chain, request, confirmed) for chain in chains]
 
-    def advance(chain: ReplicaClient) -> str:
-        keys = [key for key in chain.served_keys() if key.is_active]
+    def advance() -> None:
+        reasons: list[str] = []
+        for change in tuple(unfinished):
+            try:
+                change.advance()
+            except NotYetError as wait:
+                reasons.append(str(wait))
+            else:
+                unfinished.remove(change)
+        if unfinished:
+            raise NotYetError("; ".join(dict.fromkeys(reasons)))
+
+    wait_for(seconds, advance, _CONTINUE)
+
+
+class _ChainChange:
+    """The change of all keys of one chain, including keys that become active while it is under way."""
+
+    def __init__(
+        self, replica: ReplicaClient, request: Callable[[ServedKey], Plan | None], confirmed: PlanReply | None
+    ) -> None:
+        self._replica = replica
+        self._request = request
+        self._confirmed = confirmed
+        self._changes: dict[KeyId, _KeyChange] = {}
+
+    def advance(self) -> None:
+        """Advance every key, and print the result. Raises NotYetError until all keys that matter have the change."""
+        keys = [key for key in self._replica.served_keys() if key.is_active]
+        done: list[_Outcome] = []
+        waits: list[NotYetError] = []
         for key in keys:
-            if key.id not in changes and (fields := request(key)) is not None:
-                plan = confirmed if confirmed is not None and confirmed["chain"] == key.id else None
-                changes[key.id] = _KeyChange(chain.for_key(key), fields, plan)
-        affected = [(key, changes[key.id]) for key in keys if key.id in changes]
-        waits = [(key, change, change.advance()) for key, change in affected]
-        if why := next((why for key, change, why in waits if why and (key.is_current or change.is_lowering)), ""):
-            return why
-        done = [change for _, change, why in waits if not why]
+            if (change := self._change_of(key)) is None:
+                continue
+            try:
+                done.append(change.advance())
+            except NotYetError as wait:
+                if key.is_current or change.is_lowering:
+                    waits.append(wait)
+        if waits:
+            raise waits[0]
         if done:
-            next((change for change in done if change.has_effect), done[0]).report()
-        unfinished.remove(chain)
-        return ""
+            _report(keys[0].chain_id, next((outcome for outcome in done if outcome.has_effect), done[0]))
 
-    def advance_all() -> str:
-        return "; ".join(dict.fromkeys(filter(None, [advance(chain) for chain in tuple(unfinished)])))
-
-    try:
-        wait_for(seconds, advance_all, lambda why: why, _CONTINUE)
-    except _OvertakenError as error:
-        raise UnavailableError(str(error)) from None
+    def _change_of(self, key: ServedKey) -> _KeyChange | None:
+        if key.id not in self._changes and (request := self._request(key)) is not None:
+            is_confirmed = self._confirmed is not None and self._confirmed.key_id == key.id
+            confirmed = self._confirmed if is_confirmed else None
+            self._changes[key.id] = _KeyChange(self._replica.for_key(key), request, confirmed)
+        return self._changes.get(key.id)
 
 
-class _OvertakenError(Exception):
-    """The members voted for something other than the approved change, so waiting is pointless."""
+class _Outcome(NamedTuple):
+    """The membership of a key once its change has taken effect, and whether the change altered anything."""
+
+    progress: Progress
+    has_effect: bool
 
 
 class _KeyChange:
     """The change of one key, from its plan until it is in force."""
 
-    def __init__(self, replica: ReplicaClient, request: Fields, confirmed: Fields | None) -> None:
+    def __init__(self, replica: ReplicaClient, request: Plan, confirmed: PlanReply | None) -> None:
         self._replica = replica
         self._request = request
         self._confirmed = confirmed
         self._retries = 0 if confirmed else _RETRIES
-        self._approved: Fields = {}
+        self._approved: PlanReply | None = None
         """The plan that this replica has approved."""
-        self._progress: Fields = {}
         self._follow_until = 0.0
-
-    @property
-    def has_effect(self) -> bool:
-        return bool(self._approved.get("changes", True))
 
     @property
     def is_lowering(self) -> bool:
         """Whether a watermark reset was approved. Even a replaced key must finish it, or it would count as in use."""
-        return bool(self._approved.get("lowers_to"))
+        return self._approved is not None and self._approved.lowers_to is not None
 
-    def advance(self) -> str:
-        """Take the next step, and return what the change waits for; empty when it is in force."""
-        if not self._approved and (why := self._approve()):
-            return why
-        plan = self._approved
+    def advance(self) -> _Outcome:
+        """Take the next step.
+
+        Raises:
+            NotYetError: The change has not taken effect yet.
+            WaitAbortedError: The members voted for something else.
+        """
+        plan = self._approved = self._approved or self._approve()
         try:
-            progress = self._progress = self._replica.ask("progress")
+            progress = self._replica.call(GetProgress())
         except OperatorError as error:
-            return str(error)  # The key was retired a moment ago.
-        return self._pending(plan, progress) if self.has_effect else ""
+            raise NotYetError(error) from None  # The key was retired a moment ago.
+        if plan.has_effect:
+            self._require_in_effect(plan, progress)
+        return _Outcome(progress, plan.has_effect)
 
-    def _pending(self, plan: Fields, progress: Fields) -> str:
-        if progress["generation"] == plan["from"]:
-            return str(progress["why"]) or "the members vote"
-        if ({*progress["members"]}, progress["together"]) != ({*plan["members"]}, plan["together"]):
+    def _require_in_effect(self, plan: PlanReply, progress: Progress) -> None:
+        if progress.generation == plan.generation:
+            raise NotYetError(progress.waiting_for or "the members vote")
+        if ({*progress.members}, progress.quorum_size) != ({*plan.members}, plan.quorum_size):
             if not self._retries:
-                raise _OvertakenError(
-                    f"nothing was changed: {', '.join(progress['members'])} sign, {progress['together']} together. A "
+                raise WaitAbortedError(
+                    f"nothing was changed: {', '.join(progress.members)} sign, {progress.quorum_size} together. A "
                     f"new member may have been offline. Run the command again"
                 )
-            self._approved, self._retries = {}, self._retries - 1
-            return "another change came first"
+            self._approved, self._retries = None, self._retries - 1
+            raise NotYetError("another change came first")
         self._follow_until = self._follow_until or time.monotonic() + _FOLLOW_SECONDS
-        behind = ", ".join(progress["left_behind"])
-        return f"in force; not ready yet: {behind}" if behind and time.monotonic() < self._follow_until else ""
+        if progress.lagging and time.monotonic() < self._follow_until:
+            raise NotYetError(f"in force; not ready yet: {', '.join(progress.lagging)}")
 
-    def _approve(self) -> str:
+    def _approve(self) -> PlanReply:
         try:
-            plan = self._confirmed or self._replica.ask("plan", may_be_done=True, **self._request)
+            plan = self._confirmed or self._replica.call(replace(self._request, allow_no_effect=True))
             # With key shares, even a finished change is written to the list of this machine.
-            if plan.get("changes", True) or self._replica.ask("progress")["in_shares"]:
-                self._replica.ask("change", **{"from": plan["from"]}, **self._request)
+            if plan.has_effect or self._replica.call(GetProgress()).in_shares:
+                self._replica.call(Change.approving(self._request, plan.generation))
         except OperatorError as error:
             if self._confirmed:
                 raise
-            unreached, new = self._replica.ask("machines")["unreached"], self._request.get("identities") or ()
-            return "; ".join([str(error), *(f"{member}: {unreached[member]}" for member in new if member in unreached)])
-        self._approved = plan
-        if self.has_effect and plan["approvals"] > 1 and not self._confirmed:
-            members = ", ".join(plan["before"])
-            typer.echo(f"{self._replica.chain:<12} needs this command on {plan['approvals']} of {members}")
-        return ""
+            unreachable, new = self._replica.call(GetMachines()).unreachable, self._request.identities or {}
+            reasons = [str(error), *(f"{member}: {unreachable[member]}" for member in new if member in unreachable)]
+            raise NotYetError("; ".join(reasons)) from None
+        if plan.has_effect and plan.approvals > 1 and not self._confirmed:
+            members = ", ".join(plan.former_members)
+            typer.echo(f"{self._replica.chain:<12} needs this command on {plan.approvals} of {members}")
+        return plan
 
-    def report(self) -> None:
-        """Print the result of a change that is in force."""
-        done = self._progress
-        signed = f"done: chain {self._replica.chain} is signed for by {', '.join(done['members'])}"
-        if not self.has_effect:
-            void = ". Earlier approvals on this replica are void" if done["in_shares"] else ""
-            typer.echo(f"{signed}, as before; {done['together']} sign together{void}")
-            return
-        typer.echo(f"{signed}; member list {done['generation']}")
-        for member in done["left_behind"]:
-            typer.echo(f"{member} has not followed yet: {printable(done['guards'].get(member, 'not connected'))}")
-        if done["in_shares"] and done["together"] == len(done["members"]):
-            typer.echo(
-                "If one machine is lost now, the key is lost. So each machine keeps its old share until you add a "
-                "replica, or run `cmkms shares delete-old` there"
-            )
+
+def _report(chain_id: ChainId, outcome: _Outcome) -> None:
+    """Print the result of a change that is in force."""
+    done = outcome.progress
+    signed = f"done: chain {chain_id} is signed for by {', '.join(done.members)}"
+    if not outcome.has_effect:
+        void = ". Earlier approvals on this replica are void" if done.in_shares else ""
+        typer.echo(f"{signed}, as before; {done.quorum_size} sign together{void}")
+        return
+    typer.echo(f"{signed}; member list {done.generation}")
+    for member in done.lagging:
+        typer.echo(f"{member} has not followed yet: {printable(done.guards.get(member, 'not connected'))}")
+    if done.in_shares and done.quorum_size == len(done.members):
+        typer.echo(
+            "If one machine is lost now, the key is lost. So each machine keeps its old share until you add a "
+            "replica, or run `cmkms shares delete-old` there"
+        )

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Annotated
 
 import typer
+from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.commands.cluster.split import split_keys
@@ -16,8 +17,13 @@ from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import confirm, confirm_by_chain_id
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
-from cmkms.replica.commands.served_keys import ServedKey
-from cmkms.replica.control import Fields
+from cmkms.replica.control.replies import (
+    PlanReply,
+    ServedKey,
+)
+from cmkms.replica.control.requests import (
+    Plan,
+)
 
 
 def change(
@@ -43,22 +49,22 @@ def change(
         return
     replica = ReplicaClient(home, chain)
     in_use, *others = replica.served_keys()
-    plan = replica.for_key(in_use).ask("plan", members=member, may_be_done=True)
+    plan = replica.for_key(in_use).call(Plan(members=member, allow_no_effect=True))
 
-    def request(key: ServedKey) -> Fields:
+    def request(key: ServedKey) -> Plan:
         if key.id == in_use.id:
-            return {"members": member}
+            return Plan(members=member)
         # The other keys follow the one in use. Shares still go only to identities that were approved here.
-        return {"members": plan["members"], "identities": None if key.in_shares else plan.get("identities")}
+        return Plan(members=plan.members, identities=None if key.in_shares else plan.identities)
 
     def lags(key: ServedKey) -> bool:
         try:
-            return bool(replica.for_key(key).ask("plan", may_be_done=True, **request(key))["changes"])
+            return replica.for_key(key).call(replace(request(key), allow_no_effect=True)).has_effect
         except OperatorError:
             return True  # A new member has yet to receive this key.
 
-    if not plan.get("changes", True) and not any(lags(key) for key in others if key.is_current):
-        plan = replica.for_key(in_use).ask("plan", members=member)  # This explains why there is nothing to do.
+    if not plan.has_effect and not any(lags(key) for key in others if key.is_current):
+        plan = replica.for_key(in_use).call(Plan(members=member))  # This explains why there is nothing to do.
     show_plan(plan)
     if plan_only:
         return
@@ -80,33 +86,33 @@ def lower(
     replica, while all run. After the last one, all guards start again together.
     """
     replica = ReplicaClient(home, chain)
-    plan = replica.ask("plan", lower_to=height)
-    replica.chain = name = chain_named(plan["chain"])
+    plan = replica.call(Plan(lower_to=height))
+    replica.chain = name = chain_named(plan.key_id)
     typer.echo(
-        f"chain        {name}, signed up to {plan['at']}\n"
-        f"becomes      signed up to {plan['lowers_to']}: the guards forget everything above it\n"
-        f"needs        this command on each of {', '.join(plan['members'])}"
+        f"chain        {name}, signed up to {plan.watermark}\n"
+        f"becomes      signed up to {plan.lowers_to}: the guards forget everything above it\n"
+        f"needs        this command on each of {', '.join(plan.members)}"
     )
     what = f"let this guard forget what it signed above height {height}"
-    confirm_by_chain_id(plan["chain"], confirm, what, yes=yes)
-    if replica.ask("plan", lower_to=height)["at"] != plan["at"]:
+    confirm_by_chain_id(plan.key_id, confirm, what, yes=yes)
+    if replica.call(Plan(lower_to=height)).watermark != plan.watermark:
         raise OperatorError(
             f"chain {name} continues: the key has signed more since you were asked. Nothing was changed. If the chain "
             f"was really reset, stop its old nodes, and run this again"
         )
-    approve([replica], lambda key: {"lower_to": height} if key.height > height else None, seconds, confirmed=plan)
+    approve([replica], lambda key: Plan(lower_to=height) if key.height > height else None, seconds, confirmed=plan)
 
 
-def show_plan(plan: Fields) -> None:
-    typer.echo(f"chain        {chain_named(plan['chain'])}, signed up to {plan['at']}")
-    typer.echo(f"members      {', '.join(plan['before'])} (member list {plan['from']})")
-    typer.echo(f"becomes      {', '.join(plan['members'])}; {plan['together']} sign together")
-    for what, text in (
-        ("new", "gets a new guard, which starts above everything that was signed"),
-        ("away", "is offline or has a disabled guard. It stays a member, and joins later"),
-        ("dropped", "signs no more. Stop it when this is done"),
+def show_plan(plan: PlanReply) -> None:
+    typer.echo(f"chain        {chain_named(plan.key_id)}, signed up to {plan.watermark}")
+    typer.echo(f"members      {', '.join(plan.former_members)} (member list {plan.generation})")
+    typer.echo(f"becomes      {', '.join(plan.members)}; {plan.quorum_size} sign together")
+    for members, text in (
+        (plan.new, "gets a new guard, which starts above everything that was signed"),
+        (plan.away, "is offline or has a disabled guard. It stays a member, and joins later"),
+        (plan.dropped, "signs no more. Stop it when this is done"),
     ):
-        for member in plan[what]:
+        for member in members:
             typer.echo(f"  {member}   {text}")
-    if plan["approvals"] > 1:
-        typer.echo(f"needs        this command on {plan['approvals']} of {', '.join(plan['before'])}")
+    if plan.approvals > 1:
+        typer.echo(f"needs        this command on {plan.approvals} of {', '.join(plan.former_members)}")

@@ -15,28 +15,28 @@ from shlex import quote
 from typing import Annotated, Final, TypeVar
 
 import typer
-from msgspec import Struct, convert, to_builtins
+from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.starting_point import (
     NOW,
     UNATTENDED_SECONDS,
     Doubt,
-    KeyHistory,
     StartingPoint,
     find,
     last_signature,
+    missing_request,
+    other_signer,
     parse_above,
     starting_at,
-    why_other_signer,
-    why_silent,
 )
 from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.options import HomeDir, Timeout, argument, flag
-from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient, open_skipped, wait_for
+from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient, open_skipped
 from cmkms.cli.tables import aligned, most_common, short_address
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, printable
 from cmkms.cli.terminal import confirm as ask_operator
+from cmkms.cli.waiting import NotYetError, wait_for
 from cmkms.config.ids import key_named
 from cmkms.config.load import load_running_config
 from cmkms.config.model import ChainConfig
@@ -44,7 +44,6 @@ from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
 from cmkms.core.files import write_durably
 from cmkms.core.guard.initial_watermark import InitialWatermark
-from cmkms.core.json_text import read_json_as
 from cmkms.core.votes.hrs import MAX_ROUND, Step
 from cmkms.core.votes.names import KeyId, chain_of, signs_for
 from cmkms.keys.state_file import SignState, render_state
@@ -53,6 +52,15 @@ from cmkms.monitoring.status import group_by_text, name_some, summarise_troubles
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.witness import Witness
+from cmkms.replica.control.compat import ChainSummary, configured_chains
+from cmkms.replica.control.replies import (
+    KeyHistory,
+)
+from cmkms.replica.control.requests import (
+    Activate,
+    GetKeyHistory,
+    ReclaimKey,
+)
 
 _ABSENT_HINT: Final = (
     "start it. If it does not serve the chain, run `cmkms chain add` there. To activate the cluster without it, add "
@@ -123,35 +131,35 @@ def begin(
     given = _Options(source or [], above, never_signed, without or [], chain_waits, home, yes, confirm)
     _check(given)
     replica = ReplicaClient(home, chain)
-    chains = wait_for(seconds, lambda: PendingChains(replica, seconds, ASKING_SECONDS), lambda _: "")
+    chains = wait_for(seconds, lambda: PendingChains(replica, seconds, ASKING_SECONDS))
     if chains.active and len(chains.addresses) > 1:
         since = "If another signer has used the key of one since, name that chain"
         typer.echo(f"{chains.active} of {len(chains.addresses)} chains are active already. {since}")
     if not chains.is_single:
         _check_for_many(given, chains.ready)
-    chains.wait(partial(_why_incomplete, without=given.without))
+    chains.wait(partial(_require_replicas, without=given.without))
     if chains.is_single:
         (history,) = chains.histories.values()
-        if history.begun:
-            _resume_active_chain(ReplicaClient(home, history.chain), history, given, seconds)
+        if history.is_active:
+            _resume_active_chain(ReplicaClient(home, history.key_id), history, given, seconds)
             return
     if given.above != NOW:
         chains.each(partial(_starting_point, given))  # A wrong file is reported before anybody waits for a node.
-    pending = partial(_why_no_request_yet, given, time.monotonic() + ASKING_SECONDS)
-    chains.wait(pending)
+    require_request = partial(_require_request, given, time.monotonic() + ASKING_SECONDS)
+    chains.wait(require_request)
     points = chains.each(partial(_starting_point, given))
     _warn_about_rpc(chains.histories[chain] for chain in chains.ready)
     if chains.is_single:
         (history,) = chains.histories.values()
-        _show(history, points[history.chain], given.without)
-        _confirm_doubts(history.chain, points[history.chain], given)
+        _show(history, points[history.key_id], given.without)
+        _confirm_doubts(history.key_id, points[history.key_id], given)
     else:
         _leave_out_doubtful(chains, points, given)
         _show_all(chains, points)
     left_out = dict(chains.troubles)
     if chains.ready:
         _confirm_stopped(chains, points, given)
-        _activate(replica, chains, points, given, pending)
+        _activate(replica, chains, points, given, require_request)
     for line in summarise_troubles((name, why) for name, why in chains.troubles.items() if name not in left_out):
         typer.echo(printable(line), err=True)
     if chains.troubles:
@@ -188,41 +196,47 @@ def _check_for_many(given: _Options, names: list[KeyId]) -> None:
 # ------------------------------------------------------------------------------------------- what the command waits for
 
 
-def _why_incomplete(history: KeyHistory, without: list[str]) -> str:
-    """Return which replicas are missing, and why guards refuse to start."""
-    if history.begun:
-        return ""
-    if history.outdated:
-        raise OperatorError(history.outdated)
+def _require_replicas(history: KeyHistory, without: list[str]) -> None:
+    """Raise NotYetError while replicas are missing, or guards refuse to start."""
+    if history.is_active:
+        return
+    if history.peer_list_error:
+        raise OperatorError(history.peer_list_error)
     if unknown := sorted(set(without) - set(history.members)):
         raise OperatorError(f"--without {unknown[0]}: no such replica; there are {', '.join(history.members)}")
     if present := [member for member in without if member not in history.absent]:
         raise OperatorError(f"--without {present[0]}: that replica is online. Leave the option out")
     absent = [f"{one} is {why}" for one, why in history.absent.items() if one not in without]
     hint = [_ABSENT_HINT] if absent else []
-    return "; ".join(absent + hint + [f"{member}: {why}" for member, why in history.refused.items()])
+    if reasons := absent + hint + [f"{member}: {why}" for member, why in history.guard_errors.items()]:
+        raise NotYetError("; ".join(reasons))
 
 
-def _why_no_request_yet(given: _Options, deadline: float, history: KeyHistory) -> str:
-    """Return why no node shows yet how far the chain is; empty if a node does, or if none is connected."""
-    if given.above == NOW and given.is_unattended and history.asks and history.asked_seconds > UNATTENDED_SECONDS:
-        return (
+def _require_request(given: _Options, deadline: float, history: KeyHistory) -> None:
+    """Raise NotYetError while a node is expected to show the height of the chain with a request."""
+    if (
+        given.above == NOW
+        and given.is_unattended
+        and history.is_requesting
+        and history.request_age > UNATTENDED_SECONDS
+    ):
+        raise NotYetError(
             f"the node has waited for over {UNATTENDED_SECONDS:.0f} s, and another signer may have signed more. "
             f"Restart the node now, and this command continues. If every other signer was stopped before, add "
             f"--confirm {quote(history.chain_id)}"
         )
-    is_late, is_there = time.monotonic() >= deadline, history.nodes or history.elsewhere
+    is_late, is_there = time.monotonic() >= deadline, history.node_count or history.foreign_node
     # Replicas report once a second which nodes they serve, so `elsewhere` may be older than the request.
-    if history.asks and (is_late or not history.elsewhere):
-        return ""
+    if history.is_requesting and (is_late or not history.foreign_node):
+        return
     needs_it = given.chain_waits or given.above == NOW
-    waits = needs_it or (not is_late and (is_there or _may_halt(given, history)))
-    return (why_other_signer(history) or why_silent(history)) if waits else ""
+    if needs_it or (not is_late and (is_there or _may_halt(given, history))):
+        raise NotYetError(other_signer(history) or missing_request(history))
 
 
 def _may_halt(given: _Options, history: KeyHistory) -> bool:
     """Whether the chain needs this validator, and no sentry shows its next height. Then the node's request decides."""
-    chain = None if given.never_signed else _chain_config(given.home, history.chain)
+    chain = None if given.never_signed else _chain_config(given.home, history.key_id)
     return chain is not None and _is_needed(chain, history) and not _sentries_are_there(chain, history)
 
 
@@ -235,11 +249,11 @@ def _starting_point(given: _Options, history: KeyHistory) -> StartingPoint:
     Raises OperatorError if the chain would halt.
     """
     point = find(history, given.source, given.above, never_signed=given.never_signed, unattended=given.is_unattended)
-    hrs, asked = point.initial.hrs, history.asked
+    hrs, asked = point.initial.hrs, history.requested_height
     is_open = asked == hrs.height and hrs.step < Step.PRECOMMIT
-    if given.chain_waits or given.never_signed or not history.asks or is_open:
+    if given.chain_waits or given.never_signed or not history.is_requesting or is_open:
         return point
-    chain = _chain_config(given.home, history.chain)
+    chain = _chain_config(given.home, history.key_id)
     if chain is None or not _is_needed(chain, history):
         return point
     halts = f"The chain makes no block without this validator, and waits for it at height {asked}"
@@ -273,7 +287,7 @@ def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool:
     usual = [f"http://{f'[{host}]' if ':' in host else host}:{_NODE_RPC_PORT}" for host in hosts]
     for node in map(NodeRpc, chain.rpc or usual):
         with suppress(RpcError):
-            if signs_for(history.chain, node.status(_NODE_RPC_SECONDS).node_info.network):
+            if signs_for(history.key_id, node.status(_NODE_RPC_SECONDS).node_info.network):
                 powers = node.powers(_NODE_RPC_SECONDS)
                 return 3 * powers.get(address_of(bytes.fromhex(history.pub_key)), 0) >= sum(powers.values())
     return False
@@ -282,8 +296,8 @@ def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool:
 def _sentries_are_there(chain: ChainConfig, history: KeyHistory) -> bool:
     """Whether `rpc` has sentries, and all show the votes of the requested height. The validator's own node is none."""
     address = address_of(bytes.fromhex(history.pub_key))
-    height = max(history.asked, history.newest + 1)
-    answers = [[*Witness(NodeRpc(url), history.chain, address).show(height)] for url in chain.rpc]
+    height = max(history.requested_height, history.latest_block + 1)
+    answers = [[*Witness(NodeRpc(url), history.key_id, address).show(height)] for url in chain.rpc]
     sentries = [observed for observed in answers if not (observed and observed[-1].is_own)]
     return bool(sentries) and all(len(observed) > 1 and observed[-1].newest == height - 1 for observed in sentries)
 
@@ -299,12 +313,13 @@ def _warn_about_rpc(histories: Iterable[KeyHistory]) -> None:
 
 
 def _show(history: KeyHistory, point: StartingPoint, without: list[str]) -> None:
-    typer.echo(f"chain      {history.chain}")
+    typer.echo(f"chain      {history.key_id}")
     for member in history.members:
         state = history.states.get(member)
         knows = "no state in its home" if state is None else f"knows of {state.hrs.words}"
         typer.echo(f"{member:10} {'left out' if member in without else knows}")
-    typer.echo(f"node       {f'asks for height {history.asked}' if history.asked else 'has not asked yet'}")
+    height = history.requested_height
+    typer.echo(f"node       {f'asks for height {height}' if height else 'has not asked yet'}")
     hrs = point.initial.hrs
     typer.echo(f"begins     {f'after {hrs.words}' if hrs.height else 'as a key that has never signed'}")
 
@@ -330,9 +345,13 @@ def _last_known(history: KeyHistory | None, point: StartingPoint | None) -> str:
     """Return what a state file or the chain shows of the last signature, whichever counts."""
     if point is not None and (hrs := point.initial.hrs).step is not Step.NONE and hrs.round != MAX_ROUND:
         return hrs.words
-    if history is None or not (history.asked or history.newest):
+    if history is None or not (history.requested_height or history.latest_block):
         return "no request yet" if history else ""
-    return f"height {history.asked} asked" if history.asks else f"block {max(history.newest, history.asked - 1)}"
+    return (
+        f"height {history.requested_height} asked"
+        if history.is_requesting
+        else f"block {max(history.latest_block, history.requested_height - 1)}"
+    )
 
 
 def _first_height(point: StartingPoint) -> str:
@@ -367,7 +386,7 @@ def _confirm_stopped(chains: PendingChains, points: Mapping[KeyId, StartingPoint
     old, when = [chain for chain in chains.ready if Doubt.OLD in points[chain].doubts], ""
     if old and not given.yes:
         # If all signers were stopped before the oldest request, they were stopped before the others, too.
-        oldest = max(old, key=lambda chain: chains.histories[chain].asked_seconds)
+        oldest = max(old, key=lambda chain: chains.histories[chain].request_age)
         typer.echo(f"{oldest}: {points[oldest].doubts[Doubt.OLD]}", err=True)
         when = " before that"
     keys = "this key" if chains.is_single else "one of these keys"
@@ -379,43 +398,46 @@ def _activate(
     chains: PendingChains,
     shown: Mapping[KeyId, StartingPoint],
     given: _Options,
-    pending: Callable[[KeyHistory], str],
+    require_request: Callable[[KeyHistory], None],
 ) -> None:
     """Activate each chain, above what was signed since the operator was asked, and wait until all are active."""
     raised: dict[str, str] = {}
 
-    def activate(history: KeyHistory) -> str:
-        if why := pending(history):
-            return why
-        chain, point = history.chain, _starting_point(given, history)
+    def activate(history: KeyHistory) -> None:
+        require_request(history)
+        chain, point = history.key_id, _starting_point(given, history)
         before = shown[chain]
         if new := [doubt.value for doubt in point.doubts if doubt not in before.doubts and doubt is not Doubt.OLD]:
             raise OperatorError(f"{', '.join(new)}, since you answered. Run the command again")
         if point.initial != before.initial:
             raised[chain] = f"more was signed since you answered. Signing starts after {point.initial.hrs.words}"
-        initial = starting_at(history.asked) if Doubt.NEEDED in point.doubts else point.initial
+        initial = starting_at(history.requested_height) if Doubt.NEEDED in point.doubts else point.initial
         if given.chain_waits:
             initial = _requested_height(history, point, given.confirm)
         members = [member for member in history.members if member not in given.without]
-        replica.ask("begin", chain=chain, initial=to_builtins(initial), members=members)
-        return ""
+        replica.call(Activate(chain=chain, initial=initial, members=members))
 
     chains.wait(activate)
     for line in summarise_troubles(raised.items(), total=len(chains.histories)):
         typer.echo(printable(line))
-    chains.wait(lambda history: history.why or ("" if history.begun else "its guards are not ready yet"))
-    signing = ((", ".join(chains.histories[chain].signing), chain) for chain in chains.ready)
+    chains.wait(_require_active)
+    signing = ((", ".join(chains.histories[chain].signers), chain) for chain in chains.ready)
     for members, names in group_by_text(signing).items():
         typer.echo(f"done: {members} can sign for {name_some(names)}")
 
 
+def _require_active(history: KeyHistory) -> None:
+    if history.waiting_for or not history.is_active:
+        raise NotYetError(history.waiting_for or "its guards are not ready yet")
+
+
 def _requested_height(history: KeyHistory, point: StartingPoint, confirm: str | None) -> InitialWatermark:
     """Return the start of the height that the node asks for, if the operator confirms that nobody has signed there."""
-    if not history.asks or history.asked <= point.height:
+    if not history.is_requesting or history.requested_height <= point.height:
         raise OperatorError(f"--chain-waits: no node waits for a height above {point.height}. Start the node first")
-    what = f"sign height {history.asked}: no other signer has signed anything there"
-    confirm_by_chain_id(history.chain, confirm, what)
-    return starting_at(history.asked)
+    what = f"sign height {history.requested_height}: no other signer has signed anything there"
+    confirm_by_chain_id(history.key_id, confirm, what)
+    return starting_at(history.requested_height)
 
 
 # ------------------------------------------------------------------------------------------- a chain that is active
@@ -423,22 +445,22 @@ def _requested_height(history: KeyHistory, point: StartingPoint, confirm: str | 
 
 def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Options, seconds: float) -> None:
     """Raise the guards if another signer has used the key since, and sign a skipped height if nobody has signed it."""
-    if history.left:
+    if history.is_exported:
         history = _reclaim_key(replica, history, seconds, given.confirm)
     state = None
     if given.source:
         history, state = _read_state(replica, history, given.source)
-    chain, last, above = history.chain_id, history.stands, given.above
+    chain, last, above = history.chain_id, history.highest_vote, given.above
     if above is not None and above != NOW and parse_above(above, 0) > last:
         raise OperatorError(
             f"chain {chain} is active already, after {last.words}, and --above does not raise that. If another signer "
             f"has used the key since, give its state with --from"
         )
     if state is None or state.hrs <= last:
-        if history.skipped and above is None:
+        if history.skipped_height and above is None:
             _warn_about_rpc([history])
             typer.echo(f"chain {chain} is active already. Continue only if the chain waits for this key", err=True)
-            open_skipped(replica, history.chain, history.skipped, given.confirm)
+            open_skipped(replica, history.key_id, history.skipped_height, given.confirm)
         else:
             typer.echo(f"chain {chain} is active already, after {last.words}: nothing was changed")
         return
@@ -448,23 +470,24 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
             f"{since}. No signature in the file proves that. Start no node yet: on every replica, one after the "
             f"other, stop it, run `cmkms state import {quote(chain)} {quote(given.source[0])}`, and start it again"
         )
-    if history.asked > state.hrs.height + 1:
+    if history.requested_height > state.hrs.height + 1:
         raise OperatorError(
-            f"{since}. But the chain has a signature of this key at height {history.asked - 1}, so this state is too "
-            f"old. Start no node yet: copy the state again, now that the other signer is stopped"
+            f"{since}. But the chain has a signature of this key at height {history.requested_height - 1}, so "
+            f"this state is too old. Start no node yet: copy the state again, now that the other signer is stopped"
         )
     typer.echo(since)
     # The replica finds the file, raises its guard, and informs the others.
     file, signed = Path(history.state_file), state.hrs
     write_durably(file, render_state(state))
 
-    def pending(history: KeyHistory) -> str:
-        is_known = not file.exists() and history.stands >= signed
-        return "" if is_known else history.why or "not all guards know of it"
+    def imported() -> KeyHistory:
+        now = _ask_history(replica, history.key_id, exact=True)
+        if file.exists() or now.highest_vote < signed:
+            raise NotYetError(now.waiting_for or "not all guards know of it")
+        return now
 
-    ask = partial(_ask_history, replica, history.chain, exact=True)
-    history = wait_for(seconds, ask, pending, "Start no node before")
-    typer.echo(f"done: {', '.join(history.signing)} continue from there")
+    history = wait_for(seconds, imported, "Start no node before")
+    typer.echo(f"done: {', '.join(history.signers)} continue from there")
 
 
 def _read_state(replica: ReplicaClient, in_use: KeyHistory, source: list[str]) -> tuple[KeyHistory, SignState]:
@@ -483,13 +506,18 @@ def _reclaim_key(replica: ReplicaClient, history: KeyHistory, seconds: float, co
     """Sign again after the state was exported, or after this replica saw others that sign with the key."""
     typer.echo("this key has gone to another signer, or other replicas sign with it", err=True)
     confirm_by_chain_id(
-        history.chain, confirm, "sign here again: each other signer is stopped, and will never start again"
+        history.key_id, confirm, "sign here again: each other signer is stopped, and will never start again"
     )
-    why = "some replicas do not know it yet"
-    if replica.ask("come back").get("needs_second_replica"):
-        why = ON_A_SECOND_REPLICA
-    history = wait_for(seconds, partial(_ask_history, replica, history.chain), lambda now: why if now.left else "")
-    typer.echo(f"{', '.join(history.signing)} sign again, but not the first height that the node asks for")
+    needs_second_replica = replica.call(ReclaimKey()).needs_second_replica
+
+    def reclaimed() -> KeyHistory:
+        now = _ask_history(replica, history.key_id)
+        if now.is_exported:
+            raise NotYetError(ON_A_SECOND_REPLICA if needs_second_replica else "some replicas do not know it yet")
+        return now
+
+    history = wait_for(seconds, reclaimed)
+    typer.echo(f"{', '.join(history.signers)} sign again, but not the first height that the node asks for")
     return history
 
 
@@ -501,19 +529,7 @@ _Found = TypeVar("_Found")
 
 def _ask_history(replica: ReplicaClient, chain: str, *, exact: bool = False) -> KeyHistory:
     """Ask about the key in use on a chain or, if `exact`, about the key with this id."""
-    return convert(replica.ask("known", chain=chain, exact=exact), KeyHistory)
-
-
-class _ChainSummary(Struct):
-    """What the status of every release reports of a chain."""
-
-    chain_id: str
-    address: str = ""
-    waiting_for: str = ""
-
-
-class _Status(Struct):
-    chains: tuple[_ChainSummary, ...]
+    return replica.call(GetKeyHistory(chain=chain, is_exact=exact))
 
 
 class PendingChains:
@@ -529,8 +545,8 @@ class PendingChains:
         Raises UnavailableError while the replica does not run.
         """
         self._replica, self._seconds, self._patience = replica, seconds, patience
-        named = None if replica.chain is None else (_ChainSummary(replica.chain),)
-        configured = named or read_json_as(str(replica.ask("status")["status"]), _Status).chains
+        named = None if replica.chain is None else (ChainSummary(replica.chain),)
+        configured = named or configured_chains(replica)
         self.addresses: Final[dict[KeyId, str]] = {}
         self.is_single = len(configured) == 1
         self.histories: dict[KeyId, KeyHistory] = {}
@@ -545,10 +561,10 @@ class PendingChains:
                 self.addresses[key_id] = chain.address
             else:
                 # The replica answers with the name of the key, which may have a suffix that the status omits.
-                self.histories[history.chain], self.addresses[history.chain] = history, chain.address
-        self.active = sum(history.begun for history in self.histories.values())
+                self.histories[history.key_id], self.addresses[history.key_id] = history, chain.address
+        self.active = sum(history.is_active for history in self.histories.values())
         if not self.is_single:
-            self.histories = {chain: history for chain, history in self.histories.items() if not history.begun}
+            self.histories = {chain: history for chain, history in self.histories.items() if not history.is_active}
             self.is_single = len(self.histories) == 1 and not self.troubles
 
     @property
@@ -565,29 +581,34 @@ class PendingChains:
                 self._leave_out(chain, error)
         return found
 
-    def wait(self, pending: Callable[[KeyHistory], str]) -> None:
-        """Ask about each chain until `pending` returns nothing. A chain for which that takes too long is left out."""
-        deadline, waiting = time.monotonic() + self._patience, dict.fromkeys(self.ready, "")
+    def wait(self, require: Callable[[KeyHistory], None]) -> None:
+        """Poll each chain until `require` stops raising NotYetError. A chain that takes too long is left out."""
+        deadline, waiting = time.monotonic() + self._patience, self.ready
+        reasons: dict[KeyId, str] = {}
 
-        def poll() -> bool:
-            """Return whether the chains that are ready have waited long enough for the others."""
+        def poll() -> None:
             is_late = time.monotonic() >= deadline
             for chain in tuple(waiting):
                 try:
                     self.histories[chain] = _ask_history(self._replica, chain)
-                    waiting[chain] = pending(self.histories[chain])
+                    require(self.histories[chain])
+                except NotYetError as wait:
+                    reasons[chain] = str(wait)
+                    continue
                 except OperatorError as error:
                     self._leave_out(chain, error)
-                if chain in self.troubles or not waiting[chain]:
-                    del waiting[chain]
-            return is_late and len(waiting) < len(self.ready)
+                waiting.remove(chain)
+                reasons.pop(chain, None)
+            # Chains that are ready wait only so long for the others.
+            if waiting and not (is_late and len(waiting) < len(self.ready)):
+                raise NotYetError(most_common(reasons))
 
         try:
-            wait_for(self._seconds, poll, lambda is_over: "" if is_over else most_common(waiting))
+            wait_for(self._seconds, poll)
         except UnavailableError:
-            if self.is_single or not any(waiting.values()):
+            if self.is_single or not reasons:
                 raise
-        self.troubles.update(waiting)
+        self.troubles.update({chain: reasons.get(chain, "") for chain in waiting})
 
     def _leave_out(self, key_id: KeyId, why: OperatorError) -> None:
         if self.is_single:

@@ -33,8 +33,9 @@ from cmkms.cli.home_set import (
     print_next,
 )
 from cmkms.cli.options import HomeDir, StatusAddr, Timeout, argument, flag, parse_given, takes_settings
-from cmkms.cli.replica_client import ReplicaClient, ask_status, wait_for
+from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import printable
+from cmkms.cli.waiting import NotYetError, wait_for
 from cmkms.common.hardening import harden_process
 from cmkms.config.ids import key_named
 from cmkms.config.load import load_config
@@ -50,6 +51,9 @@ from cmkms.keys.guard_files import state_at
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, parse_state
 from cmkms.keys.types import ED25519, WholeKey, signed_by
 from cmkms.monitoring.status import NodeStatus
+from cmkms.replica.control.requests import (
+    HandOver,
+)
 from cmkms.replica.home.key_life import stored_key_in_use
 from cmkms.signing.shares.shamir import usual_threshold
 
@@ -208,11 +212,14 @@ def wait(
     It asks the replica of this home. Exit code 0: it can sign. 1: it cannot, and the message shows why.
     """
 
-    def pending(status: NodeStatus) -> str:
+    def able_to_sign() -> NodeStatus:
+        status = ask_status(home, http_addr).only(chain)
         more = status.missing() + status.unserved() if every else []
-        return "; ".join(status.obstacles() + _newer_states(home, status) + more)
+        if obstacles := status.obstacles() + _newer_states(home, status) + more:
+            raise NotYetError("; ".join(obstacles))
+        return status
 
-    status = wait_for(seconds, lambda: ask_status(home, http_addr).only(chain), pending)
+    status = wait_for(seconds, able_to_sign)
     print_can_sign(status)
     for what in status.left_to_do():
         typer.echo(printable(what), err=True)
@@ -224,19 +231,22 @@ def handover(
 ) -> None:
     """Make another replica the leader. Run this on any replica."""
     before = ask_status(home).leader_id
-    ReplicaClient(home).ask("hand over", to=to)
+    ReplicaClient(home).call(HandOver(to=to))
     asked_at = time.monotonic()
 
-    def pending(status: NodeStatus) -> str:
+    def with_new_leader() -> NodeStatus:
         nonlocal asked_at
+        status = ask_status(home)
         if status.leader_id == before and time.monotonic() > asked_at + _HANDOVER_SECONDS / 5:
             asked_at = time.monotonic()  # A request is lost if it meets an election.
             with suppress(OperatorError, UnavailableError):
-                ReplicaClient(home).ask("hand over", to=to)
+                ReplicaClient(home).call(HandOver(to=to))
         is_done = status.leader_id == to if to else status.leader_id not in {"", before}
-        return "" if is_done else "there is no new leader yet"
+        if not is_done:
+            raise NotYetError("there is no new leader yet")
+        return status
 
-    status = wait_for(_HANDOVER_SECONDS, lambda: ask_status(home), pending)
+    status = wait_for(_HANDOVER_SECONDS, with_new_leader)
     typer.echo(can_sign_sentence(status))
 
 

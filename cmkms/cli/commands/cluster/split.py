@@ -12,14 +12,23 @@ from typing import Final
 import typer
 
 from cmkms.cli.commands.cluster.approval import approve
-from cmkms.cli.replica_client import ReplicaClient, ask_status, wait_for
+from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import confirm, printable
+from cmkms.cli.waiting import NotYetError, wait_for
 from cmkms.config.load import load_running_config
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError, OperatorError
 from cmkms.monitoring.status import NodeStatus
-from cmkms.replica.commands.served_keys import ServedKey
-from cmkms.replica.control import Fields
+from cmkms.replica.control.replies import (
+    SharesReply,
+)
+from cmkms.replica.control.requests import (
+    GetProgress,
+    GetShares,
+    Plan,
+    Reopen,
+    SplitKey,
+)
 
 _RESTART_SECONDS: Final = 10.0
 """How long a replica may be missing because the same command is restarting it."""
@@ -37,8 +46,8 @@ def split_keys(home: str | None, chain: str | None, seconds: float, *, yes: bool
             _adopt_threshold(ReplicaClient(home, chain), seconds)
             return
         raise OperatorError(f"the key of chain {chain} has shares already: `cmkms shares show`")
-    before = [replica.for_key(key).ask("shares") for key in whole]
-    if any(info.get("is_external") for info in before):
+    before = [replica.for_key(key).call(GetShares()) for key in whole]
+    if any(info.is_external for info in before):
         raise OperatorError(
             f"the key of chain {chain} is in a store or device that has given this replica no copy to split. "
             f"`cmkms key rotate {quote(chain)} --shares` generates a new key in shares"
@@ -46,21 +55,21 @@ def split_keys(home: str | None, chain: str | None, seconds: float, *, yes: bool
     for key in whole:
         replica.require_approved(key)
     what = "the key" if len(whole) == 1 else f"the {len(whole)} keys"
-    holders, threshold = before[0]["holders"], before[0]["next_threshold"]
+    holders, threshold = before[0].holders, before[0].next_threshold
     typer.echo(f"{', '.join(holders)} get a share each of {what} of chain {chain}; {threshold} sign together.")
     typer.echo("Run the same command on each of them. Each then continues with its share.")
     if plan_only:
         return
     confirm("Continue?", yes=yes)
-    status = wait_for(min(seconds, _RESTART_SECONDS), partial(ask_status, home), _offline, "Every replica must run")
-    if any(info.get("needs_reopening") for info in before):
-        replica.ask("reopen")
+    status = wait_for(min(seconds, _RESTART_SECONDS), partial(_status_with_all_online, home), "Every replica must run")
+    if any(info.needs_reopening for info in before):
+        replica.call(Reopen())
     # One key after the other, because the restart that follows a split would interrupt the next one.
     *_, done = [_split(replica.for_key(key), seconds) for key in whole]
     _adopt_threshold(ReplicaClient(home, chain), seconds)
-    typer.echo(f"done: {done['threshold']} of {len(done['holders'])} replicas sign together")
+    typer.echo(f"done: {done.threshold} of {len(done.holders)} replicas sign together")
     elsewhere = {b64decode(other.pub_key.value).hex() for other in status.chains if other.chain_id != chain}
-    if any(info["key"] in elsewhere for info in before):
+    if any(info.pub_key in elsewhere for info in before):
         typer.echo("Another chain signs with the same key. Keep the whole key until that chain uses shares too.")
         typer.echo("`cmkms key check` lists the copies that no chain needs.")
         return
@@ -69,34 +78,36 @@ def split_keys(home: str | None, chain: str | None, seconds: float, *, yes: bool
         typer.echo(printable(f"  {step}"))
 
 
-def _offline(status: NodeStatus) -> str:
-    return "; ".join(f"{peer.id}: {peer.absence}" for peer in status.peers if not peer.connected)
+def _status_with_all_online(home: str | None) -> NodeStatus:
+    status = ask_status(home)
+    if offline := [f"{peer.id}: {peer.absence}" for peer in status.peers if not peer.connected]:
+        raise NotYetError("; ".join(offline))
+    return status
 
 
-def _split(key: ReplicaClient, seconds: float) -> Fields:
+def _split(key: ReplicaClient, seconds: float) -> SharesReply:
     """Order the split of one key, again after each restart of the replica, and return the state of its shares."""
-    refusal = ""
+    refusal: OperatorError | None = None
 
-    def order() -> Fields:
+    def order() -> SharesReply:
         nonlocal refusal
-        info = key.ask("shares")
-        if info["whole"] and not info.get("splitting") and not info.get("needs_reopening"):
+        info = key.call(GetShares())
+        if info.is_whole and not info.is_splitting and not info.needs_reopening:
             try:
-                key.ask("share the key")
+                key.call(SplitKey())
             except OperatorError as error:
-                refusal = str(error)  # The order stands, and the session starts as soon as it can.
+                refusal = error  # The order stands, and the session starts as soon as it can.
+        if not info.epoch:
+            raise NotYetError(info.waiting_for or refusal or "new shares are being made")
         return info
 
-    def pending(info: Fields) -> str:
-        return "" if info["epoch"] else info["why"] or refusal or "new shares are being made"
-
-    return wait_for(seconds, order, pending, "`cmkms shares show` shows the progress")
+    return wait_for(seconds, order, "`cmkms shares show` shows the progress")
 
 
 def _needs_threshold(replica: ReplicaClient) -> bool:
     """Return whether the guards of a key still go by a majority, although its shares have a higher threshold."""
     keys = (replica.for_key(key) for key in replica.served_keys() if key.is_current and key.in_shares)
-    return any(key.ask("progress")["together"] < key.ask("shares")["threshold"] for key in keys)
+    return any(key.call(GetProgress()).quorum_size < key.call(GetShares()).threshold for key in keys)
 
 
 def _adopt_threshold(replica: ReplicaClient, seconds: float) -> None:
@@ -105,12 +116,13 @@ def _adopt_threshold(replica: ReplicaClient, seconds: float) -> None:
     A first roster does that by itself, but one that a membership change elected has its quorum signed into it.
     """
 
-    def pending(keys: list[ServedKey]) -> str:
-        return "" if all(key.in_shares for key in keys if key.is_current) else "this replica is loading its share"
+    def require_loaded() -> None:
+        if not all(key.in_shares for key in replica.served_keys() if key.is_current):
+            raise NotYetError("this replica is loading its share")
 
-    wait_for(seconds, replica.served_keys, pending)
+    wait_for(seconds, require_loaded)
     if _needs_threshold(replica):
-        request = {"members": replica.ask("progress")["members"], "threshold": replica.ask("shares")["threshold"]}
+        request = Plan(members=replica.call(GetProgress()).members, threshold=replica.call(GetShares()).threshold)
         approve([replica], lambda key: request if key.is_current else None, seconds)
 
 

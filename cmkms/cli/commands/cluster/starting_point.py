@@ -20,8 +20,10 @@ from cmkms.cli.migration.states import LastSignature, read_last_signature
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, WatermarkKind
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, Step, end_of
-from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.keys.state_file import initial_watermark
+from cmkms.problems import Problem, Verbatim
+from cmkms.problems.commands import NodeNotStarted, NodeRequestsNothing, NodesUnreachable, NodeUsesOtherSigner
+from cmkms.replica.control.replies import KeyHistory
 
 NOW: Final = "now"
 MARGIN: Final = 20
@@ -34,62 +36,6 @@ UNATTENDED_SECONDS: Final = 20.0
 validator to miss 50 blocks in a row (x/slashing/types/params.go)."""
 _MANY_HEIGHTS: Final = 1000
 """If --above HEIGHT skips more, it probably has a digit too many: nothing would be signed for months."""
-
-
-class KeyHistory(Struct, kw_only=True):
-    """What a running replica knows of a key (`replica/commands/dispatch.py`). Older releases omit some fields."""
-
-    chain: KeyId
-    begun: bool
-    signing: tuple[str, ...]
-    why: str
-    pub_key: str
-    members: tuple[str, ...]
-    absent: dict[str, str]
-    refused: dict[str, str]
-    nodes: int
-    """Connected nodes of all chains."""
-    served: int | None = None
-    """Connected nodes of this chain; None from an older release."""
-    elsewhere: str
-    """The address of a node that accepts connections and serves no replica; empty if there is none."""
-    asked: int
-    """The chain has reached this height: a node has asked for it, or the key has signed the height below."""
-    asked_seconds: float = 0.0
-    """How long ago a node first asked for that height."""
-    asks: bool = False
-    newest: int = 0
-    """The newest block, by the RPC of a node."""
-    rpc: bool = False
-    """The RPC of a node answers, so the guards ask it what the key has signed before they accept a vote."""
-    behind: str = ""
-    """Why that node does not have the newest blocks."""
-    found: dict[str, InitialWatermark]
-    """The initial watermark that each replica has in its home."""
-    stands: HRS
-    """The highest vote that a guard accepted."""
-    state_file: str
-    skipped: int = 0
-    """The last height that the guards skip, because another signer may have signed it; 0 for none."""
-    left: bool = False
-    """The key was exported to another signer, so the replicas sign nothing."""
-    outdated: str = ""
-    """Why the peer lists cannot activate a further chain, with the remedy."""
-    node_troubles: tuple[str, ...] = ()
-    """Why this replica is not connected to the nodes of this chain, one text for each address."""
-    has_rpc: bool = False
-    """The setting `rpc` names a node, whether or not it answers."""
-    rpc_problems: tuple[str, ...] = ()
-    """The cause and remedy for each node in `rpc` that fails."""
-
-    @property
-    def chain_id(self) -> ChainId:
-        return chain_of(self.chain)
-
-    @property
-    def states(self) -> dict[str, InitialWatermark]:
-        """The state files that replicas have in their homes."""
-        return {member: state for member, state in self.found.items() if state.kind is WatermarkKind.STATE}
 
 
 class Doubt(Enum):
@@ -127,13 +73,15 @@ def find(
 
     `unattended`: nobody confirms that the old signer was stopped before the node asked.
     """
-    is_late = unattended and history.asked_seconds > FRESH_SECONDS
-    unproven = ""
+    is_late = unattended and history.request_age > FRESH_SECONDS
+    unproven: str | None = None
     if never_signed:
         initial = NEVER_SIGNED
     elif above is not None:
         margin = UNATTENDED_MARGIN if is_late else MARGIN
-        initial = InitialWatermark(WatermarkKind.STATE, parse_above(above, max(history.asked, history.newest), margin))
+        initial = InitialWatermark(
+            WatermarkKind.STATE, parse_above(above, max(history.requested_height, history.latest_block), margin)
+        )
         unproven = f"height {above}"
     else:
         last = _read_source(history, source) if source else None
@@ -141,24 +89,24 @@ def find(
         initial = max((*history.states.values(), given), key=lambda state: state.hrs)
         if initial == UNKNOWN:
             raise OperatorError(
-                f"no replica can ask a node what the key of {history.chain} has signed: {_why_no_rpc(history)}. "
-                f"Alternatively, give --from PATH with the old signer's state, --above now, or, for a new key, "
-                f"--never-signed"
+                f"no replica can ask a node what the key of {history.key_id} has signed: "
+                f"{_describe_missing_rpc(history)}. Alternatively, give --from PATH with the old signer's state, "
+                f"--above now, or, for a new key, --never-signed"
             )
-        is_by_chain = last is None and history.rpc
+        is_by_chain = last is None and history.rpc_responds
         is_proven = initial.sign_bytes is not None or (last is not None and last.is_proven and initial == given)
         is_proven = is_proven or is_by_chain
-        unproven = "" if is_proven else f"the state without a signature, {initial.hrs.words},"
+        unproven = None if is_proven else f"the state without a signature, {initial.hrs.words},"
     doubts = dict(_doubts(history, initial.hrs.height, above, unproven))
-    if is_late and history.asked_seconds <= UNATTENDED_SECONDS:
+    if is_late and history.request_age <= UNATTENDED_SECONDS:
         doubts.pop(Doubt.OLD, None)
-    if never_signed and history.asked > 1:
+    if never_signed and history.requested_height > 1:
         # An operator who accepts that doubt confirms that the key is new there, so no height is skipped.
-        initial = starting_at(history.asked)
+        initial = starting_at(history.requested_height)
     return StartingPoint(initial, doubts)
 
 
-def _why_no_rpc(history: KeyHistory) -> str:
+def _describe_missing_rpc(history: KeyHistory) -> str:
     if not history.has_rpc:
         return "write a node's RPC into `rpc` of every config.toml"
     return "; ".join(history.rpc_problems) or "no node in `rpc` has answered yet; try again in a few seconds"
@@ -166,8 +114,8 @@ def _why_no_rpc(history: KeyHistory) -> str:
 
 def _by_chain(history: KeyHistory) -> InitialWatermark:
     """Return the newest block, if the RPC of a node reports it. The guards ask that node before they sign."""
-    reached = max(history.newest, history.asked - 1)
-    if not history.rpc or (history.behind and not reached):
+    reached = max(history.latest_block, history.requested_height - 1)
+    if not history.rpc_responds or (history.rpc_lag and not reached):
         return UNKNOWN
     return InitialWatermark(WatermarkKind.STATE, end_of(reached)) if reached > 0 else NEVER_SIGNED
 
@@ -177,55 +125,48 @@ def starting_at(height: int) -> InitialWatermark:
     return InitialWatermark(WatermarkKind.STATE, HRS(height, 0, Step.NONE))
 
 
-def _doubts(history: KeyHistory, height: int, above: str | None, unproven: str) -> list[tuple[Doubt, str]]:
+def _doubts(history: KeyHistory, height: int, above: str | None, unproven: str | None) -> list[tuple[Doubt, str]]:
     doubts: list[tuple[Doubt, str]] = []
-    if history.asked > height + 1:
+    if history.requested_height > height + 1:
         why = (
-            f"The node is {history.asked - height - 1} heights further. If any signer has signed there with this key, "
-            f"starting here would sign twice. --above now is safe"
+            f"The node is {history.requested_height - height - 1} heights further. If any signer has signed there "
+            f"with this key, starting here would sign twice. --above now is safe"
         )
         doubts.append((Doubt.TOO_LOW, why))
-    reached = min(filter(None, (history.asked, history.newest)), default=0)
+    reached = min(filter(None, (history.requested_height, history.latest_block)), default=0)
     if unproven and reached and (unsigned := height + 1 - reached) > _MANY_HEIGHTS:
         why = f"The chain is at height {reached}: {unsigned} blocks would stay unsigned"
         doubts.append((Doubt.TOO_HIGH, f"{why}. --above now leaves only {MARGIN} unsigned"))
-    if unproven and not history.asks:
+    if unproven and not history.is_requesting:
         why = (
             f"Nothing proves that {unproven} is what this key signed last, or higher. Start the node: its next request "
             f"proves it"
         )
         doubts.append((Doubt.UNPROVEN, why))
-    if above == NOW and history.behind:
-        doubts.append((Doubt.BEHIND, f"{history.behind}. A node that is behind asks for heights that may be signed"))
-    if above == NOW and history.asked_seconds > FRESH_SECONDS:
+    if above == NOW and history.rpc_lag:
+        doubts.append((Doubt.BEHIND, f"{history.rpc_lag}. A node that is behind asks for heights that may be signed"))
+    if above == NOW and history.request_age > FRESH_SECONDS:
         why = (
-            f"The node asked for height {history.asked} {history.asked_seconds:.0f} s ago, and has waited since. A "
-            f"signer that was stopped later may have signed more, for another node. Then restart the node, and run "
-            f"this again"
+            f"The node asked for height {history.requested_height} {history.request_age:.0f} s ago, and has waited "
+            f"since. A signer that was stopped later may have signed more, for another node. Then restart the node, "
+            f"and run this again"
         )
         doubts.append((Doubt.OLD, why))
-    if why := why_other_signer(history):
-        doubts.append((Doubt.IN_USE, why))
+    if problem := other_signer(history):
+        doubts.append((Doubt.IN_USE, str(problem)))
     return doubts
 
 
-def why_other_signer(history: KeyHistory) -> str:
-    """Return that a node uses another signer; empty if none seems to."""
-    why = f"the node at {history.elsewhere} uses none of the replicas: it uses another signer, or does not respond"
-    return f"{why}. Stop that signer first" if history.elsewhere else ""
+def other_signer(history: KeyHistory) -> Problem | None:
+    """Return the problem if a node appears to use another signer."""
+    return NodeUsesOtherSigner(history.foreign_node) if history.foreign_node else None
 
 
-def why_silent(history: KeyHistory) -> str:
-    """Return why no node shows how far the chain is, and what to do."""
-    if not history.nodes or history.served == 0:
-        if history.node_troubles:
-            return f"no node is connected: {'; '.join(history.node_troubles)}"
-        return "no node is connected: start the node. Its first request shows how far the chain is"
-    return (
-        f"the node is connected, and asks for no signature: it is still catching up, or its validator is jailed or not "
-        f"in the validator set. Wait until it asks. Or look up the newest block of the chain, and run this again with "
-        f"--above HEIGHT, where HEIGHT is {MARGIN} higher"
-    )
+def missing_request(history: KeyHistory) -> Problem:
+    """Return why no node has sent the request that would show the height of the chain."""
+    if history.node_count and history.chain_node_count:
+        return NodeRequestsNothing(MARGIN)
+    return NodesUnreachable(tuple(map(Verbatim, history.node_problems))) if history.node_problems else NodeNotStarted()
 
 
 def parse_above(text: str, reached: int, margin: int = MARGIN) -> HRS:
@@ -240,7 +181,7 @@ def parse_above(text: str, reached: int, margin: int = MARGIN) -> HRS:
 
 def last_signature(history: KeyHistory, source: Sequence[str]) -> LastSignature:
     """Read the highest state at these paths. Raises OperatorError."""
-    return read_last_signature([Path(path) for path in source], history.chain, bytes.fromhex(history.pub_key))
+    return read_last_signature([Path(path) for path in source], history.key_id, bytes.fromhex(history.pub_key))
 
 
 def _read_source(history: KeyHistory, source: Sequence[str]) -> LastSignature:

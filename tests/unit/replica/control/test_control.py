@@ -8,13 +8,16 @@ import stat
 import pytest
 
 from cmkms.core.errors import OperatorError, UnavailableError
-from cmkms.replica.control import UNKNOWN_REQUEST
-from cmkms.replica.control.client import control
-from cmkms.replica.control.server import ControlServer
+from cmkms.replica.control.client import call
+from cmkms.replica.control.codec import parse_line
+from cmkms.replica.control.compat import UNKNOWN_REQUEST
+from cmkms.replica.control.replies import Done
+from cmkms.replica.control.requests import GetStatus, HandOver, Reopen
+from cmkms.replica.control.server import ControlServer, respond
 
 
 class Served:
-    """A server that answers with what it was asked."""
+    """A server that records its requests, and fails or refuses if the chain has such a name."""
 
     def __init__(self, path):
         self.path = path
@@ -24,20 +27,18 @@ class Served:
 
     def failed(self, request, error):
         self.bugs.append((request, str(error)))
-        return "internal error"
+        return RuntimeError("internal error")
 
     def answer(self, request):
         self.asked.append(request)
-        if request.get("do") == "fail":
+        if request.chain == "fail":
             raise ValueError("a bug")
-        if request.get("do") == "machines":
-            return {"ok": False, "why": '"machines" is nothing that this release does'}
-        if request.get("do") == "fly":
-            return {"ok": False, "code": UNKNOWN_REQUEST, "why": "whatever its words"}
-        return {"ok": request.get("do") != "refuse", "why": "because", "asked": request}
+        if request.chain == "refuse":
+            raise OperatorError("because")
+        return Done()
 
     async def ask(self, request):
-        return await asyncio.to_thread(control, self.path, request)
+        return await asyncio.to_thread(call, self.path, request)
 
 
 @pytest.fixture
@@ -48,21 +49,39 @@ async def served(tmp_path):
     await served.server.stop()
 
 
-async def test_a_request_is_answered(served):
-    answer = await served.ask({"do": "it", "members": ["a", "ü"]})
-    assert answer["asked"] == {"do": "it", "members": ["a", "ü"]}
+@pytest.mark.parametrize("name", ["ü", "\udcff"], ids=["unicode", "undecodable argument"])
+async def test_a_request_is_answered(served, name):
+    assert await served.ask(HandOver(to=name)) == Done()
+    assert served.asked == [HandOver(to=name)]
 
 
 async def test_a_missing_field_of_another_release_is_a_clear_error(served):
-    answer = await served.ask({"do": "it"})
-    with pytest.raises(UnavailableError, match="of another release, and does not report 'generation'"):
-        answer["generation"]
+    with pytest.raises(UnavailableError, match="of another release, and does not report 'status'"):
+        await served.ask(GetStatus())
 
 
-async def test_a_command_unknown_to_an_older_release_is_a_clear_error(served):
-    for unknown in ("machines", "fly"):
-        with pytest.raises(OperatorError, match="another release, and does not know this command"):
-            await served.ask({"do": unknown})
+async def test_refusal_reaches_the_client_and_is_not_reported_as_a_bug(served):
+    with pytest.raises(OperatorError, match="because"):
+        await served.ask(Reopen(chain="refuse"))
+    assert served.bugs == []
+
+
+@pytest.mark.parametrize(
+    ("line", "reason"),
+    [
+        (b"[]", "one JSON object"),
+        (b'{"do": 1}', "what to do"),
+        (b'{"do": "open"}', "`height`"),
+        (b'{"do": "plan", "members": "a"}', "$.members"),
+    ],
+)
+def test_malformed_request_is_refused_before_any_handler_runs(line, reason):
+    reply = parse_line(respond(line, pytest.fail, pytest.fail))
+    assert (reply["ok"], reason in reply["why"]) == (False, True)
+
+
+def test_unknown_request_is_refused_with_a_code():
+    assert parse_line(respond(b'{"do": "fly"}', pytest.fail, pytest.fail))["code"] == UNKNOWN_REQUEST
 
 
 async def test_only_the_owner_can_use_the_socket(served):
@@ -74,24 +93,24 @@ async def test_a_path_longer_than_a_socket_address_holds(tmp_path):
     folder.mkdir()
     served = Served(folder / "@control")
     await served.server.start()
-    assert (await served.ask({}))["ok"] is True
+    assert await served.ask(Reopen()) == Done()
     await served.server.stop()
 
 
 async def test_error_in_a_command_is_reported_and_the_next_command_is_served(served):
     with pytest.raises(OperatorError, match="internal error"):
-        await served.ask({"do": "fail"})
-    assert served.bugs == [({"do": "fail"}, "a bug")]
-    assert (await served.ask({"do": "it"}))["ok"]
+        await served.ask(Reopen(chain="fail"))
+    assert served.bugs == [(Reopen(chain="fail"), "a bug")]
+    assert await served.ask(Reopen()) == Done()
 
 
 async def test_without_a_running_replica_the_error_says_that(tmp_path):
     with pytest.raises(UnavailableError, match="no replica is running in this home"):
-        control(tmp_path / "@control", {})
+        call(tmp_path / "@control", Reopen())
     with socket.socket(socket.AF_UNIX) as left:
         left.bind(str(tmp_path / "@control"))
     with pytest.raises(UnavailableError, match="no replica is running in this home"):
-        control(tmp_path / "@control", {})
+        call(tmp_path / "@control", Reopen())
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
@@ -115,7 +134,7 @@ async def test_another_user_is_not_answered(served):
 
 async def test_a_request_waits_for_a_restart_within_the_process(served):
     await served.server.stop(is_restarting=True)
-    answer = asyncio.create_task(served.ask({"do": "it"}))
+    answer = asyncio.create_task(served.ask(Reopen()))
     await asyncio.sleep(0.2)
     await served.server.start()
-    assert (await answer)["asked"] == {"do": "it"}
+    assert await answer == Done()

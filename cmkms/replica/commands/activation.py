@@ -1,0 +1,87 @@
+"""Handlers that activate a key. An operator can never start a key below a watermark that any replica knows."""
+
+from __future__ import annotations
+
+from cmkms.core.errors import OperatorError
+from cmkms.core.guard.initial_watermark import NEVER_SIGNED, WatermarkKind, unusable
+from cmkms.core.guard.status import GuardPhase
+from cmkms.core.votes.hrs import NEVER
+from cmkms.monitoring.can_sign import node_served_elsewhere
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.replica.chain.chain import Chain
+from cmkms.replica.commands.approved_lists import explain_outdated, outdated_lists
+from cmkms.replica.commands.context import Context
+from cmkms.replica.commands.served_keys import current_keys, served_keys
+from cmkms.replica.control.replies import (
+    KeyHistory,
+    KeysReply,
+)
+from cmkms.replica.control.requests import (
+    Activate,
+    GetKeyHistory,
+    GetKeys,
+)
+from cmkms.replica.membership.activation import absent
+
+
+def get_keys(context: Context, request: GetKeys) -> KeysReply:
+    return KeysReply(served_keys(context.replica, context.key(request)))
+
+
+def get_key_history(context: Context, request: GetKeyHistory) -> KeyHistory:
+    return _key_history(context, context.key(request))
+
+
+def activate(context: Context, request: Activate) -> KeyHistory:
+    replica, chain, initial = context.replica, context.key(request), request.initial
+    if chain.is_active:
+        raise OperatorError(f"chain {chain.key_id} has begun already")
+    if initial.kind is not WatermarkKind.STATE and initial != NEVER_SIGNED:
+        raise OperatorError("expected a state, or that the key has never signed")
+    if why := unusable(initial, chain.key_id):
+        raise OperatorError(f"this is no state of chain {chain.key_id}: {why}")
+    for member, guard in chain.guards.all.items():
+        if guard.claim.beyond.hrs > initial.hrs:
+            raise OperatorError(f"{member} knows of {guard.claim.beyond.hrs.words}: the key cannot begin below that")
+    founders = tuple(member for member in replica.others.members if member in request.members)
+    replica.begin(chain.key_id, initial, founders)
+    return _key_history(context, chain)
+
+
+def _key_history(context: Context, chain: Chain) -> KeyHistory:
+    replica = context.replica
+    others, on_chain = replica.others, chain.on_chain.newest_report or OnChain(trouble="no node is asked")
+    guards, current = chain.guards.all, current_keys(replica, chain)
+    chain.asked.note(chain.asked_now.height)
+    requested = (chain.asked_now.height, *(other.asked.get(chain.key_id, NEVER).height for other in others))
+    outdated = [] if chain.is_active else outdated_lists(replica)
+    problems = context.process.node_problems(chain.chain_id)
+    return KeyHistory(
+        key_id=chain.key_id,
+        is_active=chain.is_active or any(guard.claim.phase is GuardPhase.ARMED for guard in guards.values()),
+        signers=() if chain.roster is None else tuple(member.id for member in chain.roster.members),
+        waiting_for=chain.waiting_for,
+        pub_key=chain.key.pub_key.hex(),
+        members=tuple(others.members),
+        peer_list_error=explain_outdated(outdated) if outdated else "",
+        absent=absent(others, chain.key_id),
+        node_count=sum(other.status.nodes for other in others if other.status is not None) + replica.count_nodes(),
+        chain_node_count=sum(node.state == "served" for nodes in chain.nodes.values() for node in nodes),
+        foreign_node=node_served_elsewhere(chain.nodes, 0),
+        # A signature on the chain implies that the node now requests the next height.
+        requested_height=max(chain.asked.height, on_chain.signed + 1 if on_chain.signed else 0),
+        is_requesting=any(requested),
+        latest_block=on_chain.height,
+        rpc_responds=not on_chain.trouble or on_chain.is_behind,
+        has_rpc=bool(chain.config.rpc),
+        rpc_lag=on_chain.trouble if on_chain.is_behind else "",
+        request_age=chain.asked.seconds,
+        initial_watermarks={member: guard.claim.beyond for member, guard in guards.items()},
+        guard_errors={member: guard.claim.reason for member, guard in guards.items() if guard.claim.reason},
+        highest_vote=chain.guards.highest_vote,
+        state_file=str(chain.files.state_file),
+        skipped_height=max(key.witnesses.last for key in current),
+        is_exported=any(key.key_handover.gone for key in current),
+        node_problems=problems.connections,
+        rpc_problems=problems.rpc,
+    )

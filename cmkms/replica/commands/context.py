@@ -1,0 +1,78 @@
+"""What the handlers of control requests work with: the replica, and the process around it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple, Protocol
+
+from msgspec import Struct
+
+from cmkms.cluster.peers.network import PeerNetwork
+from cmkms.config.ids import key_named
+from cmkms.config.model import NodeConfig
+from cmkms.core.errors import OperatorError
+from cmkms.core.votes.names import ChainId, KeyId, chain_of
+from cmkms.monitoring.history import History
+from cmkms.monitoring.status import NodeStatus
+from cmkms.replica.chain.chain import Chain
+from cmkms.replica.control.codec import quote_value
+from cmkms.replica.control.requests import AnyRequest
+from cmkms.replica.replica import Replica
+
+
+class NodeProblems(NamedTuple):
+    """Why the nodes of a chain are unreachable, by the privval connection and by RPC."""
+
+    connections: tuple[str, ...] = ()
+    rpc: tuple[str, ...] = ()
+
+
+class Process(Protocol):
+    """The services of the process that hosts a replica."""
+
+    @property
+    def config(self) -> NodeConfig:
+        """The configuration that the replica was started with."""
+
+    @property
+    def network(self) -> PeerNetwork: ...
+
+    @property
+    def history(self) -> History: ...
+
+    def status(self) -> NodeStatus: ...
+
+    def keys_in_use(self) -> Mapping[ChainId, KeyId]: ...
+
+    def node_problems(self, chain_id: ChainId) -> NodeProblems: ...
+
+    def reload(self, removed: str | None) -> None:
+        """Schedule a reload of `config.toml`, from which the chain `removed` was deleted on purpose."""
+
+    def restart_soon(self) -> None: ...
+
+    def save_peers(self, lines: Sequence[str]) -> bool:
+        """Store a peer list, and return whether the replica restarts to load it. Raises CmkmsError."""
+
+
+class Context(Struct, frozen=True):
+    """The first argument of every handler."""
+
+    replica: Replica
+    process: Process
+
+    def key(self, request: AnyRequest) -> Chain:
+        """Return the key that a request addresses. Raises OperatorError if it is not served."""
+        chains, named = self.replica.chains, request.chain
+        if named is None and len(chains) == 1:
+            (named,) = chains
+        chain = None if named is None else chains.get(key_named(named))
+        if chain is None:
+            problem = "which chain?" if named is None else f"chain {quote_value(named)} is not served here:"
+            raise OperatorError(f"{problem} this replica serves {list_chains(chains)}")
+        return chain
+
+
+def list_chains(key_ids: Iterable[KeyId]) -> str:
+    """Return the chains of these keys, for a refusal."""
+    return ", ".join(dict.fromkeys(map(chain_of, key_ids))) or "no chain"

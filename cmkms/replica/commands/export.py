@@ -1,0 +1,82 @@
+"""Handlers that stop signing for another signer, and resume afterwards. Each acts on all keys of a chain."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from msgspec.structs import asdict, replace
+
+from cmkms.core.errors import OperatorError
+from cmkms.replica.chain.chain import Chain
+from cmkms.replica.commands.context import Context
+from cmkms.replica.commands.served_keys import current_keys
+from cmkms.replica.control.replies import (
+    ExportReply,
+    SigningState,
+)
+from cmkms.replica.control.requests import (
+    ExportKey,
+    OpenHeight,
+    ReclaimKey,
+)
+from cmkms.replica.replica import Replica
+
+
+def export_key(context: Context, request: ExportKey) -> ExportReply:
+    keys = _ChainKeys(context.replica, context.key(request))
+    if serving := keys.in_use.key_handover.served:
+        return ExportReply(**asdict(keys.state()), serving=serving)
+    if any(key.key_handover.is_return_announced for key in keys.usable):
+        return ExportReply(**asdict(replace(keys.state(), stopped=0)), is_returning=True)
+    if not all(key.healthy for key in keys.current[1:]):
+        raise OperatorError("the guard of a new key cannot be used here: run this on another replica")
+    keys.apply(keys.usable, lambda key: key.key_handover.give_away())
+    return ExportReply(**asdict(keys.state()))
+
+
+def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:
+    keys = _ChainKeys(context.replica, context.key(request))
+    for key in keys.usable:
+        if conflict := key.rivals.why_stopped:
+            raise OperatorError(f"{conflict}: stop that first")
+    keys.apply(keys.usable, lambda key: key.key_handover.take_back())
+    return keys.state(needs_second_replica=any(key.key_handover.needs_second_return for key in keys.current))
+
+
+def open_height(context: Context, request: OpenHeight) -> SigningState:
+    keys, height = _ChainKeys(context.replica, context.key(request)), request.height
+    skipping = [key for key in keys.usable if key.witnesses.last == height] or [keys.in_use]
+    keys.apply(skipping, lambda key: key.witnesses.open(height))
+    return keys.state(needs_second_replica=any(key.witnesses.needs_second_opening(height) for key in skipping))
+
+
+class _ChainKeys:
+    """The keys of one chain: `current` sign or may come to sign, and `usable` adds every other healthy, active key."""
+
+    def __init__(self, replica: Replica, in_use: Chain) -> None:
+        self._replica = replica
+        self.in_use = in_use
+        self.current = current_keys(replica, in_use)
+        self.usable = [
+            key for key in replica.keys_of(in_use.chain_id) if key in self.current or (key.is_active and key.healthy)
+        ]
+
+    def apply(self, keys: Iterable[Chain], action: Callable[[Chain], None]) -> None:
+        """Apply an action to every key even if it fails for some, inform the peers, and raise the first failure."""
+        failures: list[OperatorError] = []
+        for key in keys:
+            try:
+                action(key)
+            except OperatorError as error:
+                failures.append(error)
+        self._replica.broadcast.announce()
+        if failures:
+            raise failures[0]
+
+    def state(self, *, needs_second_replica: bool = False) -> SigningState:
+        return SigningState(
+            stopped=self.in_use.key_handover.gone,
+            needs_second_replica=needs_second_replica,
+            can_sign=any(key.key_handover.may_still_sign for key in self.current),
+            highest_vote=max(key.guards.highest_vote for key in self.usable),
+        )

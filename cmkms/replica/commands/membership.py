@@ -1,0 +1,121 @@
+"""Handlers that report and change the membership of a key."""
+
+from __future__ import annotations
+
+from cmkms.config.ids import key_named
+from cmkms.core.errors import OperatorError
+from cmkms.core.guard.status import GuardPhase, GuardStatus
+from cmkms.replica.chain.chain import Chain
+from cmkms.replica.commands.approved_lists import explain_differences, list_differences
+from cmkms.replica.commands.context import Context
+from cmkms.replica.commands.planning import plan_change
+from cmkms.replica.control.codec import quote_value
+from cmkms.replica.control.errors import UnknownRequestError
+from cmkms.replica.control.replies import (
+    Done,
+    MachinesReply,
+    PlanReply,
+    Progress,
+    RenewGuardReply,
+)
+from cmkms.replica.control.requests import (
+    Change,
+    CheckApprovals,
+    GetMachines,
+    GetProgress,
+    Plan,
+    RenewGuard,
+)
+from cmkms.replica.home.guard_status import guard_state_name
+
+
+def get_machines(context: Context, _request: GetMachines) -> MachinesReply:
+    replica, config, network = context.replica, context.process.config, context.process.network
+    reports = (claim for other in replica.others for claim in other.guards.values())
+    return MachinesReply(
+        me=config.id,
+        members={
+            key_id: {member.id: member.identity.hex() for member in chain.roster.members}
+            for key_id, chain in replica.chains.items()
+            if chain.roster is not None
+        },
+        guard_problems={
+            key_id: {part.replica: part.guard for part in chain.availability.parts if part.guard}
+            for key_id, chain in replica.chains.items()
+        },
+        peers=[str(peer) for peer in config.peers],
+        lines=network.lines() | {peer.id: str(peer) for peer in config.peers},
+        outdated=network.older_releases,
+        is_catching_up=replica.others.cut_off or bool(replica.key_rotation.ineligible),
+        is_cut_off=replica.others.cut_off,
+        others_sign=any(claim.phase is GuardPhase.ARMED for claim in reports),
+        unreachable={link.id: link.detail for link in network.statuses() if link.detail},
+    )
+
+
+def get_progress(context: Context, request: GetProgress) -> Progress:
+    return _progress(context.key(request))
+
+
+def renew_guard(context: Context, request: RenewGuard) -> RenewGuardReply:
+    if request.chain is None or request.member != context.replica.others.me:
+        # Only its own operator may give up a guard, so the protocol has no request that renews another replica's.
+        raise UnknownRequestError(quote_value(request.__struct_config__.tag))
+    return RenewGuardReply(context.replica.renew_guard(key_named(request.chain)))
+
+
+def check_approvals(context: Context, request: CheckApprovals) -> Done:
+    differences = list_differences(context.replica, context.key(request))
+    if request.changing is not None:
+        differences = [found for found in differences if found.is_local and {*found.unapproved} - {*request.changing}]
+    if differences:
+        raise OperatorError(explain_differences(differences))
+    return Done()
+
+
+def plan(context: Context, request: Plan) -> PlanReply:
+    return plan_change(context.replica, context.key(request), request).summary
+
+
+def change(context: Context, request: Change) -> Progress:
+    """Approve a change for this replica's operator. With key shares it also becomes this machine's list."""
+    chain = context.key(request)
+    planned = plan_change(context.replica, chain, request.as_plan())
+    summary = planned.summary
+    if summary.generation != request.generation:
+        raise OperatorError("who signs has changed since this was planned; look at it once more")
+    if chain.sharing is not None and planned.lowers_to is None:
+        chain.sharing.hand_to({machine.id: machine.identity for machine in planned.machines}, summary.quorum_size)
+    if summary.has_effect:
+        chain.roster_change.approve(planned.machines, summary.quorum_size, planned.lowers_to)
+    else:
+        chain.roster_change.take_back()
+    return _progress(chain)
+
+
+def _progress(chain: Chain) -> Progress:
+    roster, roster_change = chain.roster, chain.roster_change
+    guards = chain.guards.all
+    members = [] if roster is None else [member.id for member in roster.members]
+    ready = {member for member, guard in guards.items() if roster and guard.claim.answers_for(roster.id)}
+    sharing = chain.sharing
+    keeping = [] if sharing is None or sharing.is_whole else sharing.held_beside(members)
+    wanted = roster_change.approvals.wanted
+    return Progress(
+        key_id=chain.key_id,
+        is_under_way=wanted is not None or chain.guards.is_closed,
+        waiting_for=roster_change.why,
+        generation=0 if roster is None else roster.number,
+        members=members,
+        quorum_size=0 if roster is None else roster.needed,
+        lagging=[*(member for member in members if member not in ready), *keeping],
+        in_shares=sharing is not None,
+        guards={member: _describe_guard(guard.claim) for member, guard in guards.items()},
+        lower_to=None if wanted is None or wanted.lowers_to is None else wanted.lowers_to.height,
+        approved_by=[] if wanted is None else roster_change.approvals.approved_by(wanted),
+    )
+
+
+def _describe_guard(claim: GuardStatus) -> str:
+    why = f"; {claim.reason}" if claim.reason else ""
+    return f"{guard_state_name(claim.phase, claim.roster_id)}, at {claim.hrs}{why}"

@@ -1,0 +1,207 @@
+"""Computes the effect of a membership change, and refuses one that cannot succeed. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import Enum, auto
+from shlex import quote
+from typing import Final
+
+from msgspec import Struct
+
+from cmkms.cluster.peers.messages import MAX_MEMBERS
+from cmkms.core.errors import OperatorError
+from cmkms.core.guard.roster import Roster
+from cmkms.core.guard.roster_id import majority
+from cmkms.core.guard.status import NO_NONCE, GuardPhase
+from cmkms.core.membership.signed_statements import Machine
+from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, end_of
+from cmkms.replica.chain.chain import Chain
+from cmkms.replica.control.replies import (
+    PlanReply,
+)
+from cmkms.replica.control.requests import (
+    Plan,
+)
+from cmkms.replica.home.guard_recovery import check_may_lower
+from cmkms.replica.replica import Replica
+
+_MALFORMED_MEMBERS: Final = "expected a list of replica ids, each once, and identities in hex digits"
+
+
+class PlannedChange(Struct, frozen=True):
+    """A valid change: the members afterwards, the watermark if it is reset, and the summary for the operator."""
+
+    machines: tuple[Machine, ...]
+    lowers_to: HRS | None
+    summary: PlanReply
+
+
+class _Role(Enum):
+    """How a machine would take part in the next roster."""
+
+    KEPT = auto()
+    NEW = auto()
+    AWAY = auto()
+
+
+def plan_change(replica: Replica, chain: Chain, request: Plan) -> PlannedChange:
+    """Return the effect of a change, and on how many replicas it has to be approved.
+
+    Raises:
+        OperatorError: The change is impossible, or it has no effect on a whole key and the request does not allow that.
+    """
+    if request.lower_to is not None:
+        check_may_lower(chain.files.state_file)
+    roster, lowers_to = _current_roster(chain), _lowers_to(request)
+    machines = _machines(replica, chain, roster, request)
+    approvals = chain.roster_change.approvals
+    needed = request.threshold or approvals.needed_for(machines)
+    if not len(machines) // 2 < needed <= len(machines):
+        raise OperatorError(f"expected {majority(len(machines))} to {len(machines)} that sign together")
+    roles = _roles(replica, chain, roster, machines)
+    new, away = ([member for member in roles if roles[member] is role] for role in (_Role.NEW, _Role.AWAY))
+    dropped = [member.id for member in roster.members if member.id not in roles]
+    has_effect = bool(new or dropped or needed != roster.needed or lowers_to is not None)
+    # With key shares the command also writes the list of this machine, even if the others have finished the change.
+    if not has_effect and chain.sharing is None and not request.allow_no_effect:
+        gone = f"; {', '.join(away)} cannot be used or reached, and would stay so" if away else ""
+        unlisted = " ".join(member for member in away if member not in replica.listed)
+        hint = f". Editing `peer` removes no member: run `cmkms cluster remove {unlisted}`" if unlisted else ""
+        raise OperatorError(f"these replicas sign for chain {chain.chain_id} already: nothing to change{gone}{hint}")
+    highest = max(guard.claim.hrs for guard in chain.guards.all.values())
+    if lowers_to is not None and away:
+        raise OperatorError(
+            f"{', '.join(away)}: not there, and all guards are lowered at once. Start it, and run this again"
+        )
+    if lowers_to is not None and highest <= lowers_to:
+        raise OperatorError(f"the guards stand at {highest} at most, which is not above {lowers_to}: nothing to lower")
+    summary = PlanReply(
+        key_id=chain.key_id,
+        has_effect=has_effect,
+        generation=roster.number,
+        members=[machine.id for machine in machines],
+        identities={machine.id: machine.identity.hex() for machine in machines},
+        former_members=[member.id for member in roster.members],
+        new=new,
+        away=away,
+        dropped=dropped,
+        quorum_size=needed,
+        approvals=approvals.approvals_required_at(roster, machines, needed, lowers=lowers_to is not None),
+        lowers_to=None if lowers_to is None else str(lowers_to),
+        watermark=str(highest),
+    )
+    return PlannedChange(machines, lowers_to, summary)
+
+
+def _current_roster(chain: Chain) -> Roster:
+    """Return the roster to change. Raises OperatorError if this replica cannot change it."""
+    if chain.roster is None:
+        armed = [member.member_id for member in chain.guards.all.values() if member.claim.phase is GuardPhase.ARMED]
+        if armed:
+            raise OperatorError(f"this replica is no member yet: run this on {' or '.join(armed)}")
+        raise OperatorError(f"chain {chain.chain_id} is not active yet: {chain.waiting_for}")
+    if chain.key_handover.gone:
+        raise OperatorError("another signer has the key: take it back first, with `cmkms cluster begin`")
+    return chain.roster
+
+
+def _lowers_to(request: Plan) -> HRS | None:
+    if request.lower_to is None:
+        return None
+    if request.members is not None or not 0 <= request.lower_to <= MAX_HEIGHT:
+        raise OperatorError("expected a height to lower to, and no members: all guards begin again at once")
+    return end_of(request.lower_to)
+
+
+def _roles(replica: Replica, chain: Chain, roster: Roster, machines: Iterable[Machine]) -> dict[str, _Role]:
+    """Return the role of each machine. Raises OperatorError, which names every machine that cannot take part."""
+    connected = {Machine(other.member, other.identity) for other in replica.others}
+    roles: dict[str, _Role] = {}
+    unfit: list[str] = []
+    for machine in machines:
+        try:
+            roles[machine.id] = _role(machine, chain, roster, is_connected=machine in connected)
+        except OperatorError as error:
+            unfit.append(str(error))
+    unfit += [
+        f"{member} has a guard that signs with others, or did: if that is over, stop the replica, run "
+        f"`cmkms guard replace {quote(chain.chain_id)}` there, start it, and run this again"
+        for member, role in roles.items()
+        if role is _Role.NEW and chain.roster_change.is_foreign(member)
+    ]
+    if unfit:
+        raise OperatorError("; ".join(unfit))
+    return roles
+
+
+def _role(machine: Machine, chain: Chain, roster: Roster, *, is_connected: bool) -> _Role:
+    former = next((member for member in roster.members if Machine(member.id, member.identity) == machine), None)
+    guard = chain.guards.all.get(machine.id)
+    if guard is None and former is None and is_connected:
+        if chain.sharing is None:
+            raise OperatorError(f"{machine.id} is connected, but lacks the key {chain.key.address}")
+        return _Role.NEW  # With key shares it creates its guard only after the change has given it a share.
+    if guard is None or guard.identity != machine.identity:
+        if former:
+            return _Role.AWAY
+        raise OperatorError(
+            f"{machine.id} is not connected. Start it. If it runs already, run this on a replica that its `peer` names"
+        )
+    claim = guard.claim
+    if claim.phase in {GuardPhase.REFUSED, GuardPhase.FUSED} or claim.nonce == NO_NONCE:
+        if former:
+            return _Role.AWAY
+        raise OperatorError(f"{machine.id} has a guard that cannot be used: {claim.reason or claim.phase.name.lower()}")
+    return _Role.KEPT if guard.member == former else _Role.NEW
+
+
+def _machines(replica: Replica, chain: Chain, roster: Roster, request: Plan) -> tuple[Machine, ...]:
+    """Return the requested members with their identities. Raises OperatorError if an identity is unknown.
+
+    A member keeps its identity, unless an operator entered another one here: in the peer list, or in the request.
+    """
+    present = {member.id: member.identity for member in roster.members}
+    wanted, typed = _member_ids(replica, chain, present, request), _identities(request)
+    listed, guards = replica.listed, chain.guards.all
+
+    def identity(member: str) -> bytes:
+        if given := typed.get(member):
+            return given
+        if chain.sharing is not None:
+            # It gets a share, so only an identity counts that was typed on this machine.
+            return chain.sharing.listed.identity_of(member) or listed.get(member, b"")
+        connected = guards[member].identity if member in guards else b""
+        is_listed = bool(connected) and member in listed and listed[member] in {connected, b""}
+        return connected if is_listed else present.get(member) or listed.get(member) or connected
+
+    machines = [Machine(member, identity(member)) for member in wanted]
+    if unknown := sorted(machine.id for machine in machines if not machine.identity):
+        names = ", ".join(unknown)
+        if chain.sharing is not None:
+            raise OperatorError(f"{names}: its key was not typed on {replica.others.me}. Use `cmkms cluster add LINE`")
+        raise OperatorError(f"{names}: not in the peer list ({', '.join(sorted({**listed, **present}))})")
+    return tuple(sorted(machines, key=lambda machine: machine.id))
+
+
+def _member_ids(replica: Replica, chain: Chain, present: Iterable[str], request: Plan) -> set[str]:
+    """Resolve `Plan.members`."""
+    named = request.members
+    if request.lower_to is not None:
+        return {*present}
+    if named is None:
+        former = {member.id for proof in chain.roster_change.proofs for member in proof.before.members}
+        return {*present, *(replica.listed.keys() - former)}
+    if not 0 < len(named) <= MAX_MEMBERS or len({*named}) != len(named):
+        raise OperatorError(_MALFORMED_MEMBERS)
+    if all(entry.startswith(("+", "!")) for entry in named):
+        joining, leaving = ({entry[1:] for entry in named if entry[0] == sign} for sign in "+!")
+        return ({*present} | joining) - leaving
+    return {*named}
+
+
+def _identities(request: Plan) -> dict[str, bytes]:
+    try:
+        return {member: bytes.fromhex(identity) for member, identity in (request.identities or {}).items()}
+    except ValueError:
+        raise OperatorError(_MALFORMED_MEMBERS) from None

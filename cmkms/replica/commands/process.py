@@ -1,0 +1,63 @@
+"""Handlers for the requests that concern the whole process rather than one key."""
+
+from __future__ import annotations
+
+from cmkms.core.errors import CmkmsError, OperatorError
+from cmkms.monitoring.history import MAINTENANCE_SECONDS
+from cmkms.monitoring.status import status_json
+from cmkms.replica.commands.context import Context
+from cmkms.replica.control.replies import (
+    Done,
+    MaintenanceReply,
+    ReloadReply,
+    SetPeersReply,
+    SettingsReply,
+    StatusReply,
+)
+from cmkms.replica.control.requests import (
+    AnnounceMaintenance,
+    GetSettings,
+    GetStatus,
+    HandOver,
+    Reload,
+    Reopen,
+    SetPeers,
+)
+
+
+def get_status(context: Context, _request: GetStatus) -> StatusReply:
+    return StatusReply(status_json(context.process.status()))
+
+
+def get_settings(context: Context, _request: GetSettings) -> SettingsReply:
+    return SettingsReply(dict(context.process.config.given))
+
+
+def reload(context: Context, request: Reload) -> ReloadReply:
+    context.process.reload(request.removed)
+    return ReloadReply()
+
+
+def reopen(context: Context, _request: Reopen) -> Done:
+    context.process.restart_soon()
+    return Done()
+
+
+def set_peers(context: Context, request: SetPeers) -> SetPeersReply:
+    try:
+        return SetPeersReply(context.process.save_peers(request.lines))
+    except CmkmsError as error:
+        raise OperatorError(str(error)) from error
+
+
+def announce_maintenance(context: Context, request: AnnounceMaintenance) -> MaintenanceReply:
+    if request.seconds > MAINTENANCE_SECONDS:
+        raise OperatorError("a maintenance takes 24h at most: longer, and a fault would pass for one")
+    history = context.process.history
+    history.announce(request.seconds)
+    return MaintenanceReply(history.maintained_until)
+
+
+def hand_over(context: Context, request: HandOver) -> Done:
+    context.replica.hand_over(request.to or None)
+    return Done()

@@ -1,0 +1,99 @@
+"""Handlers for key shares. They also accept a key whose chain is not served yet, because it has no share."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import asdict
+
+from cmkms.config.ids import key_named
+from cmkms.core.errors import OperatorError
+from cmkms.keys.types import KEY_TYPES, WholeKey
+from cmkms.replica.chain.chain import Chain
+from cmkms.replica.commands.context import Context, list_chains
+from cmkms.replica.control.replies import (
+    SharesReply,
+)
+from cmkms.replica.control.requests import (
+    AnyRequest,
+    DeleteOldShares,
+    GetShares,
+    RenewShares,
+    SetThreshold,
+    SplitKey,
+)
+from cmkms.replica.replica import Replica
+from cmkms.signing.shares.sharing import Sharing, whole_key_status
+
+_IS_WHOLE: Final = "each replica has the whole key; `cmkms cluster change --shares` puts it into shares"
+
+
+def get_shares(context: Context, request: GetShares) -> SharesReply:
+    found = _find(context.replica, request)
+    if isinstance(found, Sharing):
+        return _status(found)
+    members = [part.replica for part in found.availability.parts]
+    status, has_copy = whole_key_status(found.key_id, found.key.pub_key, members), isinstance(found.key, WholeKey)
+    return SharesReply(**asdict(status), needs_reopening=has_copy, is_external=not has_copy)
+
+
+def renew_shares(context: Context, request: RenewShares) -> SharesReply:
+    sharing = _in_shares(context.replica, request)
+    sharing.renew()
+    return _status(sharing)
+
+
+def set_threshold(context: Context, request: SetThreshold) -> SharesReply:
+    sharing = _in_shares(context.replica, request)
+    served = context.replica.chains.get(sharing.key_id)
+    roster = None if served is None else served.roster
+    if roster is not None and roster.needed != request.threshold:
+        raise OperatorError(f"{roster.needed} sign together: `cmkms shares threshold` of this release changes that")
+    sharing.set_threshold(request.threshold, request.reason)
+    return _status(sharing)
+
+
+def delete_old_shares(context: Context, request: DeleteOldShares) -> SharesReply:
+    sharing = _in_shares(context.replica, request)
+    sharing.delete_old()
+    return _status(sharing)
+
+
+def split_key(context: Context, request: SplitKey) -> SharesReply:
+    found = _find(context.replica, request)
+    if not isinstance(found, Sharing):
+        raise OperatorError(_IS_WHOLE)
+    if not found.is_whole:
+        raise OperatorError("the key is in shares already")
+    found.put_into_shares()
+    return _status(found)
+
+
+def _find(replica: Replica, request: AnyRequest) -> Sharing | Chain:
+    """Return the shares of the addressed key, or the key itself if it is whole and not ready to be split.
+
+    Raises:
+        OperatorError: The key is unknown, or can never be split.
+    """
+    named, known = request.chain, [*replica.chains, *replica.sharings]
+    key_id = known[0] if named is None and len({*known}) == 1 else key_named(named or "")
+    if (sharing := replica.sharings.get(key_id)) is not None:
+        return sharing
+    if (chain := replica.chains.get(key_id)) is None:
+        raise OperatorError(f"which chain? This replica serves {list_chains(known)}")
+    if reason := KEY_TYPES[chain.key.type_name].why_not_in_shares:
+        raise OperatorError(reason)
+    if chain.files.alone:
+        raise OperatorError("a standalone replica has no key shares")
+    return chain
+
+
+def _in_shares(replica: Replica, request: AnyRequest) -> Sharing:
+    found = _find(replica, request)
+    if not isinstance(found, Sharing) or found.is_whole:
+        raise OperatorError(_IS_WHOLE)
+    return found
+
+
+def _status(sharing: Sharing) -> SharesReply:
+    return SharesReply(**asdict(sharing.status()))

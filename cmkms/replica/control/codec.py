@@ -1,0 +1,92 @@
+"""Converts control messages to and from lines of JSON.
+
+It uses the standard `json` module, because paths and arguments may contain lone surrogates, which msgspec rejects.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Final, TypeVar, cast
+
+from msgspec import Struct, convert, to_builtins
+
+from cmkms.core.errors import OperatorError
+from cmkms.core.json_text import read_json
+from cmkms.replica.control import compat
+from cmkms.replica.control.errors import UnknownRequestError
+from cmkms.replica.control.replies import Refusal
+from cmkms.replica.control.requests import REQUEST_TYPES, AnyRequest
+
+_MAX_QUOTED: Final = 80
+"""How many characters of a request a refusal repeats."""
+
+_Reply = TypeVar("_Reply", bound=Struct)
+
+
+def encode_line(document: Mapping[str, object]) -> bytes:
+    return json.dumps(document).encode() + b"\n"
+
+
+def parse_line(line: bytes) -> Mapping[str, object] | None:
+    """Return the JSON object in a line, or None if it has none."""
+    try:
+        found: object = read_json(line)
+    except ValueError:
+        return None
+    return cast("Mapping[str, object]", found) if isinstance(found, dict) else None
+
+
+def quote_value(value: object) -> str:
+    """Return part of a request as JSON, shortened for a refusal."""
+    return json.dumps(value)[:_MAX_QUOTED]
+
+
+def encode_request(request: AnyRequest) -> bytes:
+    return encode_line(to_builtins(request))
+
+
+def decode_request(line: bytes) -> AnyRequest:
+    """Parse a request.
+
+    Raises:
+        UnknownRequestError: The tag is unknown. The message is the quoted tag.
+        OperatorError: The request is malformed.
+    """
+    document = parse_line(line)
+    if document is None:
+        raise OperatorError("expected one JSON object on one line")
+    tag = document.get("do")
+    if not isinstance(tag, str) or not isinstance(document.get("chain"), str | None):
+        raise OperatorError(f"expected what to do, and the id of a chain, in words: {quote_value(document)}")
+    if tag not in REQUEST_TYPES:
+        raise UnknownRequestError(quote_value(tag))
+    try:
+        return convert(document, REQUEST_TYPES[tag])
+    except ValueError as error:
+        raise OperatorError(f"malformed {quote_value(tag)} request: {error}") from None
+
+
+def reply_document(reply: Struct) -> Mapping[str, object]:
+    """Return a reply or refusal as the JSON object that goes on the wire."""
+    return {"ok": not isinstance(reply, Refusal), **to_builtins(reply)}
+
+
+def encode_reply(reply: Struct) -> bytes:
+    return encode_line(reply_document(reply))
+
+
+def decode_reply(line: bytes, reply_type: type[_Reply]) -> _Reply:
+    """Parse the reply of a replica of this or an earlier release.
+
+    Raises:
+        OperatorError: The replica refused the request.
+        UnavailableError: Its release does not report a required field.
+        ValueError: The line is not a reply of this type.
+    """
+    document = parse_line(line)
+    if document is None:
+        raise ValueError("expected a JSON object")
+    if document.get("ok") is not True:
+        raise compat.error_for(convert(document, Refusal))
+    return convert(compat.upgrade_reply(reply_type, document), reply_type)

@@ -1,0 +1,143 @@
+"""Adapts the control protocol to earlier releases, so that no other code has to know about them.
+
+A CLI may be newer or older than the replica it talks to. An earlier replica omits the reply fields that were added
+since, and does not know the newer requests.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final, Protocol, TypeVar
+
+from msgspec import Struct, field, to_builtins
+from msgspec.structs import fields
+
+from cmkms.core.errors import OperatorError, UnavailableError
+from cmkms.core.json_text import read_json_as
+from cmkms.core.votes.hrs import NEVER
+from cmkms.core.votes.names import KeyId
+from cmkms.replica.control.errors import UnknownRequestError
+from cmkms.replica.control.replies import (
+    ExportReply,
+    KeyHistory,
+    MachinesReply,
+    PlanReply,
+    Refusal,
+    RotationProgress,
+    ServedKey,
+    SharesReply,
+    SigningState,
+)
+from cmkms.replica.control.requests import CheckApprovals, GetKeys, GetStatus, Request
+
+UNKNOWN_REQUEST: Final = "unknown-request"
+"""The `code` of the refusal of an unknown request."""
+_UNKNOWN_SUFFIX: Final = "is nothing that this release does"
+"""The earliest releases have no `code`, and send or expect this sentence instead. It must not change."""
+_OTHER_RELEASE: Final = "the running replica is of another release, and"
+_REMEDY: Final = "Use the cmkms that started it, or restart it with this one"
+
+_Reply = TypeVar("_Reply", bound=Struct)
+
+_SIGNING_STATE: Final = {"left": 0, "needs_second_replica": False, "can_sign": False, "stands": to_builtins(NEVER)}
+_ADDED_FIELDS: Final[Mapping[type[Struct], Mapping[str, object]]] = {
+    KeyHistory: {
+        "outdated": "",
+        "elsewhere": "",
+        "asks": False,
+        "newest": 0,
+        "rpc": False,
+        "has_rpc": False,
+        "behind": "",
+        "asked_seconds": 0.0,
+        "skipped": 0,
+        "left": False,
+        "node_troubles": (),
+        "rpc_problems": (),
+    },
+    SigningState: _SIGNING_STATE,
+    ExportReply: _SIGNING_STATE,
+    MachinesReply: {"catching_up": False, "cut_off": False, "others_sign": False, "unreached": {}},
+    PlanReply: {"changes": True, "identities": {}},
+    SharesReply: {"overdue": 0, "keeps_old": False, "splitting": False},
+    RotationProgress: {"needs_operator": False},
+}
+"""What the absence of a field means, by reply and JSON name. Any other missing field makes the reply unusable."""
+
+
+def upgrade_reply(reply_type: type[Struct], received: Mapping[str, object]) -> Mapping[str, object]:
+    """Add the fields that an earlier release omits. Raises UnavailableError if one of them has no safe substitute."""
+    upgraded = {**_ADDED_FIELDS.get(reply_type, {}), **received}
+    if reply_type is KeyHistory:
+        upgraded.setdefault("served", upgraded.get("nodes"))  # Nodes used to be counted across all chains only.
+    elif reply_type is SharesReply and isinstance(holders := upgraded.get("holders"), dict):
+        upgraded.setdefault("shares", len(holders) if upgraded.get("epoch") else 0)
+    for expected in fields(reply_type):
+        if expected.required and expected.encode_name not in upgraded:
+            raise UnavailableError(f"{_OTHER_RELEASE} does not report {expected.encode_name!r}. {_REMEDY}")
+    return upgraded
+
+
+def refuse_unknown(quoted_tag: str) -> Refusal:
+    """Return the refusal of an unknown request, in a form that the CLI of every release recognises."""
+    return Refusal(f"{quoted_tag} {_UNKNOWN_SUFFIX}", UNKNOWN_REQUEST)
+
+
+def error_for(refusal: Refusal) -> OperatorError:
+    """Return the exception for a refusal from a replica of any release."""
+    if refusal.code == UNKNOWN_REQUEST or refusal.reason.endswith(_UNKNOWN_SUFFIX):
+        return UnknownRequestError(f"{_OTHER_RELEASE} does not know this command. {_REMEDY}")
+    return OperatorError(refusal.reason)
+
+
+# -------------------------------------------------------------------------------------- requests that need a fallback
+
+
+class Caller(Protocol):
+    """Sends requests to one replica."""
+
+    def call(self, request: Request[_Reply]) -> _Reply: ...
+
+
+class _SingleKey(Struct, frozen=True):
+    """The fields of `Progress` that every release reports."""
+
+    key_id: KeyId = field(name="chain")
+    in_shares: bool
+
+
+class _GetSingleKey(Request[_SingleKey], tag="progress", frozen=True, kw_only=True):
+    """`GetProgress` with a reply that every release can provide."""
+
+
+def served_keys(replica: Caller) -> list[ServedKey]:
+    """Return the live keys of a chain. An earlier release accepts commands for the key in use only."""
+    try:
+        return replica.call(GetKeys()).keys
+    except UnknownRequestError:
+        key = replica.call(_GetSingleKey())
+        return [ServedKey(key.key_id, in_shares=key.in_shares)]
+
+
+def check_approvals(replica: Caller, request: CheckApprovals) -> None:
+    """Send the request if the replica knows it. An earlier release detects the problem when it deals the shares."""
+    with suppress(UnknownRequestError):
+        replica.call(request)
+
+
+class ChainSummary(Struct, frozen=True):
+    """The fields of a chain's status that every release reports."""
+
+    chain_id: str
+    address: str = ""
+    waiting_for: str = ""
+
+
+class _StatusSummary(Struct, frozen=True):
+    chains: tuple[ChainSummary, ...]
+
+
+def configured_chains(replica: Caller) -> tuple[ChainSummary, ...]:
+    """Return the chains of a replica, even if its release has another status format."""
+    return read_json_as(replica.call(GetStatus()).document, _StatusSummary).chains
