@@ -487,7 +487,7 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
         raise UnavailableError(
             f"only {len(watermarks)} of {len(members)} guards answer, and the others may have accepted a later vote"
         )
-    hrs, last = max(exported.highest_vote, *watermarks), chain.last_signed
+    hrs, last = max(exported.highest_vote or NEVER, *watermarks), chain.last_signed
     if last is None or (last.height, last.round, last.step) != (hrs.height, hrs.round, hrs.step):
         return SignState(hrs)
     return SignState(hrs, bytes.fromhex(last.signbytes), b64decode(last.signature))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from cmkms.core.errors import OperatorError
 from cmkms.replica.chain.chain import Chain
@@ -25,9 +25,9 @@ from cmkms.replica.replica import Replica
 def export_key(context: Context, request: ExportKey) -> ExportReply:
     keys = _ChainKeys(context.replica, context.key(request))
     if serving := keys.in_use.key_handover.served:
-        return ExportReply(**asdict(keys.state()), serving=serving)
+        return ExportReply(stopped=keys.in_use.key_handover.gone, serving=serving)
     if any(key.key_handover.is_return_announced for key in keys.usable):
-        return ExportReply(**asdict(replace(keys.state(), stopped=0)), is_returning=True)
+        return ExportReply(stopped=0, is_returning=True)
     if not all(key.healthy for key in keys.current[1:]):
         raise OperatorError("the guard of a new key cannot be used here: run this on another replica")
     keys.apply(keys.usable, lambda key: key.key_handover.give_away())

@@ -19,7 +19,6 @@ from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import KeyId
 from cmkms.replica.control.errors import UnknownRequestError
 from cmkms.replica.control.replies import (
-    ExportReply,
     KeyHistory,
     MachinesReply,
     PlanReply,
@@ -40,7 +39,6 @@ _REMEDY: Final = "Use the cmkms that started it, or restart it with this one"
 
 _Reply = TypeVar("_Reply", bound=Struct)
 
-_SIGNING_STATE: Final = {"left": 0, "needs_second_replica": False, "can_sign": False, "stands": to_builtins(NEVER)}
 _ADDED_FIELDS: Final[Mapping[type[Struct], Mapping[str, object]]] = {
     KeyHistory: {
         "outdated": "",
@@ -56,8 +54,7 @@ _ADDED_FIELDS: Final[Mapping[type[Struct], Mapping[str, object]]] = {
         "node_troubles": (),
         "rpc_problems": (),
     },
-    SigningState: _SIGNING_STATE,
-    ExportReply: _SIGNING_STATE,
+    SigningState: {"left": 0, "needs_second_replica": False, "can_sign": False, "stands": to_builtins(NEVER)},
     MachinesReply: {"catching_up": False, "cut_off": False, "others_sign": False, "unreached": {}},
     PlanReply: {"changes": True, "identities": {}},
     SharesReply: {"overdue": 0, "keeps_old": False, "splitting": False},

@@ -183,15 +183,19 @@ class SigningState(Struct, frozen=True, kw_only=True):
     highest_vote: HRS = field(name="stands")
 
 
-class ExportReply(SigningState, frozen=True, kw_only=True, omit_defaults=True):
-    """The state after an export, or what has postponed it.
+class ExportReply(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The fields of `SigningState` after an export. If the export is postponed, only `stopped` and the cause are set.
 
     Attributes:
-        serving: The replicas that a node is still connected to, for display; empty if there are none.
+        serving: The replicas that a node is still connected to, for display.
         is_returning: Whether a member still announces the last reclaim, which would undo the export.
     """
 
-    serving: str = field(name="served", default="")
+    stopped: int = field(name="left")
+    needs_second_replica: bool | None = None
+    can_sign: bool | None = None
+    highest_vote: HRS | None = field(name="stands", default=None)
+    serving: str | None = field(name="served", default=None)
     is_returning: bool = False
 
 
