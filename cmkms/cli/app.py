@@ -119,9 +119,9 @@ class _Commands(TyperGroup):
         try:
             return super().main(*args, **more)
         except OSError as error:
-            if not (why := _explain_os_error(error)):
+            if (translated := _translate_os_error(error)) is None:
                 raise
-            _report(why)
+            _report(str(translated))
             sys.exit(EXIT_FAILED if error.errno in _TRANSIENT_ERRORS else EXIT_OPERATOR)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -160,23 +160,23 @@ def _exit_code(error: CmkmsError) -> int:
     return EXIT_OPERATOR if needs_operator(error) else EXIT_FAILED
 
 
-def _explain_os_error(error: OSError) -> str:
-    """Return what is wrong with this machine; empty for a bug, and for a reader that closed the pipe."""
+def _translate_os_error(error: OSError) -> CmkmsError | None:
+    """Translate a fault of this machine for the operator; None for a bug, and for a reader that closed the pipe."""
     if isinstance(error, PermissionError):
         from cmkms.core.files import why_denied  # noqa: PLC0415 - seldom needed
 
-        return f"{error.filename}: cannot be read{why_denied(error)}"
+        return CmkmsError(f"{error.filename}: cannot be read{why_denied(error)}")
     if error.filename is not None:
-        return f"{error.filename}: {error.strerror}"
+        return CmkmsError(f"{error.filename}: {error.strerror}")
     if error.errno in _TRANSIENT_ERRORS:
         # The rest of the output would fail again at the exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return f"the output cannot be written: {error.strerror}"
+        return CmkmsError(f"the output cannot be written: {error.strerror}")
     try:
         os.getcwd()  # noqa: PTH109 - raises if the folder was removed
     except FileNotFoundError:
-        return "the current folder was removed. Run `cd`, and this command again with full paths"
-    return ""
+        return CmkmsError("the current folder was removed. Run `cd`, and this command again with full paths")
+    return None
 
 
 def _plain_switch(found: re.Match[str]) -> str:

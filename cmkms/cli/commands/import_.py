@@ -30,7 +30,7 @@ from cmkms.cli.home_set import (
 from cmkms.cli.migration.keys import key_files, prefer_named_key, read_key, read_shares
 from cmkms.cli.migration.signers import Device, ForeignChain
 from cmkms.cli.migration.sources import find_chains
-from cmkms.cli.migration.states import last_signature_of, why_state_is_ambiguous
+from cmkms.cli.migration.states import ambiguous_states, describe_ambiguity, last_signature_of
 from cmkms.cli.options import argument, flag, takes_settings
 from cmkms.cli.tables import aligned, short_address
 from cmkms.cli.terminal import printable
@@ -70,25 +70,26 @@ class _Imported(Struct, frozen=True):
     """The device with the key, if no file has it."""
 
     @property
-    def place(self) -> str:
-        """The reference to a key in a device; else empty."""
-        return f"pkcs11:{self.device.key}" if self.device else ""
+    def place(self) -> str | None:
+        """The reference to the key, if it is in a device."""
+        return f"pkcs11:{self.device.key}" if self.device else None
 
     @property
-    def origin(self) -> str:
-        """Where the key was taken from; empty if there is none."""
+    def origin(self) -> str | None:
+        """Where the key was taken from; None if there is none."""
         if self.device:
             return self.device.description
-        return ", ".join(dict.fromkeys(map(str, key_files(list(self.found))))) if self.key else ""
+        return ", ".join(dict.fromkeys(map(str, key_files(list(self.found))))) if self.key else None
 
     @property
-    def trouble(self) -> str:
+    def gaps(self) -> list[str]:
+        """A sentence for each thing that the operator still has to provide."""
         missing = {
             self.why_no_key: not self.key and not self.place,
             "the address of its node is not known": not self.nodes,
             f"its last signed height is not known: {self.where}": self.last == NEVER,
         }
-        return ". ".join(why for why, is_missing in missing.items() if is_missing)
+        return [what for what, is_missing in missing.items() if is_missing]
 
 
 @takes_settings(without=("home", "id", "peer"))
@@ -140,7 +141,7 @@ def import_(
     if not homes.is_local:
         named += "    (on another machine: a copy, made after the stop)"
     has_state = any(one.files.states for chain in chains for one in chain.found)
-    is_certain = not any(why_state_is_ambiguous(list(chain.found)) for chain in chains)
+    is_certain = not any(ambiguous_states(chain.found) for chain in chains)
     is_overridden = any(not (one.is_key_file or one.files.states) for chain in chains for one in chain.found)
     source = named if has_state and is_certain and not is_overridden else FROM_STATE
     # Without an id it is for all of them.
@@ -193,8 +194,10 @@ def _read_chain(chain_id: str | None, found: list[ForeignChain]) -> _Imported:
             nodes.append(str(found_at if found_at.scheme is Scheme.NOISE else replace(found_at, node_id=None)))
         except ValueError as error:
             left_out[f"the node at {addr}: {error}"] = None
-    last, where = NEVER, why_state_is_ambiguous(found)
-    if chain_id is not None and not where:
+    last, where = NEVER, ""
+    if candidates := ambiguous_states(found):
+        where = describe_ambiguity(candidates)
+    elif chain_id is not None:
         # If the key is in a device, the signature in the state is not checked here. The cut-over checks it.
         verify = partial(signed_by, key.pub_key) if key else lambda *_: True
         state, where = last_signature_of(found, key_named(chain_id), verify)
@@ -228,11 +231,11 @@ def _show_all(chains: list[_Imported]) -> None:
             ", ".join(addr.rpartition("@")[2].removeprefix("tcp://") for addr in chain.nodes) or "not known",
             "not known" if chain.last == NEVER else f"{chain.last.height}/{chain.last.round}",
         )
-        for chain in sorted(chains, key=lambda chain: not chain.trouble)
+        for chain in sorted(chains, key=lambda chain: not chain.gaps)
     ]
     typer.echo()
     typer.echo("\n".join(aligned(("chain", "validator", "key", "node", "signed last"), rows)))
-    for line in summarise_troubles((chain.id or "", chain.trouble) for chain in chains if chain.trouble):
+    for line in summarise_troubles((chain.id or "", ". ".join(chain.gaps)) for chain in chains if chain.gaps):
         typer.echo(printable(line))
     typer.echo()
     sources = dict.fromkeys(f"{one.signer}: {one.home}" for chain in chains for one in chain.found)
@@ -269,7 +272,7 @@ def _home_set(flags: Flags, node: list[str], out: Path, chains: list[_Imported],
     nodes = parse_nodes(node)
     rpcs = _per_chain("--rpc", flags.rpc, [chain.id for chain in chains])
     usable = [
-        HomeChain(chain.id, chain.nodes, chain.key, chain.place, rpcs[chain.id])
+        HomeChain(chain.id, chain.nodes, chain.key, chain.place or "", rpcs[chain.id])
         for chain in chains
         if chain.id and (chain.key or chain.place)
     ]

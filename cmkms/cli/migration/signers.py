@@ -191,8 +191,10 @@ def _cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
     for chain in document["chains"]:
         name = chain["id"]
         keys = [key for key in document.get("keys", ()) if name in key["chain_ids"]]
-        why = next(filter(None, map(_why_unusable, keys)), "")
-        usable = [] if why else keys
+        try:
+            usable, why_no_key = [*map(_require_usable, keys)], _NO_KEY
+        except OperatorError as error:
+            usable, why_no_key = [], str(error)
         devices = tuple(_cosmos_device(key) for key in usable if key.get("backend") == "pkcs11")
         files = [key["key_file"] for key in usable if key.get("backend") != "pkcs11" and key.get("key_file")]
         nodes = [node for node in document.get("validators", ()) if node["chain_id"] == name]
@@ -206,7 +208,7 @@ def _cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
                 path,
                 name,
                 locate(path.parent, files, chain.get("state_file") or f"state/{name}.json"),
-                why_no_key=why or _NO_KEY,
+                why_no_key=why_no_key,
                 nodes=tuple(node["addr"] for node in nodes),
                 left_out=tuple(left_out),
                 devices=devices,
@@ -215,14 +217,14 @@ def _cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
     return found
 
 
-def _why_unusable(key: Document) -> str:
-    """Return why cmkms cannot use a key of cosmos/kms, or an empty string."""
+def _require_usable(key: Document) -> Document:
+    """Return a key of cosmos/kms unchanged. Raises OperatorError if cmkms cannot use it."""
     kind, backend = (key.get("algorithm") or "ed25519").lower(), key.get("backend") or "file"
     if kind != "ed25519":
-        return f"its key is a {kind} key, which cmkms cannot use"
+        raise OperatorError(f"its key is a {kind} key, which cmkms cannot use")
     if backend not in {"file", "pkcs11"}:
-        return f"its key is in {backend}, which does not release it, and which cmkms does not support"
-    return ""
+        raise OperatorError(f"its key is in {backend}, which does not release it, and which cmkms does not support")
+    return key
 
 
 def _cosmos_device(key: Document) -> Device:

@@ -50,8 +50,8 @@ def read_last_signature(paths: Sequence[Path], key_id: KeyId, pub_key: bytes) ->
     homes_of_chain = [narrow_to(chain, pub_key) for chain in find_chains(paths) if chain.id in {None, key_id}]
     if not homes_of_chain:
         raise OperatorError(f"{named}: has no chain {key_id!r}")
-    if why := why_state_is_ambiguous(homes_of_chain):
-        raise OperatorError(f"{why}, or, {_OTHERWISE}")
+    if candidates := ambiguous_states(homes_of_chain):
+        raise OperatorError(f"{describe_ambiguity(candidates)}, or, {_OTHERWISE}")
     with_state = [chain for chain in homes_of_chain if chain.files.states]
     if not with_state:
         raise OperatorError(f"{named}: is a key, not a state. Name the state file, or, {_OTHERWISE}")
@@ -81,12 +81,15 @@ def read_last_signature(paths: Sequence[Path], key_id: KeyId, pub_key: bytes) ->
     return LastSignature(state, where, is_proven=state.signature is not None or has_keys)
 
 
-def why_state_is_ambiguous(found: list[ForeignChain]) -> str:
-    """Return which files may be the state, unless the operator has named one; else an empty string."""
-    rivals = [str(path) for chain in found for path in chain.files.rival_states]
-    if not rivals or any(chain.is_state_file for chain in found):
-        return ""
-    return f"{' and '.join(rivals)} differ, and either may be the signer's state. Name the right file"
+def ambiguous_states(found: Sequence[ForeignChain]) -> list[Path]:
+    """Return the differing files that may each be the state, unless the operator has named one."""
+    if any(chain.is_state_file for chain in found):
+        return []
+    return [path for chain in found for path in chain.files.rival_states]
+
+
+def describe_ambiguity(candidates: Sequence[Path]) -> str:
+    return f"{' and '.join(map(str, candidates))} differ, and either may be the signer's state. Name the right file"
 
 
 @explain_denied()
