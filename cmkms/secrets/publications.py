@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
+from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -146,7 +147,7 @@ class PublishedReleases:
         by_application([*rest, *found], Path("the releases"), unambiguous=service.tokens is not None)
         before = {release.image_digest: release for release in last.newest.read()} if last else {}
         after = {release.image_digest: release for release in found}
-        change = Change(new.number, developer.hex(), tuple(differences("the release for", before, after)))
+        change = Change(new.number, developer.hex(), tuple(map(str, differences("the release for", before, after))))
         earlier = last.changes if last else ()
         stored = self._stored | {new.app_id: _Stored(new, (*earlier, change)[-_MAX_CHANGES:])}
         write_durably(self._path, msgspec.json.encode(stored))
@@ -217,10 +218,30 @@ def _is_handed_over(app_id: str, key: bytes, successor: bytes, signatures: Mappi
     )
 
 
-def changes(old: Service, new: Service) -> Iterator[str]:
+class Edit(StrEnum):
+    """What happened to one entry of the file."""
+
+    ADDED = "added"
+    REMOVED = "removed"
+    CHANGED = "changed"
+
+
+class Difference(Struct, frozen=True):
+    """One difference between two versions of the file. `is_developer_key`: whether the entry is a developer's key."""
+
+    subject: str
+    edit: Edit
+    is_developer_key: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.subject}: {self.edit}"
+
+
+def changes(old: Service, new: Service) -> Iterator[Difference]:
     """Describe the changes of a new file, without values."""
     yield from differences("key server", old.operators, new.operators)
-    yield from differences("the developer of", old.developers, new.developers)
+    for difference in differences("the developer of", old.developers, new.developers):
+        yield replace(difference, is_developer_key=True)
     for app in sorted({*old.releases, *new.releases}):
         there, here = ({release.image_digest: release for release in some.releases.get(app, ())} for some in (old, new))
         yield from differences(f"{app}: the release for", there, here)
@@ -232,10 +253,11 @@ def changes(old: Service, new: Service) -> Iterator[str]:
     )
     for what, before, after in settings:
         if before != after:
-            yield f"{what}: changed"
+            yield Difference(what, Edit.CHANGED)
 
 
-def differences(what: str, old: Mapping[str, object], new: Mapping[str, object]) -> Iterator[str]:
+def differences(what: str, old: Mapping[str, object], new: Mapping[str, object]) -> Iterator[Difference]:
     for name in sorted({*old, *new}):
         if old.get(name) != new.get(name):
-            yield f"{what} {name}: {'added' if name not in old else 'removed' if name not in new else 'changed'}"
+            edit = Edit.ADDED if name not in old else Edit.REMOVED if name not in new else Edit.CHANGED
+            yield Difference(f"{what} {name}", edit)

@@ -43,20 +43,20 @@ async def read_registry(http: httpx.AsyncClient, rpc_urls: str, address: str) ->
     call = {"to": address, "data": _GET_NODE_INFOS}
     request = {"jsonrpc": "2.0", "id": 1, "method": "eth_call", "params": [call, "latest"]}
 
-    async def ask(url: str) -> Mapping[str, Operator] | str:
+    async def ask(url: str) -> Mapping[str, Operator] | UnavailableError:
         try:
             answer = await fetch(http, "POST", url, max_bytes=_MAX_ANSWER_BYTES, seconds=_ANSWER_SECONDS, json=request)
             return read_listing(read_json(answer.body))
         except (CmkmsError, ValueError) as error:
             why = str(error) if isinstance(error, CmkmsError) else f"{url}: answers no JSON"
-            return why.replace(url, _host(url))
+            return UnavailableError(why.replace(url, _host(url)))
 
     answers = await asyncio.gather(*map(ask, urls))
-    listings = [answer for answer in answers if not isinstance(answer, str)]
+    listings = [answer for answer in answers if not isinstance(answer, UnavailableError)]
     for listing in listings:
         if 2 * listings.count(listing) > len(urls):
             return listing
-    why = Counter(answer for answer in answers if isinstance(answer, str)).most_common(1)
+    why = Counter(str(answer) for answer in answers if isinstance(answer, UnavailableError)).most_common(1)
     raise UnavailableError(why[0][0] if why else f"{', '.join(map(_host, urls))}: list different key servers")
 
 

@@ -50,7 +50,7 @@ class Holder:
             lambda _to, _data: None, time.monotonic, time.time, os.urandom, Log(), *[lambda _: None] * 3
         )
         self.master = MasterKey(self.id, self.service.operators, store, ports, 60)
-        self.trouble = ""
+        self.trouble = None
         self.token_keys = TokenKeys(new_http())
         self.published = PublishedReleases(home.releases_file)
 

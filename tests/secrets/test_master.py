@@ -6,6 +6,13 @@ import pytest
 
 from cmkms.config.home import Home
 from cmkms.monitoring.logs import configure_logging
+from cmkms.problems import Verbatim
+from cmkms.problems.key_server import (
+    KeyLost,
+)
+from cmkms.problems.shares import (
+    FoundersOffline,
+)
 from cmkms.secrets.server.master_key import KEY_NAME, FileList
 from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.store import KeyMarker, ShareStore
@@ -57,10 +64,12 @@ def test_each_server_reports_when_the_key_will_be_made(tmp_path):
     operators = Operators(tmp_path, [*"123"])
     operators.start(*"12")
     operators.run(10)
-    assert "not connected: 3" in operators.live["2"].why
+    assert operators.live["2"].why == FoundersOffline(("3",))
     operators.start("3")
     operators.run(10)
-    assert {master.why[:43] for master in operators.live.values()} == {"the key is made at 2027-01-15 08:01:00 UTC;"}
+    assert {str(master.why)[:43] for master in operators.live.values()} == {
+        "the key is made at 2027-01-15 08:01:00 UTC;"
+    }
 
 
 def test_it_moves_from_three_servers_to_three_others(tmp_path):
@@ -172,7 +181,7 @@ def test_a_normal_renewal_includes_all_servers(tmp_path):
     before = epochs(operators)
     operators.run(130)
     assert epochs(operators) == before
-    assert "3 not connected" in operators.live["1"].why
+    assert "3 not connected" in str(operators.live["1"].why)
 
 
 def test_a_key_of_a_single_server_is_refused(tmp_path):
@@ -183,7 +192,7 @@ def test_a_key_of_a_single_server_is_refused(tmp_path):
     operators.start("2", "3")
     operators.run(100)
     assert epochs(operators) == {"1": 1, "2": None, "3": None}
-    assert "at least half" in operators.live["1"].why
+    assert "at least half" in str(operators.live["1"].why)
 
 
 def test_a_lost_share_does_not_cause_a_new_key(tmp_path):
@@ -194,7 +203,7 @@ def test_a_lost_share_does_not_cause_a_new_key(tmp_path):
             path.unlink()
     operators.start("3")
     operators.run(100)
-    assert "not connected: 1, 2" in operators.live["3"].why
+    assert "not connected: 1, 2" in str(operators.live["3"].why)
     operators.start("1")
     operators.run(100)
     assert epochs(operators)["3"] is None
@@ -211,13 +220,13 @@ def test_every_server_reports_a_lost_key(tmp_path):
             path.unlink()
     operators.start(*"23")
     operators.run(10)
-    assert operators.live["3"].loss == ""
+    assert operators.live["3"].loss is None
     operators.start("1")
     operators.run(10)
-    assert "the master key is lost: it takes 2 shares, and only those of 3 are left" in operators.live["3"].loss
+    assert operators.live["3"].loss == KeyLost(2, ("3",))
     for server in "12":
-        operators.live[server].reported_loss = "lost"
-        assert operators.live[server].loss == "lost"
+        operators.live[server].reported_loss = Verbatim("lost")
+        assert operators.live[server].loss == Verbatim("lost")
 
 
 @pytest.mark.parametrize("others", ["124", "12"])
@@ -227,7 +236,7 @@ def test_a_server_with_another_list_is_named(tmp_path, others):
     operators.lists["2"] = others
     operators.run(70)
     assert epochs(operators) == before
-    assert f"key server 2 lists {', '.join(others)}" in operators.live["1"].why
+    assert f"key server 2 lists {', '.join(others)}" in str(operators.live["1"].why)
     operators.lists.clear()
     operators.until(lambda: epochs(operators)["1"] > before["1"], 400)
     operators.until(lambda: operators.settled(*"123"), 400)
@@ -240,9 +249,9 @@ def test_the_remedy_for_different_lists_fits_key_servers(tmp_path):
     operators.override = 3
     operators.start("1")
     reasons = set()
-    operators.run(100, lambda: reasons.update(master.why for master in operators.live.values()))
+    operators.run(100, lambda: reasons.update(str(master.why) for master in operators.live.values()))
     assert any("start all key servers with the same --threshold-override" in reason for reason in reasons), reasons
     operators.override, operators.lists = 0, {"2": "12"}
-    operators.run(200, lambda: reasons.update(master.why for master in operators.live.values()))
+    operators.run(200, lambda: reasons.update(str(master.why) for master in operators.live.values()))
     assert any("lists 1, 2" in reason for reason in reasons), reasons
     assert not any("cmkms cluster" in reason or "cmkms shares" in reason for reason in reasons), reasons

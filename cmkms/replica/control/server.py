@@ -1,6 +1,6 @@
 """The control socket of a running replica: one request and one answer, each a line of JSON.
 
-Limited in size, time and number. `replica/commands/dispatch.py` handles the requests.
+Limited in size, time and number. `replica/commands/dispatch.py` routes the requests to their handlers.
 """
 
 from __future__ import annotations

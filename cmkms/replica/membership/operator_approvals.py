@@ -197,7 +197,7 @@ class Approvals:
         epoch, why = self._epoch(roster, wanted)
         if why and (sharing := self._sharing) is not None:
             typed = {machine.id: machine.identity for machine in wanted.machines}
-            return (sharing.deal_to_list() if sharing.listed.is_typed(typed, wanted.needed) else "") or why
+            return str((sharing.deal_to_list() if sharing.listed.is_typed(typed, wanted.needed) else None) or why)
         members = [self._member(roster, machine, epoch) for machine in wanted.machines]
         if waits := [member for member in members if isinstance(member, str)]:
             return "; ".join(waits)

@@ -170,7 +170,7 @@ class KeyRotation:
             return problem
         new, sharing = keys.served.get(key_id), self._sharings.get(key_id)
         if new is None:
-            return Obstacle((sharing and sharing.why) or "the replicas are generating it", needs_operator=False)
+            return Obstacle(str((sharing and sharing.why) or "the replicas are generating it"), needs_operator=False)
         if new.activation.is_blocked:
             return Obstacle("its guards cannot be activated. Run `cmkms key rotate --abort`, and start again")
         if not new.is_active:

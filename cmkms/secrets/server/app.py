@@ -302,7 +302,11 @@ class _Routes:
             "chain": server.chain_id,
             "release": __version__,
         }
-        status |= {"loss": server.master.loss, "file": server.service.digest, "trouble": server.trouble}
+        status |= {
+            "loss": str(server.master.loss or ""),
+            "file": server.service.digest,
+            "trouble": str(server.trouble or ""),
+        }
         return status | {"time": int(time.time())}
 
     async def status(self, _request: Request) -> Response:
@@ -317,10 +321,10 @@ class _Routes:
         return Response(self._metrics.expose(), media_type=CONTENT_TYPE_PLAIN_0_0_4)
 
     async def readyz(self, _request: Request) -> Response:
-        if why := self._server.master.loss:
-            raise ProofError(503, why)
+        if loss := self._server.master.loss:
+            raise ProofError(503, str(loss))
         self._current()
-        return PlainTextResponse(self._server.trouble or "ok")  # Not 503, because applications are served.
+        return PlainTextResponse(str(self._server.trouble or "ok"))  # Not 503, because applications are served.
 
     async def healthz(self, _request: Request) -> Response:
         return PlainTextResponse("ok")

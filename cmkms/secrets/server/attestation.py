@@ -29,6 +29,10 @@ from cmkms.core.json_text import read_json
 from cmkms.keys.ed25519 import verify
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
+from cmkms.problems import Problem
+from cmkms.problems.key_server import (
+    IssuerKeysStale,
+)
 from cmkms.secrets.config import TokenRules
 from cmkms.secrets.encoding import decoded, from_base64, image_digest, statement, to_base64
 from cmkms.secrets.encryption import RSA_PADDING
@@ -156,7 +160,7 @@ class TokenKeys:
         self._fetched_at = float("-inf")
         self._file_version: object = None
         self._repeats = RepeatFilter()
-        self.trouble = ""
+        self.trouble: Problem | None = None
         """Set while the last good keys are in use."""
 
     async def get(self, rules: TokenRules, key_id: object, algorithm: object) -> jwt.PyJWK:
@@ -183,11 +187,11 @@ class TokenKeys:
                 why = f"the keys of {rules.issuer} cannot be read from {where}: {error}"
                 if not cached:
                     raise ProofError(503, why) from None
-                self.trouble = "the token issuer's keys cannot be read, and the last good ones hold"
+                self.trouble = IssuerKeysStale()
                 if self._repeats.should_log(str(error), now):
                     _log.warning("the last good keys still hold", reason=why)
                 return cached
-            self._cached, self.trouble = (where, keys), ""
+            self._cached, self.trouble = (where, keys), None
             return keys
 
     async def _load(self, where: str) -> bytes:

@@ -14,7 +14,7 @@ from cmkms.replica.doctor import Finding
 from cmkms.secrets.answers import ServerStatus, needed_answers
 from cmkms.secrets.config import Service
 from cmkms.secrets.http_client import new_http
-from cmkms.secrets.publications import changes
+from cmkms.secrets.publications import Edit, changes
 from cmkms.secrets.server.attestation import TokenKeys
 from cmkms.signing.shares.shamir import usual_threshold
 
@@ -38,8 +38,8 @@ def diagnose_file(service: Service, path: Path) -> Iterator[Finding]:
 def diagnose_changes(old: Service, new: Service, path: Path) -> Iterator[Finding]:
     """Report the changes of a new file. Each operator must check another key of a developer."""
     for change in changes(old, new):
-        doubtful = change.startswith("the developer") and not change.endswith("added")
-        yield Finding("doubt" if doubtful else "good", f"not as in {path}", change)
+        doubtful = change.is_developer_key and change.edit is not Edit.ADDED
+        yield Finding("doubt" if doubtful else "good", f"not as in {path}", str(change))
 
 
 async def diagnose_issuer(service: Service, ca_file: Path | None) -> Finding | None:

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
@@ -40,6 +41,15 @@ from cmkms.monitoring.http.server import HttpServer
 from cmkms.monitoring.logs import Log, configure_logging
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.unhandled import begin_job, end_jobs, log_unraisable, loop_exception_handler
+from cmkms.problems import Problem, Verbatim
+from cmkms.problems.key_server import (
+    Degraded,
+    DeveloperKeyChanged,
+    DiskNotWritable,
+    FileRejected,
+    Ongoing,
+    RegistryUnreachable,
+)
 from cmkms.secrets.answers import ServerStatus
 from cmkms.secrets.config import TRIAL_CHAIN, Operator, Service, read_service, trial_port, trial_seed
 from cmkms.secrets.encoding import from_base64, to_base64
@@ -71,7 +81,6 @@ _REGISTRY_SECONDS: Final = 10.0
 _LOSS_SECONDS: Final = 30.0
 """Longer than a session, in which a share can be missing for a moment."""
 _MAX_KNOWN_BYTES: Final = 64 * 1024
-_FILE_REFUSED: Final = "its configuration file was changed and is not taken (the log shows why)"
 _CONNECTIONS: Final = 3900
 """More than the requests that can be answered in time, so that the others get a refusal."""
 _OTHER_FILES: Final = 196
@@ -186,7 +195,7 @@ class Server:
         self._next_reload_at = math.inf
         """When to load the file again, even without a change."""
         self._refusals, self._disk_trouble = RepeatFilter(), RepeatFilter()
-        self._troubles: dict[str, str] = {}
+        self._troubles: dict[type[Problem], Problem] = {}
         self._developers = Developers(home.developers_file)
         self.published = PublishedReleases(home.releases_file)
         self._forwarded: dict[str, set[tuple[str, int]]] = {}
@@ -232,15 +241,16 @@ class Server:
         self._exit_code = 0
 
     @property
-    def trouble(self) -> str:
+    def trouble(self) -> Problem | None:
         """What does not work, though applications are served. It names no application: everybody can read it."""
-        return "; ".join([*self._troubles.values(), *filter(None, [self.token_keys.trouble])])
+        problems = (*self._troubles.values(), *filter(None, [self.token_keys.trouble]))
+        return Degraded(problems) if problems else None
 
-    def _trouble(self, source: str, trouble: str) -> None:
-        if trouble:
-            self._troubles.setdefault(source, f"{trouble}, since {time.strftime('%Y-%m-%d %H:%M', time.gmtime())} UTC")
-        else:
-            self._troubles.pop(source, None)
+    def _report(self, problem: Problem) -> None:
+        self._troubles.setdefault(type(problem), Ongoing(problem, datetime.now(UTC)))
+
+    def _resolve(self, kind: type[Problem]) -> None:
+        self._troubles.pop(kind, None)
 
     # -------------------------------------------------------------------------------------------------- the shared file
 
@@ -267,8 +277,10 @@ class Server:
     def _accept_changes(self, service: Service) -> Service:
         """Return the accepted part of a changed file, and log new developers' keys that are not accepted."""
         service, refused = self._developers.judge(service, self.service)
-        wrong = "a developer has another key in the file than before (the log shows whose)"
-        self._trouble("developers", wrong if refused else "")
+        if refused:
+            self._report(DeveloperKeyChanged())
+        else:
+            self._resolve(DeveloperKeyChanged)
         for app in refused:
             accept = "cmkms", "kms-server", "accept-developer", "--config", str(self._options.config)
             where = "--chain-id", str(self.chain_id), "--home", str(self._home.path)
@@ -295,16 +307,16 @@ class Server:
         except CmkmsError as error:
             # The mistake may be in a second file, which is not watched yet.
             self._next_reload_at = now + _RELOAD_SECONDS
-            self._trouble("file", _FILE_REFUSED)
+            self._report(FileRejected())
             if self._refusals.should_log(str(error), now):
                 self._log.error("the changed file is not taken; the last good one still applies", reason=str(error))
             return
         self._by_developers = self.published.releases(self.service.developers)
-        self._trouble("file", "")
+        self._resolve(FileRejected)
         for warning in self.service.warnings:
             self._log.warning(warning)
         if not is_first:
-            changed = "; ".join(changes(last, self.service)) or "nothing"
+            changed = "; ".join(map(str, changes(last, self.service))) or "nothing"
             # `operators` is the former name of `key_servers`, kept for existing log queries.
             names = ", ".join(self.service.operators)
             self._log.info("the file has changed", key_servers=names, operators=names, changes=changed)
@@ -347,9 +359,9 @@ class Server:
         try:
             write_durably(self._home.key_servers_file, json.dumps(data).encode())
             self._saved = known
-            self._trouble("disk", "")
+            self._resolve(DiskNotWritable)
         except DiskError as error:
-            self._trouble("disk", "its disk cannot be written")
+            self._report(DiskNotWritable())
             if self._disk_trouble.should_log(str(error), time.monotonic()):
                 self._log.error("the list of key servers could not be written to the disk", reason=str(error))
 
@@ -423,10 +435,10 @@ class Server:
             except UnavailableError as error:
                 if trouble.should_log(str(error), time.monotonic()):
                     self._log.warning("the registry does not answer", reason=str(error))
-                self._trouble("registry", "the registry does not answer; the last list of key servers still applies")
+                self._report(RegistryUnreachable())
                 listed = self._listed
             else:
-                self._trouble("registry", "")
+                self._resolve(RegistryUnreachable)
             if listed != self._listed:
                 names = ", ".join(listed)
                 self._log.info("the registry lists key servers", key_servers=names, operators=names)
@@ -443,9 +455,10 @@ class Server:
                 statuses = await asyncio.gather(*(self._ask_loss(server) for server in self.service.operators.values()))
                 # One wrong server must not cause an alarm, so all servers with a share must agree.
                 having = [status for status in statuses if status is not None and status.epoch]
-                self.master.reported_loss = having[0].loss if all(status.loss for status in having) and having else ""
+                is_lost = having and all(status.loss for status in having)
+                self.master.reported_loss = Verbatim(having[0].loss) if is_lost else None
             if loss := self.master.loss:
-                self._log.error(loss)
+                self._log.error(str(loss))
             await asyncio.sleep(_LOSS_SECONDS)
 
     async def _ask_loss(self, operator: Operator) -> ServerStatus | None:
@@ -496,7 +509,7 @@ class Server:
     async def _fetch(self, method: str, url: str, data: bytes | None = None) -> bytes:
         answer = await fetch(self._http, method, url, max_bytes=MAX_ANSWER_BYTES, seconds=_ASK_SECONDS, content=data)
         if answer.status != HTTPStatus.OK:
-            raise PeerError(_reason(answer.body) or f"HTTP status {answer.status}")
+            raise _error_of(answer.status, answer.body)
         return answer.body
 
 
@@ -511,8 +524,9 @@ def _raise_file_limit() -> int:
     return _CONNECTIONS
 
 
-def _reason(body: bytes) -> str:
-    try:
-        return str(read_json(body)["error"])[:300]
-    except (ValueError, KeyError, TypeError):
-        return ""
+def _error_of(status: int, body: bytes) -> PeerError:
+    """Return the error that another key server has responded with."""
+    with suppress(ValueError, KeyError, TypeError):
+        if reason := str(read_json(body)["error"])[:300]:
+            return PeerError(reason)
+    return PeerError(f"HTTP status {status}")

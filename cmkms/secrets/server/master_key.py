@@ -5,7 +5,6 @@ It is made and renewed like the key shares of a validator (`cmkms.signing.shares
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
@@ -14,6 +13,21 @@ from msgspec.structs import asdict, replace
 
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import KeyId
+from cmkms.problems import Problem
+from cmkms.problems.key_server import (
+    AllSharesLost,
+    FilesDiffer,
+    KeyLost,
+    KeyRecoverable,
+    KeyScheduled,
+    LocalFileDiffers,
+    OverrideDiffers,
+    ServerLists,
+    ServerNotListed,
+    ShareLimitReached,
+    TooFewVouch,
+)
+from cmkms.problems.shares import KeyExistsElsewhere
 from cmkms.secrets.answers import needed_answers
 from cmkms.secrets.config import Operator
 from cmkms.secrets.curve import G2, key_part
@@ -72,9 +86,9 @@ class FileList(SavedPeers):
         usual = self.threshold(len(self.members))
         return usual if self._override == usual else max(min(usual, count - 1), usual_threshold(count))
 
-    def unfit(self, members: tuple[str, ...]) -> str:  # noqa: ARG002
+    def unfit(self, members: tuple[str, ...]) -> Problem | None:  # noqa: ARG002
         """A key server signs its messages with the key in the file."""
-        return ""
+        return None
 
     def takers(self, there: Iterable[str]) -> tuple[str, ...]:
         """A server with another file is not left out, but named and waited for."""
@@ -85,15 +99,15 @@ class FileList(SavedPeers):
         """`MasterKey.objection` compares the thresholds."""
         return member not in self.lists or self.lists[member].keys() == {*self.members}
 
-    def objection_to(self, members: tuple[str, ...], needed: int) -> str:  # noqa: ARG002
+    def objection_to(self, members: tuple[str, ...], needed: int) -> Problem | None:  # noqa: ARG002
         """`MasterKey._takers` decides which servers may be left out."""
         if {*members} <= {*self.members}:
-            return ""
-        return f"the file of key server {self.me} lists {', '.join(self.members)}"
+            return None
+        return LocalFileDiffers(self.me, self.members)
 
-    def what_to_type(self, members: tuple[str, ...]) -> str:
-        lists = [f"key server {name} lists {', '.join(self.lists[name])}" for name in members if not self.agrees(name)]
-        return f"{'; '.join(lists)}: copy the same file to all key servers" if lists else ""
+    def disagreement(self, members: tuple[str, ...]) -> Problem | None:
+        lists = tuple(ServerLists(name, tuple(self.lists[name])) for name in members if not self.agrees(name))
+        return FilesDiffer(lists) if lists else None
 
 
 class MasterKeyStatus(SharesStatus, frozen=True, kw_only=True):
@@ -124,7 +138,7 @@ class MasterKey(Sharing):
         self._file = FileList(me, operators, store, threshold_override)
         super().__init__(KEY_NAME, self._file, store, ports, interval)
         self._make_at = ports.wall() // interval * interval + interval if make_at is None else make_at
-        self.reported_loss = ""
+        self.reported_loss: Problem | None = None
         """The `loss` that other key servers report. Only people use it."""
         self._answers: Answers | None = None
         # The operators may not know each other, so a removed server must not keep a useful share for another day.
@@ -132,8 +146,8 @@ class MasterKey(Sharing):
         self._override = threshold_override
 
     @property
-    def joining(self) -> str:
-        return "this key server gets a share when the files of all others list it"
+    def how_to_join(self) -> Problem:
+        return ServerNotListed()
 
     @property
     def answers(self) -> Answers | None:
@@ -177,56 +191,51 @@ class MasterKey(Sharing):
         return MasterKeyStatus(**asdict(replace(super().status(), holders=states)), needed=needed)
 
     @property
-    def loss(self) -> str:
+    def loss(self) -> Problem | None:
         """Set if too few shares of the key are left, and this is certain."""
         connected, members = self._held.connected, self.listed.members
         exists = self.key or any(self._keys.values())
         if not exists or self._me not in members or not {*members, *self.others} <= {*connected}:
-            return ""
+            return None
         if not any(self._held.of(server) for server in connected):
-            return "the master key is lost: nobody has a share of it, and no secret opens unless a lost disk is found"
+            return AllSharesLost()
         if not self._store.epochs:
             return self.reported_loss
         having = {epoch.number: self._held.having(epoch) for epoch in self._store.epochs}
         others = {held.number for server in connected for held in self._held.of(server)} - {*having}
         if others or any(len(having[epoch.number]) >= epoch.threshold for epoch in self._store.epochs):
-            return ""
+            return None
         newest = self._store.epochs[-1]
-        shares = f"it takes {newest.threshold} shares, and only those of {', '.join(having[newest.number])} are left"
-        is_kept = bool(self.recovery_key)
-        remedy = "`cmkms kms-server recover` brings it back" if is_kept else "find a lost disk, or no secret ever opens"
-        return f"the master key is lost: {shares}; {remedy}"
+        lost = KeyRecoverable if self.recovery_key else KeyLost
+        return lost(newest.threshold, tuple(having[newest.number]))
 
-    def objection(self, plan: DealingPlan) -> str:
-        if why := self.listed.objection_to(tuple(member.id for member in plan.members), plan.threshold):
-            return why
+    def objection(self, plan: DealingPlan) -> Problem | None:
+        if problem := self.listed.objection_to(tuple(member.id for member in plan.members), plan.threshold):
+            return problem
         if plan.threshold != (threshold := self._file.threshold_among(len(plan.members))):
-            needed = f"there {threshold} open a key, not {plan.threshold}"
-            return f"{needed}: start all key servers with the same --threshold-override"
+            return OverrideDiffers(threshold, plan.threshold)
         if self._is_full(tuple(member.id for member in plan.members)):
-            return "it has more new shares than it keeps: restart that server"
+            return ShareLimitReached()
         return super().objection(plan)
 
-    def _objection_to_key(self, plan: DealingPlan, known: bytes) -> str:
+    def _objection_to_key(self, plan: DealingPlan, known: bytes) -> Problem | None:
         """Accept the key that at least half of the servers have, because nobody types the key here."""
         if known or not plan.group_key:
             return super()._objection_to_key(plan, known)
-        dealers = ", ".join(dealer.id for dealer in plan.dealers)
         if len(plan.dealers) >= max(2, -(-len(plan.members) // 2)):
-            return ""
-        return f"it has no key yet, and takes one only if at least half have it, not {dealers} alone"
+            return None
+        return TooFewVouch(tuple(dealer.id for dealer in plan.dealers))
 
-    def plan_first_shares(self) -> DealingPlan | str:
+    def plan_first_shares(self) -> DealingPlan | Problem | None:
         """After all are connected, it waits until `make_at`."""
         if any(self._keys.values()):
-            return f"the others have a key already: {self.joining}"
+            return KeyExistsElsewhere(self.how_to_join)
         plan = super().plan_first_shares()
-        if plan and not isinstance(plan, DealingPlan):
+        if isinstance(plan, Problem):
             return plan
         if self._ports.wall() >= self._make_at:
             return plan
-        at = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(self._make_at))
-        return f"the key is made at {at}; with --dkg-at 0 it is made at once"
+        return KeyScheduled(self._make_at)
 
     def _takers(self) -> tuple[str, ...]:
         """A new key server does not wait for an offline one, if another can still fail.
@@ -239,9 +248,11 @@ class MasterKey(Sharing):
         )
         return self.listed.takers(self._held.connected) if is_joined else self.listed.members
 
-    def _plan_next(self, members: tuple[str, ...]) -> DealingPlan | str:  # noqa: ARG002
+    def _plan_next(self, members: tuple[str, ...]) -> DealingPlan | Problem:  # noqa: ARG002
         plan = super()._plan_next(takers := self._takers())
-        return plan if isinstance(plan, str) else replace(plan, threshold=self._file.threshold_among(len(takers)))
+        if isinstance(plan, Problem):
+            return plan
+        return replace(plan, threshold=self._file.threshold_among(len(takers)))
 
     def tick(self, operators: Mapping[str, Operator], interval: float) -> None:
         """Continue the work, a few times in a second. `operators`: the holders; `interval`: between renewals (s)."""

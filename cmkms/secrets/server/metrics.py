@@ -12,6 +12,7 @@ from typing import Final
 from prometheus_client import CollectorRegistry, Counter, Metric, disable_created_metrics, generate_latest
 from prometheus_client.registry import Collector
 
+from cmkms.problems import Problem
 from cmkms.secrets.server.master_key import MasterKey
 
 _PATHS: Final = ("/secrets", "/app/sign")
@@ -22,7 +23,7 @@ _REFUSED, _BUSY, _FAILED = 400, 429, 500
 class Metrics(Collector):
     """All metrics of one key server."""
 
-    def __init__(self, master: MasterKey, trouble: Callable[[], str]) -> None:
+    def __init__(self, master: MasterKey, trouble: Callable[[], Problem | None]) -> None:
         # Without this, each counter has a useless series `_created`.
         disable_created_metrics()  # type: ignore[no-untyped-call]
         self._master, self._trouble = master, trouble

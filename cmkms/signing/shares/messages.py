@@ -36,6 +36,11 @@ class Said(Struct, frozen=True):
     data: Annotated[bytes, Rest(64 * 1024)]
 
 
+BUSY: Final = "it is in another session"
+FINISHED: Final = "it is over"
+"""The two values of `Refused.why` that mark a refusal as transient. Peers compare them, so they must not change."""
+
+
 class Refused(Struct, frozen=True):
     """The sender does not take part."""
 

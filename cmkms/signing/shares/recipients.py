@@ -17,7 +17,6 @@ Only `hand_to` changes the list, and only the control socket calls it. Any other
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from shlex import quote
 from typing import Final
 
 from msgspec import Struct
@@ -26,9 +25,29 @@ from msgspec.structs import replace
 from cmkms.core.errors import DiskError, OperatorError
 from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.monitoring.logs import Log
+from cmkms.problems import Problem, Verbatim
+from cmkms.problems.shares import (
+    DifferentKey,
+    FoundersOffline,
+    KeyExistsElsewhere,
+    LeavingDealers,
+    NoLocalShare,
+    NotAParty,
+    PublicKeyNeeded,
+    RecipientsLeftOut,
+    RecipientsOffline,
+    SharesAreNewer,
+    SourceSharesMissing,
+    SplitNotOrdered,
+    TooFewDealers,
+    TooManyUnconfirmed,
+    UnexpectedPlan,
+    UnknownPublicKey,
+)
 from cmkms.signing.shares.dealing_session import DealingPlan, plan_first, plan_next
 from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.holdings import Holdings
+from cmkms.signing.shares.messages import BUSY
 from cmkms.signing.shares.saved_peers import SavedPeers
 from cmkms.signing.shares.store import ShareStore
 
@@ -86,9 +105,9 @@ class Dealing:
         """Whether an operator has ordered here, since the start, to split the whole key."""
 
     @property
-    def joining(self) -> str:
-        """The command that a new holder needs."""
-        return f"type it on {self._me}: cmkms init --shares --chain-id {quote(self.chain_id)} --public-key KEY"
+    def how_to_join(self) -> Problem:
+        """What a new holder needs before it accepts a share."""
+        return PublicKeyNeeded(self._me, self.chain_id)
 
     @property
     def key(self) -> bytes:
@@ -104,50 +123,53 @@ class Dealing:
         if self.listed.threshold(len(machines)) != needed and (
             failure := self._write(lambda: self._store.mark(replace(self._store.marker, threshold=needed, why="")))
         ):
-            raise OperatorError(str(failure))
+            raise OperatorError(failure)
         self.listed.change(machines)
 
     # ------------------------------------------------------------------------------------------------------------ plans
 
-    def plan_first_shares(self) -> DealingPlan | str:
-        """Return the plan for a new key; or why there is none; or an empty string, if another replica plans it."""
-        if why := self._why_not_all_connected():
-            return why
+    def plan_first_shares(self) -> DealingPlan | Problem | None:
+        """Return the plan for a new key, or why there is none; None if another replica plans it."""
+        if problem := self._absent_founders():
+            return problem
         if any(self._keys.values()) or any(self._held.reported.values()):
-            return f"the others have a key already: {self.joining}"
+            return KeyExistsElsewhere(self.how_to_join)
         if self._me != self.listed.members[0]:
-            return ""
+            return None
         threshold = self.listed.needed
-        if why := self.listed.objection_to(self.listed.members, threshold):
-            return why
+        if problem := self.listed.objection_to(self.listed.members, threshold):
+            return problem
         return plan_first(self._ports.random(32), int(self._ports.wall()), self.listed.members, threshold)
 
-    def _why_not_all_connected(self) -> str:
-        missing = ", ".join(member for member in self.listed.members if member not in self._held.connected)
-        return missing and f"the key is made when all who are to hold it have met; not connected: {missing}"
+    def _absent_founders(self) -> Problem | None:
+        missing = self._offline(self.listed.members)
+        return FoundersOffline(missing) if missing else None
 
-    def _plan_next(self, members: tuple[str, ...]) -> DealingPlan | str:
+    def _plan_next(self, members: tuple[str, ...]) -> DealingPlan | Problem:
         """Return the plan for new shares for these replicas, or why there can be none."""
-        if why := self._absent(members) or self.listed.what_to_type(members) or self.listed.unfit(members):
-            return why
+        if problem := self._absent(members) or self.listed.disagreement(members) or self.listed.unfit(members):
+            return problem
         if (source := self._held.source) is None:
-            return "this replica has no share to deal from: run this on another one"
+            return NoLocalShare()
         dealers = self._dealers(source)
-        if isinstance(dealers, str):
+        if isinstance(dealers, Problem):
             return dealers
         if self._me not in {*dealers, *members}:
-            return "those who stay make new shares"
-        if why := self._write(self._store.check_disk):
-            return why
+            return NotAParty()
+        if problem := self._write(self._store.check_disk):
+            return problem
         newest, highest = self._store.epochs[-1].number, self._highest_number
         reported = (held.number for others in self._held.reported.values() for held in others)
         number = 1 + max([newest, *(other for other in reported if other <= highest)])
         now, threshold = int(self._ports.wall()), self.listed.needed
         return plan_next(self._ports.random(32), now, source, number, dealers, members, threshold)
 
-    def _absent(self, members: tuple[str, ...]) -> str:
-        missing = [member for member in members if member not in self._held.connected]
-        return f"the shares are not renewed: {', '.join(missing)} not connected" if missing else ""
+    def _absent(self, members: tuple[str, ...]) -> Problem | None:
+        missing = self._offline(members)
+        return RecipientsOffline(missing) if missing else None
+
+    def _offline(self, members: tuple[str, ...]) -> tuple[str, ...]:
+        return tuple(member for member in members if member not in self._held.connected)
 
     @property
     def _highest_number(self) -> int:
@@ -163,41 +185,41 @@ class Dealing:
             return self.listed.members
         return self.listed.takers(self._held.connected)
 
-    def _dealers(self, source: Epoch) -> list[str] | str:
+    def _dealers(self, source: Epoch) -> list[str] | Problem:
         """Return the dealers, or why there are too few."""
         having = self._held.having(source)
         if len(having) < source.threshold:
-            return (
-                f"{source.threshold} holders of a share are needed, and {len(having)} are connected "
-                f"({', '.join(having)}): with fewer the key is lost. Bring back others of {', '.join(source.holders)}"
-            )
+            return TooFewDealers(source.threshold, tuple(having), tuple(source.holders))
         willing = [member for member in having if self.listed.agrees(member)]
         staying = [member for member in willing if member in self.listed.members]
-        enough = (dealers for dealers in (staying, willing) if len(dealers) >= source.threshold)
-        return next(enough, None) or self.listed.what_to_type(tuple(having))
+        if len(staying) >= source.threshold:
+            return staying
+        # If none of them disagrees, all are willing, and they are enough.
+        disagreement = self.listed.disagreement(tuple(having))
+        return disagreement if disagreement and len(willing) < source.threshold else willing
 
     # ------------------------------------------------------------------------------------------------------- objections
 
-    def objection(self, plan: DealingPlan) -> str:
-        """Return why this replica does not take part in a session, or an empty string."""
+    def objection(self, plan: DealingPlan) -> Problem | None:
+        """Return why this replica does not take part in a session."""
         members = tuple(member.id for member in plan.members)
         dealers = tuple(dealer.id for dealer in plan.dealers)
         if self._me not in (*members, *dealers):
-            return "it is in another session"
+            return Verbatim(BUSY)
         epochs = self._store.epochs
-        if why := self._objection_to_key(plan, self.key or next((epoch.group_key for epoch in epochs), b"")):
-            return why
-        if why := self.listed.objection_to(members, plan.threshold) or self._write(self._store.check_disk):
-            return why
-        if left_out := [member for member in self._takers() if member not in members]:
-            return f"{', '.join(left_out)} would get no share"
+        if problem := self._objection_to_key(plan, self.key or next((epoch.group_key for epoch in epochs), b"")):
+            return problem
+        if problem := self.listed.objection_to(members, plan.threshold) or self._write(self._store.check_disk):
+            return problem
+        if left_out := tuple(member for member in self._takers() if member not in members):
+            return RecipientsLeftOut(left_out)
         if epochs:
             if not epochs[-1].number and not self.leaves_whole_key:
-                return "it keeps the whole key: run `cmkms cluster change --shares` there, too"
+                return SplitNotOrdered()
             if plan.number <= epochs[-1].number:
-                return "it has newer shares already"
+                return SharesAreNewer()
             if self._is_full(members):
-                return "too many new shares were made that not all have stored; `cmkms shares renew` there takes others"
+                return TooManyUnconfirmed()
         return self._objection_to_deal(plan, members, dealers)
 
     def _make_room(self) -> None:
@@ -208,36 +230,38 @@ class Dealing:
         counted = [epoch for epoch in self._store.epochs if epoch.number > self._counted_from]
         return sum({*epoch.holders} == {*members} for epoch in counted) >= MOST_KEPT
 
-    def _objection_to_key(self, plan: DealingPlan, known: bytes) -> str:
+    def _objection_to_key(self, plan: DealingPlan, known: bytes) -> Problem | None:
         """Return why this replica takes no share of this key. Without the key, it cannot know who else has it."""
         if plan.group_key == known:
-            return ""
-        return "it has another key" if known else f"it does not know this public key: {self.joining}"
+            return None
+        return DifferentKey() if known else UnknownPublicKey(self.how_to_join)
 
-    def _objection_to_deal(self, plan: DealingPlan, members: tuple[str, ...], dealers: tuple[str, ...]) -> str:
+    def _objection_to_deal(
+        self, plan: DealingPlan, members: tuple[str, ...], dealers: tuple[str, ...]
+    ) -> Problem | None:
         source = self._dealt_from(plan)
         if source is None and plan.group_key:
-            return "it does not have the shares that are to be renewed" if self._me in dealers else ""
+            return SourceSharesMissing() if self._me in dealers else None
         try:
             if source is None:
                 expected = plan_first(plan.context, plan.since, self.listed.members, plan.threshold)
             else:
                 expected = plan_next(plan.context, plan.since, source, plan.number, dealers, members, plan.threshold)
         except ValueError as error:
-            return str(error)
+            return Verbatim(str(error))
         if source is not None and isinstance(own := self._dealers(source), list) and {*dealers} - {*members, *own}:
-            return "those who stay deal"
+            return LeavingDealers()
         fits = not self._store.epochs if source is None else plan.number <= self._highest_number + 1
-        return "" if fits and plan == expected else "the plan does not fit what it knows"
+        return None if fits and plan == expected else UnexpectedPlan()
 
     def _dealt_from(self, plan: DealingPlan) -> Epoch | None:
         return next((epoch for epoch in self._store.epochs if epoch.id == plan.source), None)
 
-    def _write(self, work: Callable[[], None]) -> str:
-        """Write to the disk. Returns the error, after which a later attempt may succeed."""
+    def _write(self, work: Callable[[], None]) -> Problem | None:
+        """Write to the disk. Returns the failure, after which a later attempt may succeed."""
         try:
             work()
         except DiskError as error:
             self._log.error("shares of a key could not be written", chain=self.key_id, reason=str(error))
-            return str(error)
-        return ""
+            return Verbatim(str(error))
+        return None

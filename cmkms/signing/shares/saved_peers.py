@@ -8,6 +8,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from cmkms.problems import Problem
+from cmkms.problems.shares import (
+    FingerprintMissing,
+    IdentityMismatch,
+    OtherListsDiffer,
+    RecipientsNotListed,
+    SingleHolder,
+    ThresholdDiffers,
+)
 from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.store import ShareStore
 
@@ -50,24 +59,21 @@ class SavedPeers:
     def is_typed(self, machines: Mapping[str, bytes], needed: int) -> bool:
         return {**self.typed} == {**machines} and self.threshold(len(machines)) == needed
 
-    def unfit(self, members: tuple[str, ...]) -> str:
-        """Return why these replicas cannot get shares, or an empty string."""
+    def unfit(self, members: tuple[str, ...]) -> Problem | None:
+        """Return why these replicas cannot get shares."""
         others = [member for member in members if member != self.me]
-        if unknown := [other for other in others if not self.typed.get(other)]:
-            return (
-                f"{', '.join(unknown)} has no fingerprint in the peer list of {self.me}, and gets no share: write its "
-                f"line there as `cmkms identity show` prints it"
-            )
-        if strangers := [name for name in others if self.proven.get(name, self.typed[name]) != self.typed[name]]:
-            return f"{', '.join(strangers)} has another identity key than the list of {self.me}, and gets no share"
-        return "one machine alone would have the whole key" if len(members) < FEWEST_HOLDERS else ""
+        if unknown := tuple(other for other in others if not self.typed.get(other)):
+            return FingerprintMissing(unknown, self.me)
+        if strangers := tuple(name for name in others if self.proven.get(name, self.typed[name]) != self.typed[name]):
+            return IdentityMismatch(strangers, self.me)
+        return SingleHolder() if len(members) < FEWEST_HOLDERS else None
 
-    def objection_to(self, members: tuple[str, ...], needed: int) -> str:
-        """Return why this replica refuses shares for these members with this threshold, or an empty string."""
+    def objection_to(self, members: tuple[str, ...], needed: int) -> Problem | None:
+        """Return why this replica refuses shares for these members with this threshold."""
         if {*members} - {*self.members}:
-            return f"its list is {', '.join(self.members)}, not {', '.join(members)}: run the same command there"
-        if needed != (typed := self.needed):
-            return f"{typed} sign together by what was typed there, not {needed}: run the same command there"
+            return RecipientsNotListed(self.members, members)
+        if needed != self.needed:
+            return ThresholdDiffers(self.needed, needed)
         return self.unfit(members)
 
     def agrees(self, member: str) -> bool:
@@ -86,8 +92,7 @@ class SavedPeers:
         willing = tuple(member for member in self.members if member in {*connected} and self.agrees(member))
         return willing if len(willing) > self.needed else self.members
 
-    def what_to_type(self, members: tuple[str, ...]) -> str:
-        """Return what to type on which of these machines, so that their lists agree; or an empty string."""
-        others = [member for member in members if not self.agrees(member)]
-        here = f"{', '.join(self.members)}, of whom {self.needed} sign together"
-        return f"new shares wait: run the same command on {', '.join(others)}. Here it is {here}" if others else ""
+    def disagreement(self, members: tuple[str, ...]) -> Problem | None:
+        """Return the problem if any of these machines has a list that differs from the local one."""
+        others = tuple(member for member in members if not self.agrees(member))
+        return OtherListsDiffer(others, self.members, self.needed) if others else None

@@ -22,10 +22,25 @@ from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.names import KeyId
 from cmkms.monitoring.rate_limit import REPEAT_SECONDS, RepeatFilter
+from cmkms.problems import Problem, Verbatim
+from cmkms.problems.shares import (
+    DealingUnderWay,
+    FormerMembersListed,
+    HoldersOffline,
+    ListChanged,
+    ListOutdated,
+    MembersNotListed,
+    PartiesTimedOut,
+    PartyRefused,
+    PartyReplaced,
+    PartyReportsFailure,
+)
 from cmkms.signing.shares.dealing_session import DealingPlan, DealingSession, Failed, Made
 from cmkms.signing.shares.epoch import Epoch, encode_epoch
 from cmkms.signing.shares.group import ED25519, Group
 from cmkms.signing.shares.messages import (
+    BUSY,
+    FINISHED,
     MESSAGES,
     Asked,
     Line,
@@ -55,10 +70,7 @@ SETTLE_SECONDS: Final = 30.0
 """Timeout for confirmations of a new epoch, after which another session starts."""
 WIPE_SECONDS: Final = 5.0
 """How long the old epoch stays after a new one is complete, for requests that need it."""
-_BEING_MADE: Final = "new shares are being made"
-_BUSY: Final = "it is in another session"
-_FINISHED: Final = "it is over"
-_TRANSIENT_REFUSALS: Final = {quoted(_BUSY), quoted(_FINISHED)}
+_TRANSIENT_REFUSALS: Final = {quoted(BUSY), quoted(FINISHED)}
 """As received: decoding a message quotes its text."""
 
 
@@ -93,12 +105,12 @@ class Sharing(Dealing):
         self._made_at = ports.clock() - AGAIN_SECONDS
         """When the last session succeeded. Sessions before this start are unknown."""
         self._refused_at = -AGAIN_SECONDS
-        self._refusal = ""
+        self._refusal: Problem | None = None
         """Why a replica refused the last session, if that is permanent."""
         self._backoff = AGAIN_SECONDS
         self._finished_sessions = deque[bytes](maxlen=64)
         self._wipes_at: float | None = None
-        self._warned = ""
+        self._warned: Problem | None = None
         self._started_by = ("", b"", "")
         """Which replica started which session, and why."""
         self._dealings = RepeatFilter()
@@ -109,8 +121,8 @@ class Sharing(Dealing):
         """See `Holdings.for_signing`."""
         self.roster = b""
         """See `Epochs.roster`."""
-        self.why = ""
-        """Why there is no next epoch, for people."""
+        self.why: Problem | None = None
+        """What delays the next epoch."""
 
     # ----------------------------------------------------------------------------------------------------------- status
 
@@ -182,7 +194,7 @@ class Sharing(Dealing):
             is_splitting=self.leaves_whole_key and self.is_whole,
             is_under_way=self.under_way or bool(self._store.staged),
             # Only the replica that starts the next session knows the reason.
-            waiting_for=self.why or (self._absent(guards) if overdue else ""),
+            waiting_for=str(self.why or (overdue and self._absent(guards)) or ""),
             holders={
                 member: self._describe_holder(member) for member in sorted({*guards, *holders, *self.listed.members})
             },
@@ -201,7 +213,7 @@ class Sharing(Dealing):
         """Send the state and the current session's messages to a replica with this identity (SHA-256)."""
         expected = self.listed.proven.get(member) or self.listed.typed.get(member) or identity
         if expected != identity and self.under_way and member in self._sent:
-            self._abandon(f"{member} is another machine than a moment ago")
+            self._abandon(PartyReplaced(member))
         self.listed.proven[member] = identity
         self._connected[member] = None
         self._send(member, self._state())
@@ -246,7 +258,7 @@ class Sharing(Dealing):
     def _handle_refusal(self, member: str, why: str) -> None:
         if not self.under_way or member not in self._sent:
             return
-        reason = f"{member} takes no part: {quoted(why)}"
+        reason = PartyRefused(member, quoted(why))
         if why in _TRANSIENT_REFUSALS:
             self._abandon(reason)
         else:  # Every party gets a permanent refusal first-hand.
@@ -278,7 +290,7 @@ class Sharing(Dealing):
             self._next_try = now + LOOK_SECONDS
             self.why = plan
             if plan and plan != self._warned:
-                self._log.warning("the shares of this key wait", chain=self.key_id, reason=plan)
+                self._log.warning("the shares of this key wait", chain=self.key_id, reason=str(plan))
                 self._warned = plan
 
     # ------------------------------------------------------------------------------------------------- by the operator
@@ -287,9 +299,9 @@ class Sharing(Dealing):
         """Start a session for new shares. Raises OperatorError."""
         self._make_room()
         if self.under_way:
-            raise OperatorError(_BEING_MADE)
+            raise OperatorError(DealingUnderWay())
         plan = self._plan_next(self.listed.members)
-        if isinstance(plan, str):
+        if isinstance(plan, Problem):
             raise OperatorError(plan)
         self._begin(plan, "by `cmkms shares renew`")
 
@@ -309,7 +321,7 @@ class Sharing(Dealing):
         if (self.listed.typed, self.listed.needed) != before:
             self._send_list(self._connected)
             if self._session is not None and self.under_way and self.objection(self._session.plan):
-                self._abandon("another list was typed here")  # A removed replica must not delay it.
+                self._abandon(ListChanged())  # A removed replica must not delay it.
 
     def set_threshold(self, threshold: int, why: str) -> None:
         """Set the threshold from the next epoch on; 0 for the default. Raises OperatorError."""
@@ -319,7 +331,7 @@ class Sharing(Dealing):
         failure = self._write(lambda: self._store.mark(replace(self._store.marker, threshold=threshold, why=why)))
         self._send_list(self._connected)
         if failure:
-            raise OperatorError(str(failure))
+            raise OperatorError(failure)
 
     def delete_old(self) -> None:
         """Delete the old epoch that rule 4 of `holdings.py` keeps. Raises OperatorError."""
@@ -330,7 +342,7 @@ class Sharing(Dealing):
         self._choose_epoch()
         self._announce()
         if failure:
-            raise OperatorError(str(failure))
+            raise OperatorError(failure)
 
     def _send_list(self, members: Iterable[str]) -> None:
         listed = Listed(tuple(Line(member, self.listed.typed[member]) for member in self.listed.members))
@@ -343,32 +355,32 @@ class Sharing(Dealing):
         takers = self._takers() if members == self.listed.members else members
         return self._held.dealt_to(members, needed, takers)
 
-    def deal_to_list(self) -> str:
-        """Give new shares to exactly the own peer list. Returns what it waits for; empty when it is done.
+    def deal_to_list(self) -> Problem | None:
+        """Give new shares to exactly the own peer list. Returns what it waits for; None when it is done.
 
         To be called repeatedly.
         """
         takers = self._takers()
         if self.dealt_to(self.listed.members, self.listed.needed):
-            return ""
+            return None
         if self.under_way or self._ports.clock() < self._made_at + AGAIN_SECONDS:
-            return self._refusal or _BEING_MADE  # or not all have confirmed the last ones
+            return self._refusal or DealingUnderWay()  # or not all have confirmed the last ones
         plan = self._plan_next(takers)
-        if isinstance(plan, str):
+        if isinstance(plan, Problem):
             return plan
         # Several replicas run the same command, so they start at random times.
         if self._ports.clock() >= self._refused_at + AGAIN_SECONDS and not self._ports.random(1)[0] % len(takers):
             self._begin(plan, "by `cmkms cluster change`")
-        return self._refusal or _BEING_MADE
+        return self._refusal or DealingUnderWay()
 
     # --------------------------------------------------------------------------------------------------------- schedule
 
-    def _plan_due(self) -> DealingPlan | str:
-        """Return the plan of a session that is due; or why it waits; or an empty string."""
+    def _plan_due(self) -> DealingPlan | Problem | None:
+        """Return the plan of a session that is due, or why it waits; None if this replica has nothing to do."""
         if self.is_whole:
             # The last replica with the order starts it. If two got it at once, the first in the list repeats it.
             begins = self.leaves_whole_key and self._me == self.listed.members[0]
-            return self._plan_next(self.listed.members) if begins else ""
+            return self._plan_next(self.listed.members) if begins else None
         if not self.key and not self._store.epochs:
             return self._plan_first()
         if not self.key and not any(self._keys.values()):
@@ -377,30 +389,32 @@ class Sharing(Dealing):
         holders = [] if source is None else self._held.having(source)
         if source is None or len(holders) < source.threshold:
             having = {holder for epoch in self._store.epochs for holder in epoch.holders}
-            names = ", ".join(sorted(having - {*self._held.connected}))
-            return f"too few holders of a share are connected; missing: {names}" if names else ""
+            missing = self._offline(tuple(sorted(having)))
+            return HoldersOffline(missing) if missing else None
         now = self._ports.wall()
         later = [epoch for epoch in self._store.epochs if epoch.number > source.number and self._held.is_used(epoch)]
         if any(epoch.since <= now <= epoch.since + CHANGE_SECONDS and {*epoch.holders} != {*guards} for epoch in later):
-            return ""  # These shares are for the guards of a change that is about to begin.
+            return None  # These shares are for the guards of a change that is about to begin.
         if guards != self.listed.members:
             return self._differs_from(guards)
         # One of the remaining holders starts, and all replicas choose the same one.
         willing = [holder for holder in holders if self.listed.agrees(holder)]
         if self._me != min(willing or holders, key=lambda member: (member not in guards, member)):
-            return ""
+            return None
         fits = {*source.holders} == {*guards} == {*holders}
         is_settled = self._ports.clock() < self._settled_at + SETTLE_SECONDS
         if fits and is_settled and source.since and not self._due_since(source.since):
-            return ""
+            return None
         return self._plan_next(guards)
 
-    def _differs_from(self, guards: tuple[str, ...]) -> str:
-        """Return what to type here, because the own list differs from the members of the roster."""
-        added, gone = ({*guards} - {*self.listed.members}), ({*self.listed.members} - {*guards})
-        more = f"{', '.join(sorted(added))} signs, and is not in the list of {self._me}: `cmkms cluster add LINE` there"
-        less = f"{', '.join(sorted(gone))} does not sign: `cmkms cluster remove {' '.join(sorted(gone))}` on {self._me}"
-        return f"the shares are not renewed: {'; '.join([more] * bool(added) + [less] * bool(gone))}"
+    def _differs_from(self, guards: tuple[str, ...]) -> Problem:
+        """Return how the local list differs from the members of the roster."""
+        differences: list[Problem] = []
+        if added := sorted({*guards} - {*self.listed.members}):
+            differences.append(MembersNotListed(tuple(added), self._me))
+        if gone := sorted({*self.listed.members} - {*guards}):
+            differences.append(FormerMembersListed(tuple(gone), self._me))
+        return ListOutdated(tuple(differences))
 
     def _due_since(self, since: int) -> int:
         """Return the first scheduled time after `since`, equal on all replicas; 0 if it is in the future."""
@@ -409,23 +423,23 @@ class Sharing(Dealing):
             return 0
         return int(min(now, since + every) // every * every)
 
-    def _plan_first(self) -> DealingPlan | str:
+    def _plan_first(self) -> DealingPlan | Problem | None:
         """Use a public key that an operator typed meanwhile, or make a new key."""
         if not self._store.look_for_key():
             return self.plan_first_shares()
         self._announce()
         self._ports.on_key(self.is_new)
-        return ""
+        return None
 
-    def _forget_unused_key(self) -> str:
+    def _forget_unused_key(self) -> Problem | None:
         """Delete a new key that not all have stored: it is made again."""
-        if why := self._why_not_all_connected():
-            return why
+        if problem := self._absent_founders():
+            return problem
         if self._ports.clock() >= self._made_at + SETTLE_SECONDS:
             for epoch in self._store.epochs:
                 self._write(partial(self._store.wipe, epoch.id))
             self._announce()
-        return ""
+        return None
 
     # --------------------------------------------------------------------------------------------------- the session
 
@@ -436,9 +450,11 @@ class Sharing(Dealing):
         done = any(epoch.id == name for epoch in self._store.epochs)
         if done or (self._session is not None and self._session.id == name):
             return
-        is_busy = _BUSY if self.under_way else ""
-        if why := _FINISHED if name in self._finished_sessions else is_busy or self.objection(plan):
-            self._send(member, Refused(name, why))
+        if name in self._finished_sessions:
+            self._send(member, Refused(name, FINISHED))
+            return
+        if objection := Verbatim(BUSY) if self.under_way else self.objection(plan):
+            self._send(member, Refused(name, str(objection)))
             return
         if self._started_by[1] != name:
             # The replica that started it is unknown: it has an older release, or hides.
@@ -494,41 +510,41 @@ class Sharing(Dealing):
     def _finish(self, outcome: Made | Failed) -> None:
         if isinstance(outcome, Failed):
             why = f"{outcome.who}: {outcome.why}" if outcome.who else outcome.why
-            self._fail(why if outcome.by == self._me else f"{outcome.by} says: {quoted(why)}")
+            self._fail(Verbatim(why) if outcome.by == self._me else PartyReportsFailure(outcome.by, quoted(why)))
             return
-        self._backoff, self.why, self._warned, self._refusal = AGAIN_SECONDS, "", "", ""
+        self._backoff, self.why, self._warned, self._refusal = AGAIN_SECONDS, None, None, None
         self._made_at = self._ports.clock()
         self._next_try = self._made_at + AGAIN_SECONDS  # time for the confirmations
         if outcome.epoch is None:
             return
         # The own clock decides about the next renewal.
         new = dataclasses.replace(outcome.epoch, since=int(self._ports.wall()))
-        if why := self._write(lambda: self._store.stage(new)):
-            self._fail(why)
+        if failure := self._write(lambda: self._store.stage(new)):
+            self._fail(failure)
             return
         self._announce()
         self._use_complete()
 
     def _time_out(self) -> None:
         if self._session is not None:
-            why = f"nothing was heard in time from {', '.join(self._session.missing)}"
-            self._abandon(why, notice=why)
+            problem = PartiesTimedOut(tuple(self._session.missing))
+            self._abandon(problem, notice=str(problem))
 
-    def _abandon(self, why: str, notice: str = _FINISHED) -> None:
+    def _abandon(self, why: Problem, notice: str = FINISHED) -> None:
         """Leave the session and notify the other parties, which would otherwise stay busy until it times out."""
         if self._session is not None:
             for member in self._sent:
                 self._send(member, Refused(self._session.id, notice))
         self._fail(why)
 
-    def _fail(self, why: str) -> None:
+    def _fail(self, why: Problem) -> None:
         if self._session is not None:
             # Others may continue the session, and must not restart it here.
             self._finished_sessions.append(self._session.id)
         self._session, self.why = None, why
         self._next_try = self._ports.clock() + self._backoff
         self._backoff = min(2 * self._backoff, LONGEST_SECONDS)
-        self._log.warning("no new shares", chain=self.key_id, reason=why)
+        self._log.warning("no new shares", chain=self.key_id, reason=str(why))
 
     # ------------------------------------------------------------------------------------------------------ the epochs
 

@@ -5,6 +5,13 @@ from itertools import count
 import pytest
 
 from cmkms.core.errors import OperatorError
+from cmkms.problems.shares import (
+    LeavingDealers,
+    OtherListsDiffer,
+    RecipientsLeftOut,
+    SingleHolder,
+    UnexpectedPlan,
+)
 from cmkms.signing.shares.dealing_session import plan_next
 from cmkms.signing.shares.holdings import StoredEpoch
 from cmkms.signing.shares.messages import Asked
@@ -41,10 +48,10 @@ def test_a_key_moves_when_as_many_lists_agree_as_sign_together(tmp_path, before,
     cluster.start(*({*after} - {*before}))
     for name in typed[:-1]:
         cluster.write_list(name, after)
-        assert "run the same command on" in cluster.live[name].deal_to_list()
+        assert isinstance(cluster.live[name].deal_to_list(), OtherListsDiffer)
     cluster.run(70)  # the shares are renewed meanwhile
     cluster.write_list(typed[-1], after)
-    cluster.until(lambda: cluster.live[typed[-1]].deal_to_list() == "")
+    cluster.until(lambda: cluster.live[typed[-1]].deal_to_list() is None)
     cluster.guards = tuple(after)
     cluster.until(lambda: cluster.settled(*after))
     assert cluster.recoverable() == {key}
@@ -56,9 +63,9 @@ def test_new_machines_missing_in_each_others_lists_are_named_with_the_command(tm
     cluster.lists = {"x": "abcx", "y": "abcy"}
     cluster.start("x", "y")
     cluster.write_list("abc", "abcxy")
-    assert "run the same command on x, y. Here it is a, b, c, x, y" in cluster.live["a"].deal_to_list()
+    assert "run the same command on x, y. Here it is a, b, c, x, y" in str(cluster.live["a"].deal_to_list())
     cluster.write_list("xy", "abcxy")
-    cluster.until(lambda: cluster.live["a"].deal_to_list() == "")
+    cluster.until(lambda: cluster.live["a"].deal_to_list() is None)
 
 
 def test_a_replacement_gets_a_share_after_its_line_is_typed_at_two_replicas(tmp_path):
@@ -69,7 +76,7 @@ def test_a_replacement_gets_a_share_after_its_line_is_typed_at_two_replicas(tmp_
     cluster.part("b", "c")
     cluster.write_list("ac", "abc")
     cluster.run(3)
-    assert "run the same command on b. Here it is a, b, c" in cluster.live["a"].deal_to_list()
+    assert "run the same command on b. Here it is a, b, c" in str(cluster.live["a"].deal_to_list())
     cluster.write_list("b", "abc")
     cluster.heal()
     cluster.until(cluster.settled)
@@ -81,12 +88,12 @@ def test_a_removed_replica_gets_no_share_through_a_later_member(tmp_path):
     cluster.members = "abcxy"
     for wanted in ("abx", "abxy"):
         cluster.write_list(wanted, wanted)
-        cluster.until(lambda: cluster.live["a"].deal_to_list() == "")
+        cluster.until(lambda: cluster.live["a"].deal_to_list() is None)
         cluster.guards = tuple(wanted)
         cluster.run(10)
     assert cluster.settled(*"abxy")
     cluster.write_list("x", "abcxy")
-    assert "run the same command on a, b, c, y" in cluster.live["x"].deal_to_list()
+    assert "run the same command on a, b, c, y" in str(cluster.live["x"].deal_to_list())
     cluster.run(5)
     assert cluster.settled(*"abxy")
 
@@ -98,7 +105,7 @@ def test_a_list_typed_during_a_new_connection_reaches_the_other(tmp_path):
     cluster.part("a", "b")
     cluster.heal()
     type_list(cluster, "ab", "ab", 2)
-    cluster.until(lambda: cluster.live["a"].deal_to_list() == "")
+    cluster.until(lambda: cluster.live["a"].deal_to_list() is None)
     cluster.guards = tuple("ab")
     cluster.run(10)
     assert {tuple(epoch.threshold for epoch in cluster.stored(name)) for name in "ab"} == {(2, 2)}
@@ -108,7 +115,7 @@ def test_a_list_typed_during_a_new_connection_reaches_the_other(tmp_path):
 def test_a_single_machine_gets_nothing_from_any_other(tmp_path):
     cluster, key = sharing(tmp_path, "abc", "abc")
     cluster.write_list("c", "c")
-    assert cluster.live["c"].deal_to_list() == "one machine alone would have the whole key"
+    assert cluster.live["c"].deal_to_list() == SingleHolder()
     cluster.run(10)
     assert cluster.recoverable() == {key}
 
@@ -149,7 +156,7 @@ def test_all_dealers_know_who_ordered_a_session_and_for_which_machines(tmp_path)
         reported[name].clear()
     type_list(cluster, "ab", "abx", 2)
     cluster.run(0.2)
-    cluster.until(lambda: cluster.live["b"].deal_to_list() == "")
+    cluster.until(lambda: cluster.live["b"].deal_to_list() is None)
     text = "a, b, x get new shares of the key of testnet-1, 2 of 3 sign: asked for by b, "
     quoted, own = "\"by 'cmkms cluster change'\"", "by `cmkms cluster change`"
     assert reported == {"a": [text + quoted], "b": [text + own], "c": [], "x": []}
@@ -204,7 +211,7 @@ def test_a_replacement_gets_a_share_without_one_of_the_operators(tmp_path):
     cluster.run(0.1)
     type_list(cluster, "abc", "abcdf", 3)
     cluster.run(0.2)
-    cluster.until(lambda: cluster.live["a"].deal_to_list() == "")
+    cluster.until(lambda: cluster.live["a"].deal_to_list() is None)
     cluster.guards = tuple("abcdf")
     cluster.until(lambda: cluster.settled(*"abcf") or {*cluster.live["a"].current.holders} == {*"abcf"})
     type_list(cluster, "d", "abcdf", 3)
@@ -218,7 +225,7 @@ def test_no_share_with_another_threshold_than_the_typed_one_is_accepted(tmp_path
         cluster.live[name].set_threshold(3, "a test says so")
     cluster.run(100)
     assert {epoch.threshold for name in "abc" for epoch in cluster.stored(name)} == {2}
-    assert "run the same command on c" in cluster.live["a"].why
+    assert "run the same command on c" in str(cluster.live["a"].why)
     cluster.live["c"].set_threshold(3, "a test says so")
     cluster.until(lambda: all(sharing.current.threshold == 3 for sharing in cluster.live.values()), 700)
 
@@ -233,20 +240,20 @@ def test_no_session_omits_a_listed_machine(tmp_path):
     cluster, _ = sharing(tmp_path, "abcde", "abcde", renew=30)
     cluster.have_sign_together(3)
     for _ in range(2):
-        assert cluster.live["b"].objection(plan(cluster, "e", "bcde", "bcde")) == "a would get no share"
+        assert cluster.live["b"].objection(plan(cluster, "e", "bcde", "bcde")) == RecipientsLeftOut(("a",))
         cluster.kill("a")
     cluster.start("a")
     cluster.run(1)
-    assert cluster.live["b"].objection(plan(cluster, "e", "abcde", "bcd")) == ""
+    assert cluster.live["b"].objection(plan(cluster, "e", "abcde", "bcd")) is None
 
 
 def test_a_removed_member_deals_only_if_too_few_stay(tmp_path):
     cluster, _ = sharing(tmp_path, "abcde", "abcde")
     cluster.write_list("abcd", "abcd")
-    assert cluster.live["b"].objection(plan(cluster, "e", "abcd", "acde")) == "those who stay deal"
-    assert cluster.live["b"].objection(plan(cluster, "a", "abcd", "abcd")) == ""
+    assert cluster.live["b"].objection(plan(cluster, "e", "abcd", "acde")) == LeavingDealers()
+    assert cluster.live["b"].objection(plan(cluster, "a", "abcd", "abcd")) is None
     cluster.write_list("abcd", "abc")
-    assert cluster.live["b"].objection(plan(cluster, "d", "abc", "abcd")) == ""
+    assert cluster.live["b"].objection(plan(cluster, "d", "abc", "abcd")) is None
 
 
 def test_a_removal_does_not_wait_for_a_session_with_the_removed_member(tmp_path):
@@ -255,14 +262,14 @@ def test_a_removal_does_not_wait_for_a_session_with_the_removed_member(tmp_path)
     cluster.live["a"].renew()
     cluster.run(0.2)
     type_list(cluster, "ab", "ab", 2)
-    cluster.until(lambda: cluster.live["a"].deal_to_list() == "", 5)
+    cluster.until(lambda: cluster.live["a"].deal_to_list() is None, 5)
 
 
 def test_replicas_that_a_liar_divided_agree_again(tmp_path):
     """It starts a session with the highest possible number, and one of the others stores no share."""
     cluster, key = sharing(tmp_path, "abc", "abc")
     far = plan(cluster, "c", "abc", "abc", more=MOST_EPOCHS_AT_ONCE + 1)
-    assert cluster.live["b"].objection(far) == ""
+    assert cluster.live["b"].objection(far) is None
     made = run(far, {name: cluster.live[name].current for name in "abc"})
     cluster.live["a"]._store.stage(made["a"].epoch)
     cluster.run(3)
@@ -278,7 +285,7 @@ def test_a_late_replica_follows_two_others_and_never_one(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc")
     behind, far = cluster.live["c"], plan(cluster, "a", "abc", "abc", more=50_000)
     reported = (StoredEpoch(bytes(32), far.number - 1, staged=False),)
-    for names, why in (("a", "the plan does not fit what it knows"), ("ab", "")):
+    for names, why in (("a", UnexpectedPlan()), ("ab", None)):
         behind._held.reported |= {name: reported + behind._held.reported[name] for name in names}
         assert behind.objection(far) == why
 
@@ -296,8 +303,8 @@ def test_a_new_machine_accepts_a_share_after_the_key_is_typed_there(tmp_path):
     cluster.members, cluster.lists["x"] = "abcx", "abcx"
     cluster.start("x")
     cluster.write_list("abc", "abcx")
-    cluster.until(lambda: "does not know this public key" in cluster.live["a"].deal_to_list())
+    cluster.until(lambda: "does not know this public key" in str(cluster.live["a"].deal_to_list()))
     found = cluster.keys_learnt["x"]
     cluster.type_key(key, "x")
-    cluster.until(lambda: cluster.live["a"].deal_to_list() == "")
+    cluster.until(lambda: cluster.live["a"].deal_to_list() is None)
     assert found == [key]

@@ -143,7 +143,7 @@ def _replace(cluster, key, liar, threshold):
         # Typed at every replica, also at the new one.
         cluster.live["x"].run_periodic(wanted)
         cluster.live["x"].set_threshold(threshold, "a test says so")
-    cluster.until(lambda: cluster.live[wanted[0]].deal_to_list() == "", HEALED_SECONDS)
+    cluster.until(lambda: cluster.live[wanted[0]].deal_to_list() is None, HEALED_SECONDS)
     cluster.run(3)
     cluster.guards = wanted
     cluster.until(lambda: cluster.settled(*wanted), HEALED_SECONDS)

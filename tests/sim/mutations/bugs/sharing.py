@@ -89,7 +89,7 @@ def deal_to_whoever_is_named(product):
     objection = Sharing.objection
 
     def lenient(sharing, plan):
-        sharing._takers, sharing.listed.objection_to = tuple, lambda *_: ""
+        sharing._takers, sharing.listed.objection_to = tuple, lambda *_: None
         try:
             return objection(sharing, plan)
         finally:
