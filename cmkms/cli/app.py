@@ -21,6 +21,7 @@ from typer.core import TyperGroup, TyperOption
 from typer.main import get_group
 
 from cmkms import __version__
+from cmkms.cli.compat import upgrade_arguments
 from cmkms.cli.terminal import EXIT_FAILED, EXIT_OPERATOR, CommandPrefix, printable
 from cmkms.config.redaction import REDACTED, is_key
 from cmkms.config.settings import HOME
@@ -101,8 +102,6 @@ _FOREIGN_COMMANDS: Final = {
 """Commands of other programs that people type by habit (the first word, and another one), the program, and our command.
 docs/MIGRATING.md has the table for tmkms."""
 
-_FORMERLY_YES_CHAIN: Final = frozenset({"birth", "lower", "allow-height", "replace"})
-"""In earlier releases `--yes` of these commands took the chain id."""
 
 _ALIASES: Final = {"--version": "version", "-V": "version", "help": "--help"}
 """Other words for a command."""
@@ -119,9 +118,9 @@ class _Commands(TyperGroup):
         try:
             return super().main(*args, **more)
         except OSError as error:
-            if not (why := _explain_os_error(error)):
+            if (translated := _translate_os_error(error)) is None:
                 raise
-            _report(why)
+            _report(str(translated))
             sys.exit(EXIT_FAILED if error.errno in _TRANSIENT_ERRORS else EXIT_OPERATOR)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -160,23 +159,23 @@ def _exit_code(error: CmkmsError) -> int:
     return EXIT_OPERATOR if needs_operator(error) else EXIT_FAILED
 
 
-def _explain_os_error(error: OSError) -> str:
-    """Return what is wrong with this machine; empty for a bug, and for a reader that closed the pipe."""
+def _translate_os_error(error: OSError) -> CmkmsError | None:
+    """Translate a fault of this machine for the operator; None for a bug, and for a reader that closed the pipe."""
     if isinstance(error, PermissionError):
         from cmkms.core.files import why_denied  # noqa: PLC0415 - seldom needed
 
-        return f"{error.filename}: cannot be read{why_denied(error)}"
+        return CmkmsError(f"{error.filename}: cannot be read{why_denied(error)}")
     if error.filename is not None:
-        return f"{error.filename}: {error.strerror}"
+        return CmkmsError(f"{error.filename}: {error.strerror}")
     if error.errno in _TRANSIENT_ERRORS:
         # The rest of the output would fail again at the exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return f"the output cannot be written: {error.strerror}"
+        return CmkmsError(f"the output cannot be written: {error.strerror}")
     try:
         os.getcwd()  # noqa: PTH109 - raises if the folder was removed
     except FileNotFoundError:
-        return "the current folder was removed. Run `cd`, and this command again with full paths"
-    return ""
+        return CmkmsError("the current folder was removed. Run `cd`, and this command again with full paths")
+    return None
 
 
 def _plain_switch(found: re.Match[str]) -> str:
@@ -216,7 +215,7 @@ def _normalise(command: Any, words: list[str]) -> list[str]:
     """Translate `help`, and the form of earlier releases, for this command."""
     subcommands = getattr(command, "commands", None)
     if subcommands is None:
-        return _without_yes_value(words) if command.name in _FORMERLY_YES_CHAIN else words
+        return upgrade_arguments(command.name, words)
     if not (words := _resolve_alias(words)):
         return words
     if words[0] in subcommands:
@@ -225,13 +224,6 @@ def _normalise(command: Any, words: list[str]) -> list[str]:
     if words[0] in _COMMANDS:
         raise OperatorError(f"{command.name} {words[0]}: no such command; type cmkms {words[0]}")
     return words
-
-
-def _without_yes_value(words: list[str]) -> list[str]:
-    """Remove the chain id after `--yes`, which earlier releases wanted, if the command line has it twice."""
-    words = [re.sub("^--yes=", "--confirm=", word) for word in words]
-    at = words.index("--yes") + 1 if "--yes" in words else len(words)
-    return words[:at] + words[at + 1 :] if words[at : at + 1] and words.count(words[at]) > 1 else words
 
 
 def _load(name: str) -> Any:

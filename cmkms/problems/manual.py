@@ -82,7 +82,12 @@ def problem_types() -> tuple[type[Problem], ...]:
     """Return every problem of the catalogue."""
     for module in pkgutil.iter_modules([str(Path(__file__).parent)]):
         import_module(f"{__package__}.{module.name}")
-    return tuple(kind for kind in Problem.__subclasses__() if kind.__module__.startswith(f"{__package__}."))
+    return tuple(kind for kind in _descendants(Problem) if hasattr(kind, "message"))
+
+
+def _descendants(base: type[Problem]) -> Iterator[type[Problem]]:
+    for kind in base.__subclasses__():
+        yield from (kind, *_descendants(kind))
 
 
 def outline(kind: type[Problem]) -> str:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import os
-import re
 from collections.abc import Iterator
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
+from cmkms.cli.compat import with_former_keys
 from cmkms.cli.options import Output, OutputFormat, flag, parse_given, takes_settings
 from cmkms.cli.replica_client import ask_status
 from cmkms.cli.tables import worst_first
@@ -18,9 +18,8 @@ from cmkms.cli.terminal import print_findings, print_json
 from cmkms.common.hardening import harden_process
 from cmkms.config.load import load_config, load_running_config, resolve_config
 from cmkms.config.model import NodeConfig
-from cmkms.config.settings import CHAIN_TABLE, RPC
 from cmkms.config.syntax import parse_rpc
-from cmkms.config.value_sources import EffectiveValue, Flags
+from cmkms.config.value_sources import Flags
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.replica.doctor import Finding
 from cmkms.replica.doctor.cluster import diagnose_cluster, diagnose_guard, diagnose_validators, diagnose_witnesses
@@ -32,8 +31,6 @@ from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.home.stored_members import stored_members
 
 app = typer.Typer()
-
-_CHAIN_KEY: Final = re.compile(rf"{CHAIN_TABLE} (.+) (\w+)")
 
 
 @app.command()
@@ -61,25 +58,12 @@ def show(flags: Flags, output: Output = OutputFormat.TEXT) -> None:
     """Show every setting, its value, and where the value comes from."""
     _, values = resolve_config(flags, os.environ)
     if output is OutputFormat.JSON:
-        print_json([asdict(value) for value in _with_legacy_keys(values)])
+        print_json([asdict(value) for value in with_former_keys(values)])
         return
     key_width = max(len(value.key) for value in values)
     source_width = max(len(value.source) for value in values)
     for value in values:
         typer.echo(f"{value.key:{key_width}}  {value.source:{source_width}}  {value.value}")
-
-
-def _with_legacy_keys(values: tuple[EffectiveValue, ...]) -> Iterator[EffectiveValue]:
-    """Return all values, also in the form of earlier releases: chains with numbers, and `rpc` as one text."""
-    chains: dict[str, int] = {}
-    for value in values:
-        found = _CHAIN_KEY.fullmatch(value.key)
-        is_one_rpc = (found[2] if found else value.key) == RPC.key and ", " not in value.value
-        former = replace(value, value=value.value.strip("[]")) if is_one_rpc else value
-        if found:
-            number = chains.setdefault(found[1], len(chains) + 1)
-            yield replace(former, key=f"{CHAIN_TABLE} {number} {found[2]}")
-        yield value if found else former
 
 
 @takes_settings(without=("rpc",))

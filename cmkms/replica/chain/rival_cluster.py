@@ -49,7 +49,7 @@ class RivalSigners:
             return
         self.names = tuple(heard)
         if self.why_stopped:
-            self._key_handover.give_away()
+            self._key_handover.try_give_away()
 
     @property
     def _heard(self) -> list[str]:

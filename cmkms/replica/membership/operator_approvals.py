@@ -30,7 +30,7 @@ from cmkms.core.membership.signed_statements import (
     read_all,
 )
 from cmkms.core.votes.hrs import HRS, NEVER
-from cmkms.problems import Problem, Verbatim, all_of
+from cmkms.problems import Problem, all_of
 from cmkms.problems.membership import (
     ApprovalsMissing,
     DealingShares,
@@ -208,10 +208,8 @@ class Approvals:
         if not is_dealt and (sharing := self._sharing) is not None:
             typed = {machine.id: machine.identity for machine in wanted.machines}
             return (
-                Verbatim(why)
-                if sharing.listed.is_typed(typed, wanted.needed) and (why := sharing.deal_to_list())
-                else DealingShares()
-            )
+                sharing.deal_to_list() if sharing.listed.is_typed(typed, wanted.needed) else None
+            ) or DealingShares()
         members = [self._member(roster, machine, epoch) for machine in wanted.machines]
         if waits := [member for member in members if isinstance(member, Problem)]:
             return all_of(waits)

@@ -12,6 +12,7 @@ from typing import Final
 from prometheus_client import CollectorRegistry, Counter, Metric, disable_created_metrics, generate_latest
 from prometheus_client.registry import Collector
 
+from cmkms.problems import Problem
 from cmkms.secrets.server.master_key import MasterKey
 
 _PATHS: Final = ("/secrets", "/app/sign")
@@ -22,7 +23,7 @@ _REFUSED, _BUSY, _FAILED = 400, 429, 500
 class Metrics(Collector):
     """All metrics of one key server."""
 
-    def __init__(self, master: MasterKey, trouble: Callable[[], str]) -> None:
+    def __init__(self, master: MasterKey, trouble: Callable[[], Problem | None]) -> None:
         # Without this, each counter has a useless series `_created`.
         disable_created_metrics()  # type: ignore[no-untyped-call]
         self._master, self._trouble = master, trouble
@@ -68,11 +69,11 @@ class Metrics(Collector):
                 "Since the shares were made; 0 without one.",
                 0 if epoch is None else time.time() - epoch.since,
             ),
-            "cmkms_kms_renew_seconds": ("How often they are renewed.", status["renew_seconds"]),
-            "cmkms_kms_shares_needed": ("Key servers with a share that an application needs.", status["needed"]),
+            "cmkms_kms_renew_seconds": ("How often they are renewed.", status.renew_seconds),
+            "cmkms_kms_shares_needed": ("Key servers with a share that an application needs.", status.needed),
             "cmkms_kms_shares_connected": (
                 "Key servers with such a share that this one reaches, itself among them.",
-                [*status["holders"].values()].count("has a share"),
+                [*status.holders.values()].count("has a share"),
             ),
         }
         for name, (meaning, value) in gauges.items():

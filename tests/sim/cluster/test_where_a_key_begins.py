@@ -5,8 +5,8 @@ import pytest
 from cmkms.core.guard.status import GuardPhase
 from cmkms.problems.membership import NotActivated
 from cmkms.problems.signing import NotReady
-from cmkms.replica.commands.dispatch import operate
 from tests.sim.cluster.cluster import Cluster
+from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import begin, change, copy_state
 from tests.unit.signing.messages import BLOCK_B, CHAIN, precommit
 
