@@ -86,10 +86,9 @@ class KeyLost(KeyServerProblem, frozen=True):
 
 class KeyRecoverable(KeyServerProblem, frozen=True):
     message = (
-        "the master key is lost: it takes {threshold} shares, and only those of {holders} are left; {run} brings it "
-        "back"
+        "the master key is lost: it takes {threshold} shares, and only those of {holders} are left; "
+        "`cmkms kms-server recover` brings it back"
     )
-    command = "cmkms kms-server recover"
 
     threshold: int
     holders: tuple[str, ...]
