@@ -8,7 +8,8 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -19,9 +20,10 @@ from msgspec import structs
 
 from cmkms.config import settings, syntax
 from cmkms.config.bounded_toml import parse_toml
+from cmkms.config.conflicts import chain_conflicts, without_faulty
 from cmkms.config.home import Home, is_private
 from cmkms.config.key_reference import KeyReference, parse_key_reference
-from cmkms.config.model import ChainConfig, HostPort, LogFormat, NodeConfig, OnOutage, Peer, Scheme
+from cmkms.config.model import ChainConfig, HostPort, LogFormat, NodeConfig, OnOutage, Peer
 from cmkms.config.rotation import with_later_keys
 from cmkms.config.saved_peers import SavedPeerList, merge_peer_list, read_saved_peers, write_saved_peers
 from cmkms.config.secret_sources import names_source
@@ -38,7 +40,7 @@ from cmkms.config.value_sources import (
     toml_string,
 )
 from cmkms.core.errors import ConfigError
-from cmkms.core.votes.names import ChainId, KeyId
+from cmkms.core.votes.names import KeyId
 
 MAX_REPLICAS: Final = 9
 """Nine replicas tolerate four failures. More add no safety, and every signature waits for a majority of them."""
@@ -80,7 +82,7 @@ def resolve_config(
         faults.append(f"{message}. Write the port of this replica's entry in peer")
     raise_problems(faults)
     if reader.faulty is None:
-        raise_problems(shared_by_chains(config))
+        raise_problems(chain_conflicts(config))
     else:
         config = without_faulty(config, reader.faulty)
     config = replace(config, given=given_outside_file(flags, environ))
@@ -301,8 +303,7 @@ def list_faults(peers: tuple[Peer, ...], replica_id: str | None) -> list[str]:
 
 
 def _repeated(values: Iterable[str]) -> list[str]:
-    found = list(values)
-    return sorted({value for value in found if found.count(value) > 1})
+    return sorted(value for value, count in Counter(values).items() if count > 1)
 
 
 def foreign_pin(peers: tuple[Peer, ...], own: Peer, pin: str) -> str:
@@ -338,6 +339,7 @@ def _read_chains(reader: Reader, home: Home) -> tuple[ChainConfig, ...]:
     above = f"belongs to the top of the file, before the first [[{CHAIN_TABLE}]]"
     misplaced = {setting.key: above for setting in settings.NODE_SETTINGS}
     several = len(tables) + len(chains) > 1
+    state_files = {chain.state_file for chain in chains}
     for number, table in enumerate(cast("list[object]", tables), 1):
         named = table.get("id") if isinstance(table, dict) else None
         inner = reader.within(f"{CHAIN_TABLE} {named if named and isinstance(named, str) else number}", table)
@@ -348,13 +350,14 @@ def _read_chains(reader: Reader, home: Home) -> tuple[ChainConfig, ...]:
         if reader.faulty is not None and inner.problems:
             reader.faulty[chain.id or KeyId(inner.name)] = "; ".join(inner.problems)
         else:
-            chains.append(_with_own_state(chain, chains, home))
+            chains.append(_with_own_state(chain, state_files, home))
+            state_files.add(chains[-1].state_file)
     return tuple(chains)
 
 
-def _with_own_state(chain: ChainConfig, before: list[ChainConfig], home: Home) -> ChainConfig:
+def _with_own_state(chain: ChainConfig, taken: Container[Path], home: Home) -> ChainConfig:
     """Use another default state file if two chains have their keys in one folder."""
-    if chain.names_state or all(other.state_file != chain.state_file for other in before):
+    if chain.names_state or chain.state_file not in taken:
         return chain
     return structs.replace(chain, state_file=home.chain_state_file(chain.id))
 
@@ -392,50 +395,3 @@ def default_state_file(home: Home, key: KeyReference, one_of_several: KeyId | No
 
 def _path_within(home: Home, text: str) -> Path:
     return Path(os.path.normpath(home.path / syntax.parse_path(text)))
-
-
-def without_faulty(config: NodeConfig, faulty: dict[KeyId, str]) -> NodeConfig:
-    """Remove chains that conflict with an earlier chain, and add the reasons to `faulty`."""
-    kept: list[ChainConfig] = []
-    for chain in config.chains:
-        if faults := shared_by_chains(replace(config, chains=(*kept, chain))):
-            faulty[chain.id] = "; ".join(faults)
-        else:
-            kept.append(chain)
-    if not kept:
-        raise_problems(list(faulty.values()))
-    return replace(config, chains=tuple(kept), faulty=faulty)
-
-
-def shared_by_chains(config: NodeConfig) -> list[str]:
-    faults = [
-        f"two [[{CHAIN_TABLE}]] tables have the chain {toml_string(name)}; expected one for each chain"
-        for name in _repeated(chain.id for chain in config.chains)
-    ]
-    owners: dict[str, str] = {}
-    first_keys: dict[ChainId, ChainConfig] = {}
-    for chain in {chain.id: chain for chain in config.chains}.values():
-        name, chain_id = toml_string(chain.id), toml_string(chain.chain_id)
-        first = first_keys.setdefault(chain.chain_id, chain)
-        if {*first.validator_addrs} != {*chain.validator_addrs}:
-            message = (
-                f"{toml_string(first.id)} and {name} read as two keys of chain {chain_id}, but have different nodes"
-            )
-            faults.append(f"{message}; if they are separate chains, run a separate replica for each")
-        # Two paths can lead to the same file.
-        if (other := owners.setdefault(f"file {os.path.realpath(chain.state_file)}", name)) != name:
-            message = f"chains {other} and {name} share the state file {chain.state_file}"
-            faults.append(f"{message}; give each chain its own key and state")
-        nodes: set[str] = set()
-        for addr in chain.validator_addrs:
-            where = HostPort(addr.host, addr.port)
-            node = str(addr) if addr.scheme is Scheme.UNIX else str(where)
-            if (other := owners.setdefault(node, chain_id)) != chain_id:
-                faults.append(f"chains {other} and {chain_id} share the validator {addr}; a node signs for one chain")
-            elif node in nodes:
-                # A node serves one connection, so a second one would wait forever.
-                faults.append(f"validator_addr names {addr} twice; expected each node once")
-            elif addr.scheme is not Scheme.UNIX and config.http_addr.is_certainly_at(where):
-                faults.append(f"validator_addr {addr} is this replica's own http_addr; expected the node's address")
-            nodes.add(node)
-    return faults

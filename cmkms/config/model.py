@@ -9,6 +9,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
@@ -16,7 +17,7 @@ from msgspec import Struct
 
 from cmkms.config.home import Home
 from cmkms.config.key_reference import KeyReference
-from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
+from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_by_chain
 
 _PORTS_OF_NODES: Final = {26656: "its peers (P2P)", 26657: "its RPC", 26660: "Prometheus"}
 """CometBFT config/config.go."""
@@ -178,7 +179,7 @@ class ChainConfig(Struct, frozen=True):
         return f'{self.chain_id}: this validator votes, and proposes no block, without raw_bytes = "celestia"'
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class NodeConfig:
     """The configuration of one replica.
 
@@ -212,15 +213,27 @@ class NodeConfig:
     removed: frozenset[str] = frozenset()
     """The ids that a command removed from the peer list."""
 
-    @property
+    @cached_property
     def chain_ids(self) -> tuple[ChainId, ...]:
         """The configured chains. `chains` has an entry for each of their live keys."""
         return tuple(dict.fromkeys(key.chain_id for key in self.chains))
 
     def keys_of(self, chain: ChainId) -> list[ChainConfig]:
         """Return the live keys of a chain, the oldest first."""
+        return list(self._keys_by_chain.get(chain, ()))
+
+    @cached_property
+    def _keys_by_chain(self) -> dict[ChainId, list[ChainConfig]]:
         by_id = {key.id: key for key in self.chains}
-        return [by_id[key_id] for key_id in keys_of(chain, by_id)]
+        return {chain: [by_id[key_id] for key_id in key_ids] for chain, key_ids in keys_by_chain(by_id).items()}
+
+    def has_node_at(self, addr: ValidatorAddress) -> bool:
+        """Return whether any chain lists this address, with whatever transport and node id."""
+        return (addr.host, addr.port, addr.path) in self._node_addresses
+
+    @cached_property
+    def _node_addresses(self) -> frozenset[tuple[str, int, str]]:
+        return frozenset((addr.host, addr.port, addr.path) for key in self.chains for addr in key.validator_addrs)
 
     @property
     def own_peer(self) -> Peer:

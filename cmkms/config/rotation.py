@@ -21,7 +21,7 @@ from cmkms.config.model import ChainConfig
 from cmkms.core.errors import ConfigError, DiskError, OperatorError
 from cmkms.core.files import read_bounded, write_durably
 from cmkms.core.json_text import read_json_as
-from cmkms.core.votes.names import KeyId, keys_of
+from cmkms.core.votes.names import KeyId, keys_by_chain, keys_of
 
 IN_SHARES: Final = "in-shares"
 """The reference of a key that exists only as shares."""
@@ -112,10 +112,11 @@ def with_later_keys(home: Home, chains: tuple[ChainConfig, ...]) -> tuple[ChainC
     """Return the chains with one entry for each live key, the oldest first. Raises ConfigError."""
     keys = read_rotated_keys(home)
     located = {key_id for key_id, entry in keys.items() if entry.key}
+    by_chain = keys_by_chain(located)
     return tuple(
         _later_key(home, chain, key_id, keys[key_id].key) if key_id in located else chain
         for chain in chains
-        for key_id in keys_of(chain.chain_id, {chain.id, *located})
+        for key_id in keys_of(chain.chain_id, {chain.id, *by_chain.get(chain.chain_id, ())})
         if key_id not in keys or not keys[key_id].has_ended
     )
 

@@ -15,8 +15,9 @@ from msgspec.structs import replace
 
 from cmkms.config import settings
 from cmkms.config.bounded_toml import parse_toml
+from cmkms.config.conflicts import chain_conflicts
 from cmkms.config.home import Home
-from cmkms.config.load import list_faults, read_values, shared_by_chains, sole_entry
+from cmkms.config.load import list_faults, read_values, sole_entry
 from cmkms.config.model import CELESTIA, Peer
 from cmkms.config.settings import CHAIN_TABLE, CHAIN_TABLE_SETTINGS, ENV_PREFIXES, Setting
 from cmkms.config.syntax import parse_listen_addr
@@ -99,7 +100,7 @@ def check_flags(given: Flags) -> tuple[Peer, ...]:
     faults = list_faults(config.peers, config.id) if given.peer else []
     raise_problems([f"{settings.PEER.flag}: {fault}" for fault in faults])
     # Otherwise the replica would refuse them later, after homes and keys were made.
-    raise_problems(shared_by_chains(config))
+    raise_problems(chain_conflicts(config))
     return config.peers
 
 

@@ -29,6 +29,14 @@ def keys_of(chain: ChainId, keys: Iterable[KeyId]) -> list[KeyId]:
     return sorted((key for key in keys if chain_of(key) == chain), key=number_of)
 
 
+def keys_by_chain(keys: Iterable[KeyId]) -> dict[ChainId, list[KeyId]]:
+    """Return `keys_of` for every chain, in one pass over the keys."""
+    grouped: dict[ChainId, list[KeyId]] = {}
+    for key in keys:
+        grouped.setdefault(chain_of(key), []).append(key)
+    return {chain: sorted(found, key=number_of) for chain, found in grouped.items()}
+
+
 @_remembered
 def chain_of(key: KeyId) -> ChainId:
     """Return the chain that a key signs for."""

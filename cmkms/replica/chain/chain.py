@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from cmkms.cluster.other_replicas import OtherReplicas
@@ -44,6 +44,7 @@ from cmkms.replica.chain.participation import Availability
 from cmkms.replica.chain.rival_cluster import RivalSigners
 from cmkms.replica.chain.saved_signature import SavedSignature
 from cmkms.replica.chain.witnesses import Witnesses
+from cmkms.replica.home.guard_index import GuardIndex
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.membership.activation import Activation, HighestRequest
 from cmkms.replica.membership.change import RosterChange
@@ -76,6 +77,7 @@ class ChainContext(Struct, frozen=True, kw_only=True):
         announce: Reports the status of all guards to the others.
         on_roster: Called when a chain has a new roster.
         on_disabled: Called with the key id, the reason, and whether the disk failed, when a guard is disabled.
+        guard_index: Finds the other guards of a chain when a new one is created.
     """
 
     info: ReplicaInfo
@@ -87,6 +89,7 @@ class ChainContext(Struct, frozen=True, kw_only=True):
     announce: Callable[[], None]
     on_roster: Callable[[], None]
     on_disabled: Callable[[KeyId, str, bool], None]
+    guard_index: GuardIndex = field(default_factory=GuardIndex)
 
 
 def open_chain(loaded: LoadedKey, context: ChainContext, sharing: Sharing | None, *, never_signed: bool) -> Chain:
@@ -110,7 +113,7 @@ def open_chain(loaded: LoadedKey, context: ChainContext, sharing: Sharing | None
         partial(ports.synced, loaded.config.chain_id),
         context.on_disabled,
     )
-    opened = open_for_replica(loaded, host, ports, never_signed=never_signed)
+    opened = open_for_replica(loaded, host, ports, context.guard_index, never_signed=never_signed)
     try:
         chain = Chain(loaded, context, host, opened, rpc, sharing, never_signed=never_signed)
         rpc.start(RpcListener(chain.on_chain.observe_node, chain.guard.doubts.observe, lambda: chain.is_active))

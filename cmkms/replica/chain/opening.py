@@ -19,6 +19,7 @@ from cmkms.core.votes.names import KeyId
 from cmkms.keys.guard_files import GuardFiles, load_released
 from cmkms.keys.state_file import SignState
 from cmkms.monitoring.logs import Log
+from cmkms.replica.home.guard_index import GuardIndex
 from cmkms.replica.home.guard_opening import open_guard, recovery_hint, refused_guard
 from cmkms.replica.home.guard_recovery import set_unused_guards_aside
 from cmkms.replica.home.guard_status import guard_status
@@ -65,7 +66,9 @@ class OpenedGuard(NamedTuple):
     released: SignState | None
 
 
-def open_for_replica(loaded: LoadedKey, host: GuardHost, ports: Ports, *, never_signed: bool) -> OpenedGuard:
+def open_for_replica(
+    loaded: LoadedKey, host: GuardHost, ports: Ports, index: GuardIndex, *, never_signed: bool
+) -> OpenedGuard:
     """Open the guard of a key. If this raises, the guard is closed, so a later attempt can lock it."""
     files, disk, environment = loaded.files, ports.disk, ports.environment
     key_id, log = files.key_id, environment.log
@@ -82,6 +85,7 @@ def open_for_replica(loaded: LoadedKey, host: GuardHost, ports: Ports, *, never_
             lambda note: log.warning(note, chain=key_id),
             clocks=GuardClocks(environment.wall, environment.clock),
             random=ports.random.randbytes,
+            index=index,
         )
     except GuardRefusedError as error:
         marker = readable_expected_guard(files.marker_file)

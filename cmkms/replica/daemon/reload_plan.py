@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from msgspec import Struct
 
-from cmkms.config.load import without_faulty
+from cmkms.config.conflicts import without_faulty
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.votes.names import KeyId
 from cmkms.replica.daemon.live_config import with_chains

@@ -41,9 +41,10 @@ from cmkms.core.membership.rules import RosterError
 from cmkms.core.membership.signed_statements import MembershipProof
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import NEVER
-from cmkms.core.votes.names import ChainId, KeyId, chain_of, number_of, signs_for
+from cmkms.core.votes.names import ChainId, KeyId, chain_of, number_of
 from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, knows_more, last_known_signature, load_released
 from cmkms.monitoring.can_sign import advise_activation
+from cmkms.replica.home.guard_index import GuardIndex
 
 SYSTEM_CLOCKS: Final = GuardClocks(wall=time.time, monotonic=lambda: time.clock_gettime(time.CLOCK_BOOTTIME))
 SIGNED_ELSEWHERE: Final = "another signer has signed with this key: nothing is signed there or below any more"
@@ -59,8 +60,11 @@ def open_guard(
     *,
     clocks: GuardClocks = SYSTEM_CLOCKS,
     random: Callable[[int], bytes] = random_bytes,
+    index: GuardIndex | None = None,
 ) -> VotingGuard:
     """Open the guard of `files`, or make its file. `tell` receives notes for the operator.
+
+    A caller that opens many guards of one home passes the same `index` for all of them.
 
     Raises GuardRefusedError, StateFileError, GuardBusyError, GuardUnopenedError, OperatorError; DiskError if not even a
     new file can be written. Returns a disabled guard if its content cannot be trusted.
@@ -72,7 +76,11 @@ def open_guard(
     try:
         file = GuardFile.open(disk, files.path)
     except FileNotFoundError:
-        if objection := _peer_list_objection(files, proofs) or _why_lost(files, marker) or _under_another_name(files):
+        if (
+            objection := _peer_list_objection(files, proofs)
+            or _why_lost(files, marker)
+            or _under_another_name(files, index or GuardIndex())
+        ):
             raise GuardRefusedError(objection) from None
         disk.make_dir(files.path.parent)
         GuardFile.create(disk, files.path, new_record(files, random))
@@ -248,13 +256,10 @@ def _why_lost(files: GuardFiles, marker: ExpectedGuard | None) -> str:
     )
 
 
-def _under_another_name(files: GuardFiles) -> str:
+def _under_another_name(files: GuardFiles, index: GuardIndex) -> str:
     """Two guards for one key would sign twice. So refuse a key's second name, also if the first one was removed."""
-    for path in sorted(files.home.data_dir.glob("*/guard")):
-        record = readable_record(path)
-        if record is None or record.key_hash != files.key_hash or record.chain_id == files.key_id:
-            continue
-        if any(signs_for(record.chain_id, chain_id) for chain_id in (files.key_id, files.chain_id)):
+    for path, record in index.guards_beside(files.home, files.key_id):
+        if record.key_hash == files.key_hash and record.chain_id != files.key_id:
             return (
                 f"{files.key_id} has the key of {record.chain_id}, whose guard is {path}: one key has one guard. Use "
                 f"the name {record.chain_id}, or run `cmkms key rotate` for a new key"

@@ -64,4 +64,4 @@ def stored_key_in_use(config: NodeConfig, chain: ChainId) -> ChainConfig:
     """Return the key of a configured chain that voted last, by the files of this home. Raises ConfigError."""
     heights = stored_heights(config.home, (key.id for key in config.keys_of(chain)))
     key_id = key_in_use(heights, key_states(chain, heights, read_rotated_keys(config.home)))
-    return next(key for key in config.chains if key.id == key_id)
+    return next(key for key in config.keys_of(chain) if key.id == key_id)

@@ -128,9 +128,8 @@ def load_key(
 
 def _former_nodes(config: NodeConfig, former: LoadedKey) -> tuple[ValidatorAddress, ...]:
     """Return the nodes that were served and are in no chain's settings any more."""
-    listed = {(addr.host, addr.port, addr.path) for chain in config.chains for addr in chain.validator_addrs}
     nodes = (*former.config.validator_addrs, *former.former_nodes)
-    return tuple(addr for addr in nodes if (addr.host, addr.port, addr.path) not in listed)
+    return tuple(addr for addr in nodes if not config.has_node_at(addr))
 
 
 def noise_identity(chain: ChainConfig, home: Home, key: ConsensusKey) -> Identity | None:
@@ -160,8 +159,8 @@ def _load_key(
     if former is not None and former.config.key == chain.key and not trouble_of(former.key):
         return former.key, former.notice
     if chain.key.path is not None and is_missing(chain.key.path):
-        known = {config.home.shares_marker(chain.id) for chain in config.chains}
-        if others := sorted({*config.home.shares_marker(chain.id).parent.glob("*.shares")} - known):
+        markers = {*config.home.shares_marker(chain.id).parent.glob("*.shares")}
+        if markers and (others := sorted(markers - {config.home.shares_marker(key.id) for key in config.chains})):
             raise SecretFileError(
                 f"chain {chain.id} has no key here, and {others[0].stem} has one in shares: if that is its former id, "
                 f"stop this replica and run `cmkms shares rename {quote(others[0].stem)} {quote(chain.id)}`"

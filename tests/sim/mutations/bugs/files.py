@@ -167,4 +167,4 @@ def read_the_state_file_once(product):
 @seeds("one key has one guard on each chain", ROTATION)
 def begin_a_key_again_under_another_name(product):
     """The old key of a validator is taken for a new one, and gets more guards."""
-    product.setattr(guard_opening, "_under_another_name", lambda _files: "")
+    product.setattr(guard_opening, "_under_another_name", lambda _files, _index: "")

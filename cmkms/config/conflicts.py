@@ -1,0 +1,93 @@
+"""Find chains that cannot be served together, because they share an id, a state file or a node."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from dataclasses import replace
+
+from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Scheme, ValidatorAddress
+from cmkms.config.settings import CHAIN_TABLE
+from cmkms.config.value_sources import raise_problems, toml_string
+from cmkms.core.votes.names import ChainId, KeyId
+
+
+def chain_conflicts(config: NodeConfig) -> list[str]:
+    """Return a message for every conflict among the configured chains."""
+    counts = Counter(chain.id for chain in config.chains)
+    conflicts = [_duplicate(key_id) for key_id in sorted(counts) if counts[key_id] > 1]
+    owners = _Owners(config.http_addr)
+    for chain in {chain.id: chain for chain in config.chains}.values():
+        conflicts += owners.conflicts(chain)
+        owners.add(chain)
+    return conflicts
+
+
+def without_faulty(config: NodeConfig, faulty: dict[KeyId, str]) -> NodeConfig:
+    """Remove chains that conflict with an earlier chain, and add the reasons to `faulty`."""
+    kept: dict[KeyId, ChainConfig] = {}
+    owners = _Owners(config.http_addr)
+    for chain in config.chains:
+        if conflicts := [_duplicate(chain.id)] if chain.id in kept else owners.conflicts(chain):
+            faulty[chain.id] = "; ".join(conflicts)
+        else:
+            kept[chain.id] = chain
+            owners.add(chain)
+    if not kept:
+        raise_problems(list(faulty.values()))
+    return replace(config, chains=tuple(kept.values()), faulty=faulty)
+
+
+def _duplicate(key_id: KeyId) -> str:
+    return f"two [[{CHAIN_TABLE}]] tables have the chain {toml_string(key_id)}; expected one for each chain"
+
+
+class _Owners:
+    """The first user of each chain id, state file and node, so that checking one more key takes constant time."""
+
+    def __init__(self, http_addr: HostPort) -> None:
+        self._http_addr = http_addr
+        self._first_keys: dict[ChainId, ChainConfig] = {}
+        self._state_files: dict[str, KeyId] = {}
+        self._nodes: dict[str, ChainId] = {}
+
+    def add(self, chain: ChainConfig) -> None:
+        self._first_keys.setdefault(chain.chain_id, chain)
+        self._state_files.setdefault(_state_file(chain), chain.id)
+        for addr in chain.validator_addrs:
+            self._nodes.setdefault(_node(addr), chain.chain_id)
+
+    def conflicts(self, chain: ChainConfig) -> list[str]:
+        """Return the conflicts of a key with those added so far, and within its own settings."""
+        found: list[str] = []
+        name, chain_id = toml_string(chain.id), toml_string(chain.chain_id)
+        first = self._first_keys.get(chain.chain_id, chain)
+        if {*first.validator_addrs} != {*chain.validator_addrs}:
+            message = (
+                f"{toml_string(first.id)} and {name} read as two keys of chain {chain_id}, but have different nodes"
+            )
+            found.append(f"{message}; if they are separate chains, run a separate replica for each")
+        if (other := self._state_files.get(_state_file(chain), chain.id)) != chain.id:
+            message = f"chains {toml_string(other)} and {name} share the state file {chain.state_file}"
+            found.append(f"{message}; give each chain its own key and state")
+        nodes: set[str] = set()
+        for addr in chain.validator_addrs:
+            node = _node(addr)
+            if (owner := self._nodes.get(node, chain.chain_id)) != chain.chain_id:
+                message = f"chains {toml_string(owner)} and {chain_id} share the validator {addr}"
+                found.append(f"{message}; a node signs for one chain")
+            elif node in nodes:
+                # A node serves one connection, so a second one would wait forever.
+                found.append(f"validator_addr names {addr} twice; expected each node once")
+            elif addr.scheme is not Scheme.UNIX and self._http_addr.is_certainly_at(HostPort(addr.host, addr.port)):
+                found.append(f"validator_addr {addr} is this replica's own http_addr; expected the node's address")
+            nodes.add(node)
+        return found
+
+
+def _state_file(chain: ChainConfig) -> str:
+    return os.path.realpath(chain.state_file)  # Two paths can lead to the same file.
+
+
+def _node(addr: ValidatorAddress) -> str:
+    return str(addr) if addr.scheme is Scheme.UNIX else str(HostPort(addr.host, addr.port))

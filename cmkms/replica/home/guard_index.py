@@ -1,0 +1,44 @@
+"""Find the guard files of one chain in a home, without reading those of every other chain each time."""
+
+from __future__ import annotations
+
+import os
+from collections import defaultdict
+from collections.abc import Iterator
+from pathlib import Path
+
+from cmkms.config.home import Home
+from cmkms.core.guard.record_file import readable_record
+from cmkms.core.guard.record_format import GuardRecord
+from cmkms.core.votes.names import KeyId, chain_of, signs_for
+
+
+class GuardIndex:
+    """Remembers which key each guard directory of one home belongs to.
+
+    Every lookup lists the data directory again, so it finds guards that were created since the last one, and those of
+    removed chains. Only a readable guard in the directory named after its key is indexed. Any other, such as one that
+    an operator has moved aside, is read on every lookup. Records are never cached.
+    """
+
+    def __init__(self) -> None:
+        self._indexed: set[str] = set()
+        self._by_chain: defaultdict[str, set[str]] = defaultdict(set)
+
+    def guards_beside(self, home: Home, key_id: KeyId) -> Iterator[tuple[Path, GuardRecord]]:
+        """Yield the readable guards that may sign for the same chain as this key, sorted by path."""
+        try:
+            names = set(os.listdir(home.data_dir))  # noqa: PTH208 - a Path for each entry would cost ten times more
+        except (FileNotFoundError, NotADirectoryError, PermissionError):
+            return
+        chain_ids = (key_id, chain_of(key_id))
+        for name in sorted((names - self._indexed).union(*(self._by_chain[chain_id] for chain_id in chain_ids))):
+            path = home.data_dir / name / "guard"
+            if not os.path.lexists(path) or (record := readable_record(path)) is None:
+                continue
+            if path == home.guard_file(record.chain_id):
+                self._indexed.add(name)
+                self._by_chain[record.chain_id].add(name)
+                self._by_chain[chain_of(record.chain_id)].add(name)
+            if any(signs_for(record.chain_id, chain_id) for chain_id in chain_ids):
+                yield path, record
