@@ -43,14 +43,11 @@ class Form(Generic[T]):
             raise PeerProtocolError(f"{what}: it ends early, after {len(data)} bytes") from None
         except ValueError as error:
             raise PeerProtocolError(f"{what}: {error}") from None
-        if end > len(data):
-            raise PeerProtocolError(f"{what}: it ends early, after {len(data)} bytes of {end}")
-        if end < len(data):
-            raise PeerProtocolError(f"{what}: {len(data) - end} bytes too many")
-        return value
-
-
-# ------------------------------------------------------------------------------------------------------- single values
+        if end == (size := len(data)):
+            return value
+        if end > size:
+            raise PeerProtocolError(f"{what}: it ends early, after {size} bytes of {end}")
+        raise PeerProtocolError(f"{what}: {size - end} bytes too many")
 
 
 class Fixed(Form[T]):

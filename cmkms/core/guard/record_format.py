@@ -144,16 +144,20 @@ def encode_record(record: GuardRecord) -> bytes:
 
 
 def _pack(record: GuardRecord, allowed_height: int) -> bytes:
-    chain_id = _fit("chain id", record.chain_id.encode(), MAX_CHAIN_ID_BYTES)
-    member_id = _fit("replica id", record.member_id.encode(), MAX_MEMBER_ID_BYTES)
-    sign_bytes = _fit("sign-bytes", record.sign_bytes or b"", MAX_SIGN_BYTES)
+    chain_id, member_id, sign_bytes = record.chain_id.encode(), record.member_id.encode(), record.sign_bytes or b""
+    if (chain_id_size := len(chain_id)) > MAX_CHAIN_ID_BYTES:
+        raise _too_large("chain id", chain_id_size, MAX_CHAIN_ID_BYTES)
+    if (member_id_size := len(member_id)) > MAX_MEMBER_ID_BYTES:
+        raise _too_large("replica id", member_id_size, MAX_MEMBER_ID_BYTES)
+    if (sign_bytes_size := len(sign_bytes)) > MAX_SIGN_BYTES:
+        raise _too_large("sign-bytes", sign_bytes_size, MAX_SIGN_BYTES)
     body = _LAYOUT.pack(
         _MAGIC,
         _VERSION,
         (_ARMED if record.armed else 0) | (_SEALED if record.sign_bytes is None else 0),
-        len(chain_id),
+        chain_id_size,
         chain_id,
-        len(member_id),
+        member_id_size,
         member_id,
         record.key_hash,
         record.nonce,
@@ -166,7 +170,7 @@ def _pack(record: GuardRecord, allowed_height: int) -> bytes:
         0,
         allowed_height,
         record.accepted_at,
-        len(sign_bytes),
+        sign_bytes_size,
         sign_bytes,
     )
     body += _ZEROS
@@ -234,7 +238,5 @@ def _unpack(data: bytes) -> tuple[GuardRecord, int]:
     return record, allowed_height
 
 
-def _fit(what: str, data: bytes, limit: int) -> bytes:
-    if len(data) > limit:
-        raise RecordTooLargeError(f"{what} of {len(data)} bytes does not fit the guard's record (at most {limit})")
-    return data
+def _too_large(what: str, size: int, limit: int) -> RecordTooLargeError:
+    return RecordTooLargeError(f"{what} of {size} bytes does not fit the guard's record (at most {limit})")
