@@ -1,15 +1,23 @@
-"""Find chains that cannot be served together, because they share an id, a state file or a node."""
+"""Find chains that cannot be served together, because they share an id, a state file or a node, or are too many."""
 
 from __future__ import annotations
 
 import os
 from collections import Counter
+from collections.abc import Collection
 from dataclasses import replace
+from typing import Final
 
-from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Scheme, ValidatorAddress
+from cmkms.config.model import MAX_CLUSTER_KEYS, ChainConfig, HostPort, NodeConfig, Scheme, ValidatorAddress
 from cmkms.config.settings import CHAIN_TABLE
 from cmkms.config.value_sources import raise_problems, toml_string
+from cmkms.core.errors import ConfigError
 from cmkms.core.votes.names import ChainId, KeyId
+
+_KEY_LIMIT: Final = (
+    f"the replicas of a cluster can exchange at most {MAX_CLUSTER_KEYS} keys, including rotated keys. "
+    f"Run `cmkms chain remove CHAIN`, and serve the remaining chains from a second cluster"
+)
 
 
 def chain_conflicts(config: NodeConfig) -> list[str]:
@@ -36,6 +44,26 @@ def without_faulty(config: NodeConfig, faulty: dict[KeyId, str]) -> NodeConfig:
     if not kept:
         raise_problems(list(faulty.values()))
     return replace(config, chains=tuple(kept.values()), faulty=faulty)
+
+
+def check_key_limit(config: NodeConfig) -> None:
+    """Raise ConfigError if a cluster has more keys than its replicas can exchange."""
+    if len(config.peers) > 1 and len(config.chains) > MAX_CLUSTER_KEYS:
+        raise ConfigError(f"{len(config.chains)} consensus keys are configured, but {_KEY_LIMIT}")
+
+
+def within_key_limit(config: NodeConfig, served: Collection[KeyId] = ()) -> NodeConfig:
+    """Move the keys that exceed the limit of a cluster to `faulty`, so that the others keep signing.
+
+    The keys in `served` are open already and count first, whether or not `config` has them.
+    """
+    if len(config.peers) <= 1:
+        return config
+    new = [chain.id for chain in config.chains if chain.id not in served]
+    room = max(0, MAX_CLUSTER_KEYS - len(served))
+    excess = {key_id: f"chain {key_id} cannot be served: {_KEY_LIMIT}" for key_id in new[room:]}
+    kept = tuple(chain for chain in config.chains if chain.id not in excess)
+    return replace(config, chains=kept, faulty={**config.faulty, **excess})
 
 
 def _duplicate(key_id: KeyId) -> str:

@@ -20,7 +20,7 @@ from msgspec import structs
 
 from cmkms.config import settings, syntax
 from cmkms.config.bounded_toml import parse_toml
-from cmkms.config.conflicts import chain_conflicts, without_faulty
+from cmkms.config.conflicts import chain_conflicts, check_key_limit, within_key_limit, without_faulty
 from cmkms.config.home import Home, is_private
 from cmkms.config.key_reference import KeyReference, parse_key_reference
 from cmkms.config.model import ChainConfig, HostPort, LogFormat, NodeConfig, OnOutage, Peer
@@ -85,8 +85,11 @@ def resolve_config(
         raise_problems(chain_conflicts(config))
     else:
         config = without_faulty(config, reader.faulty)
-    config = replace(config, given=given_outside_file(flags, environ))
-    return _with_saved_peers(config, reader), tuple(reader.values)
+    config = _with_saved_peers(replace(config, given=given_outside_file(flags, environ)), reader)
+    if skip_faulty:
+        config = within_key_limit(config)
+    check_key_limit(config)
+    return config, tuple(reader.values)
 
 
 def _with_saved_peers(config: NodeConfig, reader: Reader) -> NodeConfig:
@@ -116,6 +119,7 @@ def save_peer_list(config: NodeConfig, lines: Sequence[str]) -> NodeConfig:
         raise ConfigError(f"the peer list: {error}") from None
     raise_problems([f"the peer list {fault}" for fault in list_faults(peers, config.id)])
     after = _with_peers(config, peers, config.removed.union(peer.id for peer in config.peers))
+    check_key_limit(after)
     write_saved_peers(config.home, SavedPeerList(peers, config.peer_setting, tuple(sorted(after.removed))))
     return after
 

@@ -19,6 +19,9 @@ from cmkms.config.home import Home
 from cmkms.config.key_reference import KeyReference
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_by_chain
 
+MAX_CLUSTER_KEYS: Final = 256
+"""Upper bound on the live keys of a cluster, rotated ones included. The peer protocol cannot describe more."""
+
 _PORTS_OF_NODES: Final = {26656: "its peers (P2P)", 26657: "its RPC", 26660: "Prometheus"}
 """CometBFT config/config.go."""
 

@@ -69,7 +69,7 @@ MAX_HELLO_BYTES: Final = 256 * 1024
 MAX_FORWARDED_BYTES: Final = MAX_REQUEST_BYTES + 1024
 """A forwarded request is encoded again, with fields that the node may have omitted."""
 MAX_GUARDS: Final = 256
-"""Chains per replica."""
+"""Keys per replica. The configuration enforces it as `MAX_CLUSTER_KEYS`."""
 MAX_NODES: Final = 1024
 """Nodes per replica: four for each chain."""
 MAX_MEMBERS: Final = 16

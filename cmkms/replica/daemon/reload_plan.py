@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from msgspec import Struct
 
-from cmkms.config.conflicts import without_faulty
+from cmkms.config.conflicts import within_key_limit, without_faulty
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.votes.names import KeyId
 from cmkms.replica.daemon.live_config import with_chains
@@ -72,6 +72,7 @@ def plan_reload(old: Running, new: NodeConfig) -> ReloadPlan:
     unlisted = tuple(key_id for key_id in missing if key_id not in drop)
     wanted = (*(served[key_id] for key_id in unlisted), *new.chains)
     config = without_faulty(replace(with_chains(old.config, new), chains=wanted), dict(new.faulty))
+    config = within_key_limit(config, served.keys() - drop)
     # A failing key is tried again with new store settings, which may bring it back.
     retry = old.failing if new.key_stores != old.config.key_stores else frozenset()
     load = tuple(chain for chain in config.chains if served.get(chain.id) != chain or chain.id in retry)

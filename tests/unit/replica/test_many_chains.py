@@ -1,10 +1,15 @@
-"""Loading a configuration and creating its guards takes time proportional to the number of chains."""
+"""Many chains on one replica: the cost grows linearly with their number, and a cluster enforces its limit."""
 
 import pytest
 
+from cmkms.cluster.peers.messages import MAX_GUARDS
+from cmkms.cluster.replicated_state import MAX_CHAINS
 from cmkms.config.home import Home
-from cmkms.config.load import load_config, load_running_config
+from cmkms.config.load import load_config, load_running_config, resolve_config, save_peer_list
+from cmkms.config.model import MAX_CLUSTER_KEYS
+from cmkms.config.rotation import RotatedKey, write_rotated_key
 from cmkms.config.value_sources import Flags
+from cmkms.core.errors import ConfigError
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import GuardRefusedError
 from cmkms.keys.guard_files import GuardFiles
@@ -15,6 +20,7 @@ from tests.guards import open_offline
 from tests.unit.signing.messages import KEY
 
 ALONE = ["a=127.0.0.1:1"]
+CLUSTER = [*ALONE, "b=127.0.0.1:2", "c=127.0.0.1:3"]
 
 
 def config_text(numbers, peers=ALONE):
@@ -79,3 +85,38 @@ def test_guard_that_was_moved_aside_still_blocks_a_second_name(tmp_path):
     files.path.parent.rename(files.home.data_dir / "old")
     with pytest.raises(GuardRefusedError, match="net#2 has the key of net"):
         create_guard(tmp_path, "net#2", index)
+
+
+def test_key_limit_matches_the_peer_protocol():
+    assert MAX_CLUSTER_KEYS == MAX_GUARDS == MAX_CHAINS
+
+
+def test_check_counts_rotated_keys_towards_the_limit_of_a_cluster(tmp_path):
+    flags, text = Flags(home=str(tmp_path)), config_text(range(256), CLUSTER)
+    resolve_config(flags, {}, text)
+    Home(tmp_path).priv_dir.mkdir(mode=0o700)
+    write_rotated_key(Home(tmp_path), "c-0#2", RotatedKey(key="next.json"))
+    with pytest.raises(ConfigError, match=r"257 consensus keys are configured, but .* at most 256 keys"):
+        resolve_config(flags, {}, text)
+
+
+def test_start_serves_the_first_keys_and_reports_the_excess(tmp_path):
+    config = running_config(tmp_path, range(258), CLUSTER)
+    assert (len(config.chains), list(config.faulty)) == (256, ["c-256", "c-257"])
+    assert "at most 256 keys" in config.faulty["c-256"]
+
+
+@pytest.mark.parametrize("listed", [range(257), [256, *range(256)], range(1, 257)], ids=["last", "first", "unlisted"])
+def test_reload_never_opens_a_key_beyond_the_limit(tmp_path, listed):
+    old = serving(running_config(tmp_path, range(256), CLUSTER))
+    plan = plan_reload(old, running_config(tmp_path, listed, CLUSTER))
+    assert (plan.load, plan.drop) == ((), frozenset())
+    assert "at most 256 keys" in plan.config.faulty["c-256"]
+
+
+def test_standalone_replica_may_exceed_the_limit_but_cannot_get_peers(tmp_path):
+    config = running_config(tmp_path, range(257))
+    assert (len(config.chains), config.faulty) == (257, {})
+    with pytest.raises(ConfigError, match="at most 256 keys"):
+        save_peer_list(config, CLUSTER)
+    assert not config.home.saved_peers_file.exists()
