@@ -37,19 +37,19 @@ _TICKS = os.sysconf("SC_CLK_TCK")
 
 
 class Cluster:
-    """Three replicas with the same key for each chain, whose nodes are `nodes`."""
+    """Three replicas with the same key for each chain, whose node is at the address in `nodes`."""
 
-    def __init__(self, folder: Path, nodes: dict[str, SimulatedNode]) -> None:
+    def __init__(self, folder: Path, nodes: dict[str, str]) -> None:
         first, *_ = nodes
         peers = [f"--node=kms-{number}=127.0.0.1:{free_port()}" for number in range(REPLICAS)]
-        addr = f"--validator-addr={nodes[first].address}"
+        addr = f"--validator-addr={nodes[first]}"
         run_cmkms("cluster", "init", "--out", str(folder), "--chain-id", first, addr, "--generate-key", *peers)
         self.homes = [folder / f"kms-{number}" for number in range(REPLICAS)]
         for home in self.homes:
             text = (home / "config.toml").read_text()
-            for chain_id, node in nodes.items():
+            for chain_id, address in nodes.items():
                 if chain_id != first:
-                    text += f'\n[[chain]]\nid = "{chain_id}"\nvalidator_addr = "{node.address}"\n'
+                    text += f'\n[[chain]]\nid = "{chain_id}"\nvalidator_addr = "{address}"\n'
             (home / "config.toml").write_text(text)
         self._new = [word for chain_id in nodes for word in ("--never-signed", chain_id)]
         self.running: list[subprocess.Popen[bytes]] = []
@@ -66,6 +66,10 @@ class Cluster:
         for process in self.running:
             process.kill()
             process.wait()
+
+    def is_activated(self, chains: int) -> bool:
+        """Return whether every replica has activated this many chains."""
+        return all(len([*home.glob("priv/born/*.json")]) == chains for home in self.homes)
 
     def cpu_seconds(self) -> float:
         """What all replicas have used so far."""
@@ -108,7 +112,8 @@ async def measure(chains: int, a_second: float, seconds: float) -> dict[str, flo
             }
             for node in nodes.values():
                 await stack.enter_async_context(node)
-            cluster = await asyncio.to_thread(Cluster, Path(folder), nodes)
+            addresses = {chain_id: node.address for chain_id, node in nodes.items()}
+            cluster = await asyncio.to_thread(Cluster, Path(folder), addresses)
             stack.callback(cluster.stop)
             begun = time.monotonic()
             cluster.start()
@@ -141,6 +146,51 @@ async def measure(chains: int, a_second: float, seconds: float) -> dict[str, flo
             }
 
 
+async def _seconds_until_dialled(address: str, delay: float) -> float:
+    """Listen at an address after `delay`, as a starting node does, and time the first connection."""
+    await asyncio.sleep(delay)
+    dialled = asyncio.Event()
+
+    def accept(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        dialled.set()
+        writer.close()
+
+    scheme, _, place = address.partition("://")
+    host, _, port = place.rpartition(":")
+    listen = asyncio.start_unix_server(accept, place) if scheme == "unix" else asyncio.start_server(accept, host, port)
+    async with await listen:
+        begun = time.monotonic()
+        await asyncio.wait_for(dialled.wait(), READY_SECONDS)
+        return time.monotonic() - begun
+
+
+async def measure_unreachable(chains: int, scheme: str, seconds: float) -> str:
+    """Measure a cluster whose nodes are all down, then how soon it reaches each node that starts."""
+    with tempfile.TemporaryDirectory(prefix="cmkms-chains-") as folder:
+        addresses = {
+            f"chain-{number}": f"unix://{folder}/{number}" if scheme == "unix" else f"tcp://127.0.0.1:{free_port()}"
+            for number in range(chains)
+        }
+        cluster = Cluster(Path(folder) / "homes", addresses)
+        cluster.start()
+        try:
+            async with asyncio.timeout(READY_SECONDS):
+                while not cluster.is_activated(chains):  # noqa: ASYNC110 - other processes write these files
+                    await asyncio.sleep(0.2)
+            await asyncio.sleep(SETTLE_SECONDS)
+            used = cluster.cpu_seconds()
+            await asyncio.sleep(seconds)
+            share = (cluster.cpu_seconds() - used) / REPLICAS / seconds
+            starts = (_seconds_until_dialled(one, 0.037 * number) for number, one in enumerate(addresses.values()))
+            waits = await asyncio.gather(*starts)
+        finally:
+            cluster.stop()
+    return (
+        f"{chains} chains, {scheme}: {share:.1%} of a core per replica; a starting node is dialled after "
+        f"{median(waits) * 1000:.0f} ms at the median, {max(waits) * 1000:.0f} ms at most"
+    )
+
+
 def main() -> None:
     """Measure and print, beside each other."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -148,7 +198,12 @@ def main() -> None:
     parser.add_argument("--votes", type=float, default=98.0, help="votes a second of all chains together")
     parser.add_argument("--seconds", type=float, default=20.0)
     parser.add_argument("--json", type=Path)
+    parser.add_argument("--unreachable", choices=("tcp", "unix"), help="measure with every node down instead")
     given = parser.parse_args()
+    if given.unreachable:
+        for chains in given.chains:
+            print(asyncio.run(measure_unreachable(chains, given.unreachable, given.seconds)))
+        return
     rows = [asyncio.run(measure(chains, given.votes, given.seconds)) for chains in given.chains]
     out = Table(title="One cluster for many chains", title_justify="left", box=box.SIMPLE_HEAD, padding=(0, 0, 0, 1))
     for heading in ("chains", "votes/s", "p50 ms", "p99 ms", "CPU ms/vote", "MB", "start to signing, s"):

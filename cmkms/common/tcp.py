@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import ipaddress
+import os
 import socket
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, Protocol, TypeVar
@@ -23,6 +24,8 @@ LOOK_UP_SECONDS: Final = 1.0
 
 HEAD_START_SECONDS: Final = 0.25
 """After this time without an answer, the next address is tried, too (RFC 8305, section 5)."""
+
+_NON_BLOCKING: Final = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
 
 
 class _Closable(Protocol):
@@ -58,6 +61,8 @@ class Host:
 
         Raises what `get` raises, ConnectionRefusedError if every address refuses, else OSError.
         """
+        if self._fixed:
+            return await connect(self._name)
         while True:
             hosts = await self.get()
             dialling = asyncio.timeout(None)
@@ -65,7 +70,7 @@ class Host:
                 async with dialling:
                     watching = asyncio.create_task(self._watch_for_new_addresses(hosts, dialling))
                     try:
-                        return await _dial_first(hosts, connect)
+                        return await (connect(hosts[0]) if len(hosts) == 1 else _dial_first(hosts, connect))
                     finally:
                         watching.cancel()
             except TimeoutError:
@@ -74,8 +79,6 @@ class Host:
 
     async def _watch_for_new_addresses(self, hosts: tuple[str, ...], dialling: asyncio.Timeout) -> None:
         """End a dial of these addresses as soon as there are others."""
-        if self._fixed:
-            return
         while set(hosts) == set(self.known):
             if (lookup := self._current_lookup()) is not None:
                 await asyncio.wait({lookup})
@@ -146,20 +149,52 @@ def _close_unused(attempt: asyncio.Future[_Connection]) -> None:
         attempt.result().close()
 
 
-async def connect(host: str, port: int) -> socket.socket:
-    """Connect to an IP address. Raises OSError."""
+async def connect(host: str, port: int, seconds: float | None = None) -> socket.socket:
+    """Connect to an IP address. Raises OSError, which is a TimeoutError after `seconds` without a response."""
     # The protocol is explicit for the same reason as in `_listen`.
-    sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, _NON_BLOCKING, socket.IPPROTO_TCP)
     try:
-        sock.settimeout(0)
-        await asyncio.get_running_loop().sock_connect(sock, (host, port))
+        code = sock.connect_ex((host, port))
+        # A local port refuses at once, which saves a timer and an iteration of the event loop.
+        if code == errno.EINPROGRESS and not (code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)):
+            await _writable(sock, seconds)
+            code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         # The kernel may choose the dialled port as the local one: then the socket connects to itself.
-        if sock.getsockname() == sock.getpeername():
-            raise ConnectionRefusedError(errno.ECONNREFUSED, "nothing listens there")  # noqa: TRY301 - as the kernel does
+        if not code and sock.getsockname() == sock.getpeername():
+            code = errno.ECONNREFUSED
     except BaseException:
         sock.close()
         raise
+    return _connected(sock, code)
+
+
+async def connect_unix(path: str) -> socket.socket:
+    """Connect to a Unix socket, which accepts or fails immediately. Raises OSError."""
+    sock = socket.socket(socket.AF_UNIX, _NON_BLOCKING)
+    try:
+        code = sock.connect_ex(path)
+    except BaseException:
+        sock.close()
+        raise
+    return _connected(sock, code)
+
+
+def _connected(sock: socket.socket, code: int) -> socket.socket:
+    """Return the socket if `code` is 0. Otherwise close it, and raise the OSError for that code."""
+    if code:
+        sock.close()
+        raise OSError(code, os.strerror(code))
     return sock
+
+
+async def _writable(sock: socket.socket, seconds: float | None) -> None:
+    loop, descriptor, ready = asyncio.get_running_loop(), sock.fileno(), asyncio.Event()
+    loop.add_writer(descriptor, ready.set)
+    try:
+        async with asyncio.timeout(seconds):
+            await ready.wait()
+    finally:
+        loop.remove_writer(descriptor)
 
 
 _ADVICE: Final = {

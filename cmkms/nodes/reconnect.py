@@ -10,13 +10,13 @@ import asyncio
 import random
 import socket
 import time
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping
 from functools import partial
 from typing import Final
 
 from cmkms.common.reports import NodeSeen, NodeState
-from cmkms.common.tcp import Host, connect
-from cmkms.config.model import ValidatorAddress
+from cmkms.common.tcp import Host, connect, connect_unix
+from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.status import ConnectionStatus
 from cmkms.monitoring.times import rfc3339
@@ -25,6 +25,8 @@ from cmkms.nodes.connection_errors import Trouble, TroubleKind, from_os_error
 
 REDIAL_SECONDS: Final = (0.1, 0.4)
 """Random, so that replicas that lose a node together do not return together."""
+REDIAL_TICK_SECONDS: Final = 0.05
+"""Redials are aligned to multiples of this, so that one wake-up of the process serves the links of many chains."""
 DIAL_SECONDS: Final = 3.0
 """A reachable node answers within one round trip; the kernel repeats a lost SYN after 1 s."""
 
@@ -41,6 +43,8 @@ class Link:
         self._host = Host(address.host)
         self._connection: NodeConnection | None = None
         self._trouble: Trouble | None = None
+        self._dial_error: tuple[type[OSError], int | None] | None = None
+        """The class and number of the error that `_trouble` explains, if it is a failed dial."""
         self._complaint = ""
         """Of the last used connection. A node that cannot get its key exits, and then "nothing listens" does not name
         the cause.
@@ -58,10 +62,15 @@ class Link:
                     self._caller.chain_id, self._name, "dialling", trouble.kind.value, trouble.detail
                 )
                 self._caller.observer.connection(event)
-                await asyncio.sleep(self._random.uniform(*REDIAL_SECONDS))
+                await asyncio.sleep(self._redial_delay())
         finally:
             if self._connection is not None:
                 self._connection.hang_up()
+
+    def _redial_delay(self) -> float:
+        (shortest, longest), now = REDIAL_SECONDS, asyncio.get_running_loop().time()
+        tick = round((now + self._random.uniform(shortest, longest)) / REDIAL_TICK_SECONDS)
+        return min(max(tick * REDIAL_TICK_SECONDS - now, shortest), longest)
 
     @property
     def is_served(self) -> bool:
@@ -98,15 +107,16 @@ class Link:
         try:
             connection = await self._dial()
         except OSError as error:
-            return from_os_error(error, self._address)
+            return self._explain(error)
         except UnicodeError:
+            self._dial_error = None
             # Python's IDNA codec fails before any lookup, for example on a label of more than 63 characters.
             return Trouble(
                 TroubleKind.UNRESOLVED,
                 f"{self._address.host} is no host name: a part of it is empty or longer than 63 characters; "
                 f"correct validator_addr, or write an IP address",
             )
-        self._connection = connection
+        self._connection, self._dial_error = connection, None
         # If this is cancelled, `run` closes `_connection`.
         trouble = await connection.ended
         self._connection = None
@@ -116,17 +126,23 @@ class Link:
         self._dialling_since = time.time()
         return trouble
 
+    def _explain(self, error: OSError) -> Trouble:
+        """Explain a failed dial. The explanation inspects the machine, so it is reused while the error repeats."""
+        former, self._dial_error = self._dial_error, (type(error), error.errno)
+        if self._trouble is not None and error.errno is not None and former == self._dial_error:
+            return self._trouble
+        return from_os_error(error, self._address)
+
     async def _dial(self) -> NodeConnection:
+        # A transport and a protocol are created only for a socket that is connected.
         loop, address = asyncio.get_running_loop(), self._address
-        new_connection = partial(self._caller.connect, address)
-        if address.scheme == "unix":
-            async with asyncio.timeout(DIAL_SECONDS):
-                _, connection = await loop.create_unix_connection(new_connection, address.path)
-            return connection
-
-        async def dial(host: str) -> socket.socket:
-            async with asyncio.timeout(DIAL_SECONDS):
-                return await connect(host, address.port)
-
-        _, connection = await loop.create_connection(new_connection, sock=await self._host.dial(dial))
+        if address.scheme is Scheme.UNIX:
+            sock = await connect_unix(address.path)
+            _, connection = await loop.create_unix_connection(partial(self._caller.connect, address), sock=sock)
+        else:
+            sock = await self._host.dial(self._connect_tcp)
+            _, connection = await loop.create_connection(partial(self._caller.connect, address), sock=sock)
         return connection
+
+    def _connect_tcp(self, host: str) -> Awaitable[socket.socket]:
+        return connect(host, self._address.port, DIAL_SECONDS)

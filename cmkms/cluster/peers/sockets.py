@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
 from typing import Final
 
@@ -40,8 +39,7 @@ async def dial(host: Host, port: int) -> socket.socket:
 
 
 async def _connect(address: str, port: int) -> socket.socket:
-    async with asyncio.timeout(DIAL_SECONDS):
-        sock = await connect(address, port)
+    sock = await connect(address, port, DIAL_SECONDS)
     try:
         set_options(sock)
     except BaseException:

@@ -157,9 +157,10 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self.network.listeners[sock] = _machine.get(), make
         return _Server(self.network, sock)
 
-    async def dial(self, host, port):
+    async def dial(self, host, port, seconds=None):
         """Replaces `cmkms.common.tcp.connect`."""
-        return await self.network.dial(_machine.get(), f"{host}:{port}")
+        async with asyncio.timeout(seconds):
+            return await self.network.dial(_machine.get(), f"{host}:{port}")
 
     async def sock_connect(self, _sock, address):
         raise AssertionError(f"dials {address} in earnest")
@@ -167,8 +168,12 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     async def create_connection(self, make, host=None, port=None, *, sock=None, **_):
         return self.network.connect(sock or await self.dial(host, port), make)
 
-    async def create_unix_connection(self, make, path=None, **_):
-        return self.network.connect(await self.network.dial(_machine.get(), path), make)
+    async def dial_unix(self, path):
+        """Replaces `cmkms.common.tcp.connect_unix`."""
+        return await self.network.dial(_machine.get(), path)
+
+    async def create_unix_connection(self, make, path=None, *, sock=None, **_):
+        return self.network.connect(sock or await self.dial_unix(path), make)
 
 
 _machine = contextvars.ContextVar("machine")

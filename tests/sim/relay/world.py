@@ -351,6 +351,7 @@ def _simulated(loop, seed):
         patch.object(product, "why_only_here", lambda _address, _listening: ""),
         patch.object(product, "time", time),
         patch.object(dialling, "connect", loop.dial),
+        patch.object(dialling, "connect_unix", loop.dial_unix),
         patch.object(dialling, "random", seeded),
     ):
         yield

@@ -37,6 +37,31 @@ async def test_a_node_is_found_immediately_after_a_hundred_failures(seat, monkey
     assert set(seat.troubles[:100]) == {"refused"}
 
 
+@pytest.mark.parametrize("scheme", [Scheme.TCP, Scheme.UNIX])
+async def test_failed_dial_creates_no_task_and_reuses_its_explanation(seat, monkeypatch, tmp_path, scheme):
+    monkeypatch.setattr(reconnect, "REDIAL_SECONDS", (0.001, 0.002))
+    loop, tasks = asyncio.get_running_loop(), []
+
+    def create_task(loop, job, **options):
+        tasks.append(job)
+        return asyncio.Task(job, loop=loop, **options)
+
+    async with seat.dialling(ValidatorAddress(scheme, "127.0.0.1", free_port(), str(tmp_path / "node.sock"))):
+        loop.set_task_factory(create_task)
+        await eventually(lambda: len(seat.troubles) >= 20)
+        loop.set_task_factory(None)
+    assert not tasks
+    assert all(event.detail is seat.changes[0].detail for event in seat.changes)
+
+
+async def test_dial_error_is_explained_again_when_it_changes(seat, tmp_path):
+    path = tmp_path / "node.sock"
+    async with seat.dialling(ValidatorAddress(Scheme.UNIX, path=str(path))):
+        await seat.trouble(TroubleKind.ABSENT)
+        path.touch()
+        await seat.trouble(TroubleKind.REFUSED)
+
+
 async def test_dials_are_never_closer_together_than_a_tenth_of_a_second(seat):
     async with seat.dialling(ValidatorAddress(Scheme.TCP, "127.0.0.1", free_port())):
         await asyncio.sleep(1.0)
