@@ -9,11 +9,12 @@ import logging
 import ssl
 import time
 from collections.abc import Iterable, Iterator
+from enum import Enum
 from typing import Final, NamedTuple
 
 import urllib3
 
-from cmkms.core.errors import UnavailableError
+from cmkms.core.errors import Defect, UnavailableError
 
 _CHUNK_BYTES: Final = 64 * 1024
 _CLIENT_CERTIFICATE_ERRORS: Final = ("CERTIFICATE_REQUIRED", "HANDSHAKE_FAILURE", "BAD_CERTIFICATE", "UNKNOWN_CA")
@@ -63,16 +64,24 @@ def cause_of(error: Exception) -> Exception:
     return next((cause for cause in (error.__cause__, *error.args) if isinstance(cause, OSError)), error)
 
 
-def explain_tls(cause: Exception, remedies: TlsRemedies) -> str:
-    """Return the reason and remedy for a TLS error, or an empty string for any other error."""
+class TlsFailure(Enum):
+    """The TLS errors for which there is a remedy."""
+
+    UNTRUSTED = "its certificate is not trusted ({}); {}"
+    CLIENT_CERTIFICATE = "it needs a client certificate that it trusts; {}"
+    PLAINTEXT = "it does not speak TLS; check the port, or whether the address should begin with http://"
+
+
+def explain_tls(cause: Exception, remedies: TlsRemedies) -> Defect | None:
+    """Return the reason and remedy for a TLS error, or None for any other error."""
     if isinstance(cause, ssl.SSLCertVerificationError):
-        return f"its certificate is not trusted ({cause.verify_message}); {remedies.untrusted}"
+        return Defect(TlsFailure.UNTRUSTED, (cause.verify_message, remedies.untrusted))
     reason = str(getattr(cause, "reason", "")) if isinstance(cause, ssl.SSLError) else ""
     if any(name in reason for name in _CLIENT_CERTIFICATE_ERRORS):
-        return f"it needs a client certificate that it trusts; {remedies.client_certificate}"
+        return Defect(TlsFailure.CLIENT_CERTIFICATE, (remedies.client_certificate,))
     if any(name in reason for name in _PLAINTEXT_ERRORS):
-        return "it does not speak TLS; check the port, or whether the address should begin with http://"
-    return ""
+        return Defect(TlsFailure.PLAINTEXT)
+    return None
 
 
 def describe(cause: Exception) -> str:

@@ -15,6 +15,8 @@ from typing import Final, Protocol, TypeVar
 
 from cmkms.config.model import HostPort
 from cmkms.core.errors import UnavailableError
+from cmkms.problems import Problem
+from cmkms.problems.network import ListensOnLoopback
 
 BACKLOG: Final = 64
 """Connections that wait for accept, which takes milliseconds."""
@@ -225,9 +227,8 @@ async def listen(address: HostPort) -> socket.socket:
     raise UnavailableError(f"{address}: cannot listen: {why}")
 
 
-def why_only_here(address: HostPort, sock: socket.socket, others: Iterable[Iterable[str]] = ()) -> str:
-    """Return the warning that `address` resolves to the loopback here, so that no other machine can connect; else
-    empty.
+def loopback_problem(address: HostPort, sock: socket.socket, others: Iterable[Iterable[str]] = ()) -> Problem | None:
+    """Return a problem if `address` resolves to the loopback here, so that no other machine can connect.
 
     Debian maps a machine's own name to 127.0.1.1. `others`: the known IP addresses of each peer. If all peers share the
     address, they run on this machine.
@@ -235,8 +236,8 @@ def why_only_here(address: HostPort, sock: socket.socket, others: Iterable[Itera
     ip = str(sock.getsockname()[0])
     is_shared = [ip in known for known in others]
     if address.is_loopback or not ipaddress.ip_address(ip).is_loopback or (is_shared and all(is_shared)):
-        return ""
-    return f"{address}: only this machine can connect, because {address.host} is {ip} here{_everywhere(address)}"
+        return None
+    return ListensOnLoopback(str(address), address.host, address.port, ip)
 
 
 def _everywhere(address: HostPort) -> str:

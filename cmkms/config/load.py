@@ -41,6 +41,8 @@ from cmkms.config.value_sources import (
 )
 from cmkms.core.errors import ConfigError
 from cmkms.core.votes.names import KeyId
+from cmkms.problems import Problem
+from cmkms.problems.configuration import IdentityOfOtherReplica, WrongOwnFingerprint
 
 MAX_REPLICAS: Final = 9
 """Nine replicas tolerate four failures. More add no safety, and every signature waits for a majority of them."""
@@ -310,16 +312,14 @@ def _repeated(values: Iterable[str]) -> list[str]:
     return sorted(value for value, count in Counter(values).items() if count > 1)
 
 
-def foreign_pin(peers: tuple[Peer, ...], own: Peer, pin: str) -> str:
-    """Return why `own`, one of `peers`, does not have the fingerprint `pin`; empty if it can have it."""
+def foreign_pin(peers: tuple[Peer, ...], own: Peer, pin: str) -> Problem | None:
+    """Return why `own`, one of `peers`, cannot have the fingerprint `pin`, or None if it can."""
     other = next((peer.id for peer in peers if peer.pin == pin and peer.id != own.id), None)
     if other is not None:
-        message = f"this is the identity of {other}, but this replica is {own.id}"
-        return f"{message}. Use the home of {other} for {other} only, because each replica needs its own identity"
-    if own.pin in {None, pin}:
-        return ""
-    message = f"peer has the fingerprint {own.pin} for {own.id}, but the identity in this home has {pin}"
-    return f"{message}. Write {Peer(own.id, own.addr, pin)} into the list of every replica, or restore the identity"
+        return IdentityOfOtherReplica(own.id, other)
+    if own.pin is None or own.pin == pin:
+        return None
+    return WrongOwnFingerprint(own.id, str(own.addr), own.pin, pin)
 
 
 # ---------------------------------------------------------------------------------------------------------- the chains

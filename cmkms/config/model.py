@@ -18,6 +18,15 @@ from msgspec import Struct
 from cmkms.config.home import Home
 from cmkms.config.key_reference import KeyReference
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_by_chain
+from cmkms.problems import Problem
+from cmkms.problems.configuration import (
+    CelestiaWithoutRawBytes,
+    EvenReplicaCount,
+    ListenAddressDiffers,
+    TwoReplicas,
+    WildcardValidatorAddress,
+    WrongValidatorPort,
+)
 
 MAX_CLUSTER_KEYS: Final = 256
 """Upper bound on the live keys of a cluster, rotated ones included. The peer protocol cannot describe more."""
@@ -133,20 +142,15 @@ class ValidatorAddress(Struct, frozen=True):
     node_id: str | None = None
 
     @property
-    def warning(self) -> str:
+    def warning(self) -> Problem | None:
+        """Why this address is probably a mistake."""
         if self.scheme is Scheme.UNIX:
-            return ""
+            return None
         if HostPort(self.host, self.port).is_every_interface:
-            return (
-                f"validator_addr {self} means this machine. If the node runs on another machine, write the address of "
-                f"that machine"
-            )
+            return WildcardValidatorAddress(str(self))
         if self.port in _PORTS_OF_NODES:
-            return (
-                f"validator_addr {self}: {self.port} is a node's default port for {_PORTS_OF_NODES[self.port]}. Write "
-                f"the port of its priv_validator_laddr"
-            )
-        return ""
+            return WrongValidatorPort(str(self), self.port, _PORTS_OF_NODES[self.port])
+        return None
 
     def __str__(self) -> str:
         if self.scheme is Scheme.UNIX:
@@ -175,11 +179,11 @@ class ChainConfig(Struct, frozen=True):
         return chain_of(self.id)
 
     @property
-    def warning(self) -> str:
-        """Why this is probably a mistake; empty if it is not."""
+    def warning(self) -> Problem | None:
+        """Why these settings are probably a mistake."""
         if not CELESTIA.fullmatch(self.chain_id) or self.raw_bytes:
-            return ""
-        return f'{self.chain_id}: this validator votes, and proposes no block, without raw_bytes = "celestia"'
+            return None
+        return CelestiaWithoutRawBytes(self.chain_id)
 
 
 @dataclass(frozen=True)
@@ -243,23 +247,19 @@ class NodeConfig:
         return next(peer for peer in self.peers if peer.id == self.id)
 
     @property
-    def warnings(self) -> tuple[str, ...]:
+    def warnings(self) -> tuple[Problem, ...]:
         """`warnings_for` a cluster of the replicas in the peer list."""
         return self.warnings_for(len(self.peers))
 
-    def warnings_for(self, count: int) -> tuple[str, ...]:
-        """Return what is valid with `count` members, but probably a mistake. Sentences without a full stop."""
-        found = [why for chain in self.chains if (why := chain.warning)]
-        found += [why for chain in self.chains for addr in chain.validator_addrs if (why := addr.warning)]
-        spare = (count - 1) // 2
-        if count > 1 and spare == 0:
-            message = f"{count} replicas are less available than one, because both must run to sign. Use one, or three"
-            found.append(f"{message}. (A new machine for `cmkms cluster add LINE` needs no other lines)")
+    def warnings_for(self, count: int) -> tuple[Problem, ...]:
+        """Return what is valid with `count` members, but probably a mistake."""
+        found = [warning for chain in self.chains if (warning := chain.warning)]
+        found += [warning for chain in self.chains for addr in chain.validator_addrs if (warning := addr.warning)]
+        if count > 1 and (count - 1) // 2 == 0:
+            found.append(TwoReplicas())
         elif count % 2 == 0:
-            message = f"{count} replicas tolerate {spare} failures, as {count - 1} do"
-            found.append(f"{message}. Use {count - 1}, or {count + 1}, which tolerate {spare + 1}")
+            found.append(EvenReplicaCount(count))
         own = self.own_peer.addr
         if count > 1 and not self.raft_addr.reached_at(own):
-            message = f"this replica listens at {self.raft_addr} (raft_addr), but the others connect to {own} (peer)"
-            found.append(f"{message}. That works only with a redirection, such as NAT")
+            found.append(ListenAddressDiffers(str(self.raft_addr), str(own)))
         return tuple(dict.fromkeys(found))

@@ -6,7 +6,10 @@ A message names the file, key or peer, the problem, and the next step. No messag
 from __future__ import annotations
 
 import errno
+from enum import Enum
 from typing import Final
+
+from msgspec import Struct
 
 _LASTING: Final = frozenset({errno.EACCES, errno.EPERM, errno.ELOOP})
 """The file belongs to another user, or is a link. That does not pass by itself."""
@@ -58,6 +61,21 @@ class DiskError(CmkmsError):
 
 class BrokenInvariantError(CmkmsError):
     """A bug in cmkms. It ends the process, and a supervisor starts it again."""
+
+
+class Defect(Struct, frozen=True):
+    """The result of a failed check, for callers that decide themselves whether to raise.
+
+    Attributes:
+        kind: Which check failed. Its value is the template of the message.
+        values: The positional arguments of that template.
+    """
+
+    kind: Enum
+    values: tuple[object, ...] = ()
+
+    def __str__(self) -> str:
+        return str(self.kind.value).format(*self.values)
 
 
 def needs_operator(error: CmkmsError) -> bool:

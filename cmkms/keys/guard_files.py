@@ -7,6 +7,7 @@ but no guard of its key and roster may be below it.
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import Enum
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +15,7 @@ from msgspec import Struct, json
 from msgspec.structs import replace
 
 from cmkms.config.home import Home
-from cmkms.core.errors import CmkmsError, DiskError
+from cmkms.core.errors import CmkmsError, Defect, DiskError
 from cmkms.core.files import read_bounded
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.initial_watermark import InitialWatermark, joined
@@ -25,6 +26,8 @@ from cmkms.core.json_text import read_json_as
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, SignState, initial_watermark, parse_state, render_state
 from cmkms.keys.types import signed_by
+from cmkms.problems import Problem
+from cmkms.problems.configuration import StateFileMissing
 
 _MAX_NOTE_BYTES: Final = 64 * 1024
 """A roster of nine members with its starting vote takes about 3 KiB."""
@@ -145,14 +148,9 @@ def home_state(files: GuardFiles, path: Path | None = None) -> SignState | None:
     return state_at(path or files.state_file, files.key_id, files.verify)
 
 
-def missing_state(files: GuardFiles) -> str:
-    """Return the error if the configured state file is missing; else an empty string. Raises as `home_state`."""
-    if not files.needs_state or home_state(files) is not None:
-        return ""
-    return (
-        f"{files.state_file}: no such file, but the setting `state` names it, so this key does not begin. Put the file "
-        f"there, or correct the setting and restart this replica"
-    )
+def missing_state(files: GuardFiles) -> Problem | None:
+    """Return a problem if the configuration names a state file that does not exist. Raises as `home_state`."""
+    return StateFileMissing(files.state_file) if files.needs_state and home_state(files) is None else None
 
 
 def state_at(path: Path, key_id: KeyId, verify: Callable[[bytes, bytes], bool]) -> SignState | None:
@@ -164,13 +162,20 @@ def state_at(path: Path, key_id: KeyId, verify: Callable[[bytes, bytes], bool]) 
     return parse_state(data, str(path), key_id, verify)
 
 
-def knows_more(state: SignState, record: GuardRecord) -> str:
-    """Return how a state file may contain a signature that the guard does not know; else an empty string."""
+class UnknownSignature(Enum):
+    """Where a state file may have a signature that a guard lacks."""
+
+    ABOVE = "above the guard's {}"
+    OTHER_SIGN_BYTES = "where the guard holds other sign-bytes"
+
+
+def knows_more(state: SignState, record: GuardRecord) -> Defect | None:
+    """Return how a state file may contain a signature that the guard does not know, or None if it cannot."""
     if state.hrs > record.hrs:
-        return f"above the guard's {record.hrs}"
+        return Defect(UnknownSignature.ABOVE, (record.hrs,))
     if state.hrs == record.hrs and record.sign_bytes is not None and state.sign_bytes != record.sign_bytes:
-        return "where the guard holds other sign-bytes"
-    return ""
+        return Defect(UnknownSignature.OTHER_SIGN_BYTES)
+    return None
 
 
 def last_known_signature(files: GuardFiles, record: GuardRecord) -> InitialWatermark:
@@ -184,14 +189,26 @@ def last_known_signature(files: GuardFiles, record: GuardRecord) -> InitialWater
     return joined(initial_watermark(state) for state in found if state is not None and knows_more(state, record))
 
 
-def set_state_file_aside(files: GuardFiles, disk: Disk, record: GuardRecord) -> str:
-    """Rename a state file whose content the armed guard in `record` has. Returns a note for the log.
+class ImportedState(Struct, frozen=True):
+    """A state file whose content the guard has. It is at `renamed_to` now, unless there was an `error`."""
+
+    renamed_to: Path
+    error: DiskError | None = None
+
+    def __str__(self) -> str:
+        if self.error is not None:
+            return f"the state file is in the guard now, but could not be renamed ({self.error}): take it away"
+        return f"the state file is in the guard now and was renamed to {self.renamed_to.name}"
+
+
+def set_state_file_aside(files: GuardFiles, disk: Disk, record: GuardRecord) -> ImportedState | None:
+    """Rename a state file whose content the armed guard in `record` has. Returns None if there is no such file.
 
     A file with a later signature stays until the guard is raised. Raises as `home_state`.
     """
     state = home_state(files)
     if state is None or knows_more(state, record):
-        return ""
+        return None
     aside = files.state_file.with_name(f"{files.state_file.name}.imported-at-{record.hrs.height}")
     released = load_released(files)
     try:
@@ -199,9 +216,9 @@ def set_state_file_aside(files: GuardFiles, disk: Disk, record: GuardRecord) -> 
             # It answers repeated requests of a node.
             store_released(files, disk, replace(state, roster_number=record.roster_id.number))
         if home_state(files) != state:
-            return ""  # The file was replaced meanwhile, so it must be read again.
+            return None  # The file was replaced meanwhile, so it must be read again.
         disk.rename(files.state_file, aside)
     except DiskError as error:
         # For example on a read-only mount. The guard has the state; a leftover file can only refuse a start.
-        return f"the state file is in the guard now, but could not be renamed ({error}): take it away"
-    return f"the state file is in the guard now and was renamed to {aside.name}"
+        return ImportedState(aside, error)
+    return ImportedState(aside)

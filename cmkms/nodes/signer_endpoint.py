@@ -37,7 +37,7 @@ from cmkms.privval.messages import (
 )
 from cmkms.signing.answers import UNSIGNABLE, Answer, RejectedBecause
 from cmkms.signing.pending_votes import PendingRequest
-from cmkms.signing.raw_bytes import RawBytes
+from cmkms.signing.raw_bytes import RawBytes, RawBytesRefusedError
 from cmkms.signing.signer import Signer
 
 
@@ -219,8 +219,10 @@ class SignerEndpoint(NodeConnection):
             self._handle_queued()
 
         self._pending = request
-        if why := self._signing.raw_bytes.sign(request, send):
-            refuse(why)
+        try:
+            self._signing.raw_bytes.sign(request, send)
+        except RawBytesRefusedError as error:
+            refuse(str(error))
 
     def _report_raw_bytes(self, request: SignRawBytesRequest, result: RawBytesResult, detail: str = "") -> None:
         seconds = time.perf_counter() - self._received_at

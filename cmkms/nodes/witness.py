@@ -26,6 +26,7 @@ from cmkms.nodes.backends import SAMPLES, Backends
 from cmkms.nodes.rpc.client import TIMEOUT_SECONDS, NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.replies import Commit, RoundState
+from cmkms.problems import Problem, Verbatim
 
 _SETTLED_SECONDS: Final = 0.3
 """A node that reaches a height gets older votes from its peers within 0.1 s."""
@@ -59,8 +60,8 @@ class Witness:
         self._since = 0.0
         self._voted = NEVER
         """The last vote that any backend has shown. Another backend's reply must not retract it."""
-        self.problem = ""
-        """Why the last `show` did not get as far as the votes; empty if it did, or had no need to."""
+        self.problem: Problem | None = None
+        """Why the last `show` did not get as far as the votes; None if it did, or had no need to."""
 
     def show(self, height: int) -> Iterator[ChainObservation]:
         """Yield what the address knows about a vote at this height. Each result supersedes the previous one.
@@ -71,9 +72,9 @@ class Witness:
         try:
             yield from self._show(height)
         except RpcError as error:
-            self.problem = str(error)
+            self.problem = Verbatim(str(error))
         else:
-            self.problem = ""
+            self.problem = None
 
     def _show(self, height: int) -> Iterator[ChainObservation]:
         observed = self._observe_blocks(height)
@@ -164,11 +165,11 @@ class Witness:
             yield HRS(state.height, max(state.proposal.round, 0), Step.PROPOSE)
 
 
-def _proposer(state: RoundState) -> str:
-    """Return the address of the round's proposer; empty if it is missing or has an unknown form."""
+def _proposer(state: RoundState) -> str | None:
+    """Return the address of the round's proposer; None if it is missing or has an unknown form."""
     proposer = state.validators.proposer if state.validators else None
     found = proposer and _ADDRESS.fullmatch(memoryview(proposer.address))
-    return found[1].decode() if found else ""
+    return found[1].decode() if found else None
 
 
 def _is_understood(state: RoundState) -> bool:

@@ -24,6 +24,8 @@ from cmkms.core.guard.rpc import Accept, Answered, Outranked, Peek, Peeked, dige
 from cmkms.core.key import Granted
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.signbytes import differ_only_in_timestamp
+from cmkms.problems import Problem
+from cmkms.problems.network import GuardUnavailable, TooFewGuards
 from cmkms.signing.pending_votes import PendingVote, preferred
 
 ASK_AGAIN_SECONDS: Final = 0.1
@@ -134,13 +136,13 @@ class MajorityQuorum:
         return tuple(self._order)
 
     @property
-    def waiting_for(self) -> str:
-        """Why votes are pending, for people; empty while a majority answers."""
+    def waiting_for(self) -> Problem | None:
+        """Why votes are pending; None while a majority answers."""
         troubles = self.troubles
         if len(troubles) <= self._max_missing:
-            return ""
-        them = "; ".join(f"{member} {why}" for member, why in sorted(troubles.items()))
-        return f"{self._quorum} of {len(self._members)} guards are needed: {them}"
+            return None
+        unavailable = tuple(GuardUnavailable(member, reason) for member, reason in sorted(troubles.items()))
+        return TooFewGuards(self._quorum, len(self._members), unavailable)
 
     @property
     def troubles(self) -> dict[str, str]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from cmkms.core.errors import CmkmsError
 from cmkms.core.key import OnSignature
 from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.privval.messages import SignRawBytesRequest
@@ -20,6 +21,10 @@ _MAX_SHOWN: Final = 40
 """Characters of an id from a node."""
 
 
+class RawBytesRefusedError(CmkmsError):
+    """The configuration does not allow a signature over these bytes. The message is sent to the node."""
+
+
 class RawBytes:
     """Signs for one chain what has one of these ids."""
 
@@ -28,25 +33,32 @@ class RawBytes:
         self.ids = ids
         self._key = key
 
-    def sign(self, request: SignRawBytesRequest, take: OnSignature) -> str:
-        """Have it signed, at once or a little later; or say why it never is."""
-        if why := self.objection(request):
-            return why
+    def sign(self, request: SignRawBytesRequest, take: OnSignature) -> None:
+        """Pass the signature to `take`, immediately or later. Raises RawBytesRefusedError."""
+        self._check(request)
         self._key.sign_raw_bytes(request, take)
-        return ""
 
-    def objection(self, request: SignRawBytesRequest) -> str:
-        """Say why this is not signed; empty if it is."""
+    def refuses(self, request: SignRawBytesRequest) -> bool:
+        try:
+            self._check(request)
+        except RawBytesRefusedError:
+            return True
+        return False
+
+    def _check(self, request: SignRawBytesRequest) -> None:
         if not self.ids:
-            return "signatures over raw bytes are off for this chain: see raw_bytes in config.toml"
+            raise RawBytesRefusedError("signatures over raw bytes are off for this chain: see raw_bytes in config.toml")
         if not signs_for(self._key_id, request.chain_id):
-            return "this connection signs for another chain"
+            raise RawBytesRefusedError("this connection signs for another chain")
         if not request.unique_id:
-            return "raw bytes are signed with a unique id only, and this request has none"
+            raise RawBytesRefusedError("raw bytes are signed with a unique id only, and this request has none")
         if request.unique_id not in self.ids:
-            return f"raw_bytes in config.toml does not list the id {request.unique_id[:_MAX_SHOWN]!r}"
+            raise RawBytesRefusedError(
+                f"raw_bytes in config.toml does not list the id {request.unique_id[:_MAX_SHOWN]!r}"
+            )
         if not request.raw_bytes:
-            return "there is nothing to sign: the raw bytes are empty"
+            raise RawBytesRefusedError("there is nothing to sign: the raw bytes are empty")
         if len(request.raw_bytes) > MAX_RAW_BYTES:
-            return f"{len(request.raw_bytes)} raw bytes are too many: at most {MAX_RAW_BYTES} are signed"
-        return ""
+            raise RawBytesRefusedError(
+                f"{len(request.raw_bytes)} raw bytes are too many: at most {MAX_RAW_BYTES} are signed"
+            )

@@ -1,4 +1,4 @@
-"""Checks two hellos against each other, and returns why the replicas cannot talk. Pure.
+"""Checks two hellos against each other, and raises if the replicas cannot talk. Pure.
 
 Compared are versions, ids, `default_ttl` and, until the guards are activated, members and fingerprints. A difference in
 one chain does not matter here. Both operators read the reason, so it names both replicas.
@@ -7,53 +7,60 @@ one chain does not matter here. Both operators read the reason, so it names both
 from __future__ import annotations
 
 from cmkms.cluster.peers.messages import Hello
+from cmkms.core.errors import PeerError
 from cmkms.core.guard.status import GuardPhase
 
 
-def version_objection(ours: Hello, versions: tuple[int, int], member: str) -> str:
-    """Return why this replica and `member` share no protocol version, or an empty string."""
+class SessionDeclinedError(PeerError):
+    """This replica declines a session. The message is sent to the peer."""
+
+
+def check_versions(ours: Hello, versions: tuple[int, int], member: str) -> None:
+    """Raise SessionDeclinedError if this replica and `member` share no protocol version."""
     oldest, newest = versions
-    if max(oldest, ours.oldest_version) <= min(newest, ours.newest_version):
-        return ""
-    return (
-        f"no protocol version in common: {member} speaks {_range(oldest, newest)}, "
-        f"{ours.member_id} speaks {_range(ours.oldest_version, ours.newest_version)}; "
-        f"upgrade one release at a time, one replica after the other"
-    )
+    if max(oldest, ours.oldest_version) > min(newest, ours.newest_version):
+        raise SessionDeclinedError(
+            f"no protocol version in common: {member} speaks {_range(oldest, newest)}, "
+            f"{ours.member_id} speaks {_range(ours.oldest_version, ours.newest_version)}; "
+            f"upgrade one release at a time, one replica after the other"
+        )
 
 
-def hello_objection(ours: Hello, theirs: Hello, member: str) -> str:
-    """Return why this replica refuses a session after the hello `theirs`, or an empty string.
+def check_hello(ours: Hello, theirs: Hello, member: str) -> None:
+    """Raise SessionDeclinedError if the two hellos disagree. `member` is the id that TLS has authenticated."""
+    _check_id(ours, theirs, member)
+    _check_members(ours, theirs)
+    _check_ttl(ours, theirs)
 
-    `member` is the id that TLS has authenticated.
-    """
-    return _id_objection(ours, theirs, member) or _members_objection(ours, theirs) or _ttl_objection(ours, theirs)
 
-
-def _id_objection(ours: Hello, theirs: Hello, member: str) -> str:
+def _check_id(ours: Hello, theirs: Hello, member: str) -> None:
     named = theirs.member_id
     if named == member:
-        return ""
+        return
     if named == ours.member_id:
-        return f"the replica with the identity of {member} calls itself {named}, which is this replica's own id"
+        raise SessionDeclinedError(
+            f"the replica with the identity of {member} calls itself {named}, which is this replica's own id"
+        )
     if named not in {member.id for member in ours.members}:
         listed = ", ".join(member.id for member in ours.members)
-        return f"the replica with the identity of {member} calls itself {named!r}; {ours.member_id} knows {listed}"
-    return (
+        raise SessionDeclinedError(
+            f"the replica with the identity of {member} calls itself {named!r}; {ours.member_id} knows {listed}"
+        )
+    raise SessionDeclinedError(
         f"the replica with the identity of {member} calls itself {named}: ids or fingerprints are mixed up in a peer "
         f"list, or a home was copied"
     )
 
 
-def _members_objection(ours: Hello, theirs: Hello) -> str:
+def _check_members(ours: Hello, theirs: Hello) -> None:
     """Compare the peer lists only until the first guard is armed: after that, the roster names the members."""
     if any(claim.phase is GuardPhase.ARMED for claim in (*ours.guards, *theirs.guards)):
-        return ""
+        return
     our_ids, their_ids = [member.id for member in ours.members], [member.id for member in theirs.members]
     if ours.member_id not in their_ids or theirs.member_id not in our_ids:
-        return ""  # They know each other by announcements, and are not activated together.
+        return  # They know each other by announcements, and are not activated together.
     if sorted(our_ids) != sorted(their_ids):
-        return (
+        raise SessionDeclinedError(
             f"the peer lists differ: {theirs.member_id} has {_listed(their_ids)}, "
             f"{ours.member_id} has {_listed(our_ids)}; make them the same on every replica"
         )
@@ -61,17 +68,16 @@ def _members_objection(ours: Hello, theirs: Hello) -> str:
     for member in theirs.members:
         pin = our_pins[member.id]
         if pin and member.pin and pin != member.pin:
-            return (
+            raise SessionDeclinedError(
                 f"the fingerprints of {member.id} differ: {theirs.member_id} has {member.pin}, {ours.member_id} has "
                 f"{pin}; `cmkms identity show` on {member.id} prints the right one"
             )
-    return ""
 
 
-def _ttl_objection(ours: Hello, theirs: Hello) -> str:
+def _check_ttl(ours: Hello, theirs: Hello) -> None:
     if ours.ttl_ms == theirs.ttl_ms:
-        return ""
-    return (
+        return
+    raise SessionDeclinedError(
         f"default_ttl differs: {theirs.member_id} has {theirs.ttl_ms} ms, {ours.member_id} has {ours.ttl_ms} ms; "
         f"make it the same on every replica"
     )

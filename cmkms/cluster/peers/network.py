@@ -18,6 +18,7 @@ from typing import Any, Final, Protocol
 
 from cmkms.cluster.peers.dialling import OTHER_KEY, connect_tls, explain_dial_error, is_listening, present_certificate
 from cmkms.cluster.peers.frames import with_length
+from cmkms.cluster.peers.handshake import SessionDeclinedError
 from cmkms.cluster.peers.known_peers import known_peers
 from cmkms.cluster.peers.link_status import LinkState, PeerJournal, PeerLinkStatus
 from cmkms.cluster.peers.links import PeerLink
@@ -36,11 +37,13 @@ from cmkms.cluster.peers.messages import (
 from cmkms.cluster.peers.session import Session
 from cmkms.cluster.peers.tls import Credentials
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
-from cmkms.common.tcp import listen, why_only_here
+from cmkms.common.tcp import listen, loopback_problem
 from cmkms.config.model import HostPort, Peer
 from cmkms.core.errors import DiskError, OperatorError, PeerError, UnavailableError
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.unhandled import begin_job
+from cmkms.problems import Problem, Verbatim
+from cmkms.problems.network import PeerPortUnusable
 
 REDIAL_SECONDS: Final = (0.05, 0.15)
 """Random, and without backoff: a peer that is back must be found immediately."""
@@ -133,7 +136,7 @@ class PeerNetwork:
                 link.first_use_key = identity_store.known(link.id)
         self._accept_context: ssl.SSLContext | None = None
         self._listener: Listener | None = None
-        self._listen_error = ""
+        self._listen_error: Problem | None = None
         """Why this replica does not listen."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._started = self._stopping = False
@@ -208,21 +211,21 @@ class PeerNetwork:
         return {link.id: f"{link.id}={link.peer.addr}" for link in self._links.values()}
 
     @property
-    def trouble(self) -> str:
-        """Why the others cannot connect to this replica, if the cause is on this machine; else empty."""
+    def trouble(self) -> Problem | None:
+        """Why the others cannot connect to this replica, if the cause is on this machine."""
         if self._listener is None or self._stopping:  # A request for the status may outlast the socket.
             return self._listen_error
         others = [link.host.known for link in self._links.values()]
-        why = why_only_here(self._address, self._listener.sock, others)
-        return why and f"raft_addr {why}"
+        cause = loopback_problem(self._address, self._listener.sock, others)
+        return None if cause is None else PeerPortUnusable(cause)
 
     # ------------------------------------------------------------------------------------------ called by the sessions
 
     def hello(self) -> Hello:
         return self._handlers.hello()
 
-    def member_with(self, key: bytes) -> str:
-        """Return the member with this public key; an empty string for a new one that the consensus key has certified.
+    def member_with(self, key: bytes) -> str | None:
+        """Return the member with this public key; None for a new one that the consensus key has certified.
 
         Raises PeerError if it is no member.
         """
@@ -230,22 +233,24 @@ class PeerNetwork:
             if link.is_known_by(key):
                 return link.id
         if self._trust_on_first_use is not None:
-            return ""
+            return None
         raise PeerError(f"the identity {key.hex()} is pinned for no other member of this cluster")
 
-    def objection(self, session: Session, hello: Hello) -> str:
-        """Return why this session is refused: a later process, or this one, uses the member's identity."""
+    def admit(self, session: Session, hello: Hello) -> None:
+        """Raise SessionDeclinedError if another process, or this one, uses the member's identity."""
         if (link := self._links.get(session.member)) is None:
-            return f"{session.member} was forgotten: the replica that announced it is disconnected"
+            raise SessionDeclinedError(f"{session.member} was forgotten: the replica that announced it is disconnected")
         if session.called not in {"", hello.member_id} and not link.is_known_by(session.key):
-            return _wrong_address(session, hello.member_id)
+            raise SessionDeclinedError(_wrong_address(session, hello.member_id))
         current = link.session
         if current is not None and current.key != session.key and not link.is_in_roster(session.key):
-            return _duplicate_name(link.id, session)
+            raise SessionDeclinedError(_duplicate_name(link.id, session))
         if hello.boot == self._boot:
-            return f"the identity of {link.id} is this replica's own: its fingerprint in the peer list is wrong"
+            raise SessionDeclinedError(
+                f"the identity of {link.id} is this replica's own: its fingerprint in the peer list is wrong"
+            )
         if not link.is_superseded(hello.boot):
-            return ""
+            return
         why = (
             f"two processes have the identity of {link.id}: the one at {session.address} was replaced and "
             f"is running again. Stop one; never start a copied home"
@@ -253,7 +258,7 @@ class PeerNetwork:
         self.journal.connection(link.id, LinkState.TWIN, why)
         for message in self._handlers.twin(link.id, hello.boot):
             session.send(message)
-        return why
+        raise SessionDeclinedError(why)
 
     def established(self, session: Session, hello: Hello) -> None:
         """Replace the member's old session by this one. Raises PeerError if a new identity cannot be stored."""
@@ -354,52 +359,56 @@ class PeerNetwork:
 
     # ------------------------------------------------------------------------------------------------------- identities
 
-    def identify(self, session: Session, member: str, *, signs: bool = False) -> str:
-        """Assign a session's identity to a member. Returns why it is refused, or an empty string.
+    def identify(self, session: Session, member: str, *, signs: bool = False) -> None:
+        """Assign a session's identity to a member. Raises SessionDeclinedError.
 
         A new identity was certified by the consensus key. `signs`: its hello has an armed guard.
         """
         recognised, session.member = session.member, member
-        if recognised:
-            return "" if recognised == member else _wrong_address(session, recognised)
+        if not recognised:
+            self._identify_new(session, member, signs=signs)
+        elif recognised != member:
+            raise SessionDeclinedError(_wrong_address(session, recognised))
+
+    def _identify_new(self, session: Session, member: str, *, signs: bool) -> None:
         who = f"the replica at {session.address}"
         if session.key == self._own_key:
-            return (
+            raise SessionDeclinedError(
                 f"{who} has the identity of {self._me}: the address is its own, or its home was copied. Then make a "
                 f"new home there with `cmkms init`, and copy only the consensus key and config.toml into it"
             )
         if member == self._me:
-            return f"{who} calls itself {member}, too: give each replica an id of its own"
+            raise SessionDeclinedError(f"{who} calls itself {member}, too: give each replica an id of its own")
         if signs and {*self._signing} <= {self._me} and member not in {*self._links, *self._removed}:
             # This replica is new, and has met its first member of the roster, or it signs alone and has lost its peer
             # list.
             port = next(peer.addr.port for peer in self._own if peer.id == self._me)
             self._announced[member] = (Contact(member, session.address, port, session.key),)
             self._refresh_peers(arriving=member)
-            return ""
+            return
         link = self._links.get(member)
         if link is None:
-            return (
+            raise SessionDeclinedError(
                 f"{who} calls itself {member!r}; {self._me} knows {', '.join(sorted([self._me, *self._links]))}. A new "
                 f"machine is let in by `cmkms cluster add LINE` at one that signs"
             )
         if link.pinned:
-            return (
+            raise SessionDeclinedError(
                 f"{member} has the identity {session.key.hex()}, and {self._me} has {link.peer.pin} as its fingerprint"
             )
         if link.session is not None:
-            return _duplicate_name(member, session)
-        return self._binding_objection(link, session.key)
+            raise SessionDeclinedError(_duplicate_name(member, session))
+        self._check_binding(link, session.key)
 
-    def _binding_objection(self, link: PeerLink, key: bytes) -> str:
-        """Return why a member without a fingerprint cannot have this identity, as its operator decided last."""
+    def _check_binding(self, link: PeerLink, key: bytes) -> None:
+        """Raise SessionDeclinedError if another identity is stored for this member without a fingerprint."""
         try:
             stored = None if self._trust_on_first_use is None else self._trust_on_first_use.known(link.id)
         except (OperatorError, DiskError) as error:
-            return str(error)
+            raise SessionDeclinedError(str(error)) from None
         if stored in {None, key} or link.is_in_roster(key):
-            return ""
-        return (
+            return
+        raise SessionDeclinedError(
             f"{link.id} has another identity than before. If you made a new home for it, run `cmkms "
             f"identity forget {link.id}` on {self._me}. If not, another person has the consensus key"
         )
@@ -409,8 +418,7 @@ class PeerNetwork:
         if self._trust_on_first_use is None:
             return
         # Checked again: another session may have been the first since.
-        if objection := self._binding_objection(link, key):
-            raise PeerError(objection)
+        self._check_binding(link, key)
         try:
             self._trust_on_first_use.bind(link.id, key, overwrite=link.is_in_roster(key))
         except DiskError as error:
@@ -496,8 +504,8 @@ class PeerNetwork:
         try:
             sock = await listen(self._address)
         except UnavailableError as error:
-            self._listen_error = f"raft_addr {error}"
-            self.journal.connection(self._me, LinkState.UNREACHABLE, self._listen_error)
+            self._listen_error = PeerPortUnusable(Verbatim(str(error)))
+            self.journal.connection(self._me, LinkState.UNREACHABLE, str(self._listen_error))
             return
         new_session = partial(Session, self, dialled=False)
         self._listener = Listener(sock, self._accepting_context, new_session, self._log_rejected_caller, self.fatal)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final, Protocol, TypeVar, cast
 
 from cmkms.cluster.peers.frames import FrameReader, with_length
-from cmkms.cluster.peers.handshake import hello_objection, version_objection
+from cmkms.cluster.peers.handshake import SessionDeclinedError, check_hello, check_versions
 from cmkms.cluster.peers.link_status import LinkState, PeerJournal
 from cmkms.cluster.peers.messages import (
     MAX_FRAME_BYTES,
@@ -66,14 +66,14 @@ class SessionOwner(Protocol):
     def hello(self) -> Hello:
         """Make this replica's hello."""
 
-    def member_with(self, key: bytes) -> str:
-        """Return the member with this public key, or an empty string for a new one. Raises PeerError."""
+    def member_with(self, key: bytes) -> str | None:
+        """Return the member with this public key, or None for a new one. Raises PeerError."""
 
-    def identify(self, session: Session, member: str, *, signs: bool = False) -> str:
-        """Assign this session to a member. Return why it is refused, or an empty string."""
+    def identify(self, session: Session, member: str, *, signs: bool = False) -> None:
+        """Assign this session to a member. Raises SessionDeclinedError."""
 
-    def objection(self, session: Session, hello: Hello) -> str:
-        """Return why this session is refused, or an empty string."""
+    def admit(self, session: Session, hello: Hello) -> None:
+        """Check that the identified member may open this session. Raises SessionDeclinedError."""
 
     def established(self, session: Session, hello: Hello) -> None:
         """Both hellos are exchanged."""
@@ -188,11 +188,14 @@ class Session(asyncio.Protocol):
         timeout = f"no hello within {HELLO_SECONDS:.0f} s"
         self._timer = self._loop.call_later(HELLO_SECONDS, self._run_callback, self.end, timeout)
         self.key = proven_key(transport.get_extra_info("ssl_object"))
-        self.member = self._owner.member_with(self.key)
-        objection = self._owner.identify(self, self.called) if self.called else ""
-        if objection:
-            self._decline(objection)
-        elif self.dialled:
+        self.member = self._owner.member_with(self.key) or ""
+        try:
+            if self.called:
+                self._owner.identify(self, self.called)
+        except SessionDeclinedError as error:
+            self._decline(error)
+            return
+        if self.dialled:
             self._send_hello()
 
     def _send_hello(self) -> Hello:
@@ -254,21 +257,30 @@ class Session(asyncio.Protocol):
         if versions is None:
             self._handle_refusal(decode(frame))
             return
-        ours = self._own_hello or self._owner.hello()
-        objection = version_objection(ours, versions, self.member or f"the replica at {self.address}")
-        hello = None if objection else decode(frame)
-        if isinstance(hello, Hello):
-            signs = any(claim.phase is GuardPhase.ARMED for claim in hello.guards)
-            objection = "" if self.member else self._owner.identify(self, hello.member_id, signs=signs)
-            objection = objection or self._owner.objection(self, hello) or hello_objection(ours, hello, self.member)
-            if not objection:
-                self._establish(hello)
-                return
-        self._decline(objection)
+        try:
+            hello = self._checked_hello(frame, versions)
+        except SessionDeclinedError as error:
+            self._decline(error)
+        else:
+            self._establish(hello)
 
-    def _decline(self, objection: str) -> None:
+    def _checked_hello(self, frame: bytes, versions: tuple[int, int]) -> Hello:
+        ours = self._own_hello or self._owner.hello()
+        # Before decoding, because another protocol version may lay the hello out differently.
+        check_versions(ours, versions, self.member or f"the replica at {self.address}")
+        hello = decode(frame)
+        if not isinstance(hello, Hello):
+            raise PeerProtocolError("its first message is no hello")
+        if not self.member:
+            signs = any(claim.phase is GuardPhase.ARMED for claim in hello.guards)
+            self._owner.identify(self, hello.member_id, signs=signs)
+        self._owner.admit(self, hello)
+        check_hello(ours, hello, self.member)
+        return hello
+
+    def _decline(self, error: SessionDeclinedError) -> None:
         self.declined = True
-        self.end_with(Declined(objection), objection)
+        self.end_with(Declined(str(error)), str(error))
 
     def _handle_refusal(self, message: Message | None) -> None:
         match message:

@@ -7,12 +7,13 @@ start with a new one. The founders file has the same form. It is needed after a 
 from __future__ import annotations
 
 import json
+from enum import Enum
 from pathlib import Path
 from typing import Any, Final, Protocol
 
 from msgspec import Struct
 
-from cmkms.core.errors import BrokenInvariantError, OperatorError
+from cmkms.core.errors import BrokenInvariantError, Defect, OperatorError
 from cmkms.core.files import read_bounded
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_format import GuardRecord
@@ -61,6 +62,14 @@ class GuardLocation(Protocol):
     def change_file(self) -> Path: ...  # an unfinished change of an older release
 
 
+class Mismatch(Enum):
+    """How a marker can differ from a guard."""
+
+    HASH = "its hash does not match its content"
+    ROSTER = "the guard is of member list {}, the file of {}"
+    GUARD_FILE = "the guard's file is not the one that was activated"
+
+
 class ExpectedGuard(Struct, frozen=True):
     """The activated guard: its roster, the link in the hash of that (`Roster.link`), and its members."""
 
@@ -68,16 +77,16 @@ class ExpectedGuard(Struct, frozen=True):
     link: bytes
     members: tuple[Member, ...]
 
-    def mismatch(self, record: GuardRecord) -> str:
-        """Return why this is not the marker of that guard; empty if it is."""
+    def mismatch(self, record: GuardRecord) -> Defect | None:
+        """Return why this is not the marker of that guard, or None if it is."""
         if self.roster_id.hash != roster_hash(record.chain_id, record.key_hash, self.link, self.members):
-            return "its hash does not match its content"
+            return Defect(Mismatch.HASH)
         if record.roster_id != self.roster_id:
-            return f"the guard is of member list {record.roster_id}, the file of {self.roster_id}"
+            return Defect(Mismatch.ROSTER, (record.roster_id, self.roster_id))
         member = self.member(record.member_id)
         if member is None or member.nonce != record.nonce:
-            return "the guard's file is not the one that was activated"
-        return ""
+            return Defect(Mismatch.GUARD_FILE)
+        return None
 
     def is_of(self, files: GuardLocation) -> bool:
         """Return whether it is of this chain, key and replica. Only then the other members may be asked."""

@@ -7,11 +7,12 @@ stays. So joining the watermark of bound guards with an earlier value changes no
 from __future__ import annotations
 
 from collections.abc import Iterable
-from enum import IntEnum
+from enum import Enum, IntEnum
 from typing import Final
 
 from msgspec import Struct
 
+from cmkms.core.errors import Defect
 from cmkms.core.guard.record_format import MAX_SIGN_BYTES
 from cmkms.core.guard.roster import Watermark
 from cmkms.core.votes.errors import SignBytesError
@@ -63,26 +64,32 @@ def joined(reported: Iterable[InitialWatermark]) -> InitialWatermark:
     return InitialWatermark(WatermarkKind.STATE, hrs, sign_bytes, max(state.accepted_at for state in highest))
 
 
-def unusable(reported: InitialWatermark, chain_id: KeyId) -> str:
-    """Return why a value of another machine cannot be a guard's watermark; empty if it can."""
+class Unusable(Enum):
+    """Why a reported value cannot be a watermark."""
+
+    NEVER_SIGNED = "{} at {} is no point that a key has signed"
+    TOO_LONG = "its sign-bytes have {} bytes, and a guard holds {}"
+    MALFORMED = "its sign-bytes are not those of a vote or proposal ({})"
+    OTHER_VOTE = "its sign-bytes are of {} on {!r}"
+
+
+def unusable(reported: InitialWatermark, chain_id: KeyId) -> Defect | None:
+    """Return why a value from another machine cannot be a guard's watermark, or None if it can."""
     if reported.kind is not WatermarkKind.STATE:
-        return ""
+        return None
     if reported.hrs.height == 0 or not 0 <= reported.accepted_at <= _MAX_ACCEPTED_AT:
-        return f"{reported.hrs} at {reported.accepted_at} is no point that a key has signed"
+        return Defect(Unusable.NEVER_SIGNED, (reported.hrs, reported.accepted_at))
     if reported.sign_bytes is None:
-        return ""
+        return None
     if len(reported.sign_bytes) > MAX_SIGN_BYTES:
-        return f"its sign-bytes have {len(reported.sign_bytes)} bytes, and a guard holds {MAX_SIGN_BYTES}"
+        return Defect(Unusable.TOO_LONG, (len(reported.sign_bytes), MAX_SIGN_BYTES))
     try:
         parse_sign_bytes(reported.sign_bytes)
         signed_on, point = place_of(reported.sign_bytes)
     except SignBytesError as error:
-        return f"its sign-bytes are not those of a vote or proposal ({error})"
-    return (
-        ""
-        if point == reported.hrs and signs_for(chain_id, signed_on)
-        else f"its sign-bytes are of {point} on {signed_on!r}"
-    )
+        return Defect(Unusable.MALFORMED, (str(error),))
+    is_same_vote = point == reported.hrs and signs_for(chain_id, signed_on)
+    return None if is_same_vote else Defect(Unusable.OTHER_VOTE, (point, signed_on))
 
 
 def possible(stand: Watermark, chain_id: KeyId) -> Watermark:

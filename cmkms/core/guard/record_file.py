@@ -18,13 +18,14 @@ from __future__ import annotations
 
 import errno
 import os
+from enum import Enum
 from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.core.errors import BrokenInvariantError, DiskError, OperatorError, UnavailableError
+from cmkms.core.errors import BrokenInvariantError, Defect, DiskError, OperatorError, UnavailableError
 from cmkms.core.files import read_bounded
 from cmkms.core.guard.disk_operations import Disk, LockHeldError, OpenFile
 from cmkms.core.guard.record_format import RECORD_BYTES, GuardRecord, RecordDamagedError, decode_record, encode_record
@@ -53,34 +54,49 @@ class GuardCorruptError(DiskError):
     """The content of the file cannot be trusted, so the guard must be disabled."""
 
 
+class Rot(Enum):
+    """Why the content of a guard file cannot be trusted."""
+
+    SIZE = "it has {} bytes instead of {}"
+    UNREADABLE_SLOT = "slot {} can be read in neither copy ({})"
+    WRONG_SLOT = "slot {} holds record {}, which belongs to the other slot"
+    LOST_WRITE = "records {} and {} are not successive: a write went missing"
+    LOWERED = "its record went backwards, from {} to {}"
+    OTHER_SIGN_BYTES = "its record has other sign-bytes at {} than before"
+    NO_MEMBERS = "its record is ready, but has no member list"
+    OTHER_GUARD = "its records belong to different guards"
+    DEACTIVATED = "its record is not ready any more"
+    WRONG_ROSTER = "its record went from member list {} to {}"
+
+
 class Survey(Struct, frozen=True):
     """The readable records of a guard file. `highest` is None if no copy of any slot is readable.
 
-    `rot`: why the file must not answer any more; empty if it may. `damage`: single damaged copies, which are repaired.
+    `rot`: why the file must not answer any more, or None. `damage`: single damaged copies, which are repaired.
     """
 
     highest: GuardRecord | None
-    rot: str
+    rot: Defect | None
     damage: tuple[str, ...]
 
 
 def survey(data: bytes) -> Survey:
     """Judge the bytes of a whole guard file. Pure. Never raises."""
     if len(data) != FILE_BYTES:
-        return Survey(_highest(_copies(data)[0]), f"it has {len(data)} bytes instead of {FILE_BYTES}", ())
+        return Survey(_highest(_copies(data)[0]), Defect(Rot.SIZE, (len(data), FILE_BYTES)), ())
     newest: list[GuardRecord] = []
     damage: list[str] = []
-    rot = ""
+    rot: Defect | None = None
     for slot in range(SLOTS):
         records, bad = _copies(data[slot * SLOT_BYTES : (slot + 1) * SLOT_BYTES])
         damage += [f"slot {slot}, copy {copy}: {why}" for copy, why in bad]
         best = _highest(records)
         if best is None:
-            rot = rot or f"slot {slot} can be read in neither copy ({bad[0][1]})"
+            rot = rot or Defect(Rot.UNREADABLE_SLOT, (slot, bad[0][1]))
         else:
             newest.append(best)
             rot = rot or _misplaced(slot, records)
-    if not rot:
+    if rot is None:
         older, newer = sorted(newest, key=lambda record: record.sequence)
         rot = _not_a_successor(older, newer)
     return Survey(_highest(newest), rot, tuple(damage))
@@ -158,7 +174,7 @@ class GuardFile:
             found = survey(file.read(0, FILE_BYTES + 1))
         except OSError as error:
             raise GuardCorruptError(f"cannot read the guard file {path}: {error}") from error
-        if found.rot or found.highest is None:
+        if found.rot is not None or found.highest is None:
             raise GuardCorruptError(f"the guard file {path} cannot be trusted: {found.rot}")
         try:
             # A killed process may have left it only in the cache. It must be on disk before the next record overwrites
@@ -178,9 +194,8 @@ class GuardFile:
         """Make `record` durable; it must follow the present one. After a DiskError the file cannot be used."""
         if not self._usable:
             raise DiskError(f"the guard file {self._path} has failed before")
-        why = _not_a_successor(self.record, record)
-        if why:
-            raise BrokenInvariantError(f"the guard {self._path} is not written: {why}")
+        if (defect := _not_a_successor(self.record, record)) is not None:
+            raise BrokenInvariantError(f"the guard {self._path} is not written: {defect}")
         data = _slot(record)
         self._usable = False
         try:
@@ -229,29 +244,29 @@ def _highest(records: list[GuardRecord]) -> GuardRecord | None:
     return max(records, key=lambda record: record.sequence, default=None)
 
 
-def _misplaced(slot: int, records: list[GuardRecord]) -> str:
+def _misplaced(slot: int, records: list[GuardRecord]) -> Defect | None:
     for record in records:
         if record.sequence % SLOTS != slot:
-            return f"slot {slot} holds record {record.sequence}, which belongs to the other slot"
-    return ""
+            return Defect(Rot.WRONG_SLOT, (slot, record.sequence))
+    return None
 
 
-def _not_a_successor(older: GuardRecord, newer: GuardRecord) -> str:
-    """Return why `newer` cannot be the next state after `older`; empty if it can.
+def _not_a_successor(older: GuardRecord, newer: GuardRecord) -> Defect | None:
+    """Return why `newer` cannot be the next state after `older`, or None if it can.
 
     Checked before each write and at each start, independently of the decision.
     """
     if newer.sequence != older.sequence + 1:
-        return f"records {older.sequence} and {newer.sequence} are not successive: a write went missing"
+        return Defect(Rot.LOST_WRITE, (older.sequence, newer.sequence))
     if newer.hrs < older.hrs and not _is_lowered(older, newer):
-        return f"its record went backwards, from {older.hrs} to {newer.hrs}"
+        return Defect(Rot.LOWERED, (older.hrs, newer.hrs))
     if newer.hrs == older.hrs and newer.sign_bytes is not None and newer.sign_bytes != older.sign_bytes:
-        return f"its record has other sign-bytes at {newer.hrs} than before"
+        return Defect(Rot.OTHER_SIGN_BYTES, (newer.hrs,))
     if newer.armed and newer.roster_id == NO_ROSTER:
-        return "its record is ready, but has no member list"
+        return Defect(Rot.NO_MEMBERS)
     same = (older.chain_id, older.member_id, older.key_hash, older.nonce)
     if (newer.chain_id, newer.member_id, newer.key_hash, newer.nonce) != same:
-        return "its records belong to different guards"
+        return Defect(Rot.OTHER_GUARD)
     return _not_the_next_roster(older, newer)
 
 
@@ -260,14 +275,14 @@ def _is_lowered(older: GuardRecord, newer: GuardRecord) -> bool:
     return newer.roster_id != older.roster_id and newer.sign_bytes is None and not newer.armed
 
 
-def _not_the_next_roster(older: GuardRecord, newer: GuardRecord) -> str:
+def _not_the_next_roster(older: GuardRecord, newer: GuardRecord) -> Defect | None:
     """Return why `newer` may not have its roster after `older`. A guard enters a roster unarmed, and never returns
     to an earlier one. If a change got no majority, its guard may still join the one that did.
     """
     before, after = older.roster_id, newer.roster_id
     if after == before:
-        return "its record is not ready any more" if older.armed and not newer.armed else ""
+        return Defect(Rot.DEACTIVATED) if older.armed and not newer.armed else None
     sidewards = after.number == before.number > FIRST_ROSTER and not older.armed
     if newer.armed or not (after.number > before.number or sidewards):
-        return f"its record went from member list {before} to {after}"
-    return ""
+        return Defect(Rot.WRONG_ROSTER, (before, after))
+    return None

@@ -179,8 +179,8 @@ class StoreClient:
         if url.startswith(_SOCKET):
             return _SocketPool("localhost", retries=False, socket_path=url.removeprefix(_SOCKET))
         context = self._tls() if url.startswith("https:") else None
-        proxy = "" if self._urls[url] else proxy_for(url)
-        if not proxy:
+        proxy = None if self._urls[url] else proxy_for(url)
+        if proxy is None:
             return urllib3.PoolManager(ssl_context=context, retries=False)
         credentials = urllib3.util.parse_url(proxy).auth
         proxy_headers = urllib3.make_headers(proxy_basic_auth=credentials) if credentials else None
@@ -224,7 +224,7 @@ class StoreClient:
 def _explain(error: Exception) -> str:
     cause = http.cause_of(error)
     unreachable = f"no connection: {http.describe(cause)}; check the address and the network"
-    return http.explain_tls(cause, _TLS_REMEDIES) or unreachable
+    return str(http.explain_tls(cause, _TLS_REMEDIES) or unreachable)
 
 
 class _SocketConnection(HTTPConnection):
@@ -264,14 +264,14 @@ _PORTS: Final = {"http": 80, "https": 443}
 _WITH_PORT: Final = re.compile(r"(\[.+\]|[^:]+):(\d+)")
 
 
-def proxy_for(url: str) -> str:
-    """Return the proxy of the environment for this address; empty if there is none, or `no_proxy` excludes it."""
+def proxy_for(url: str) -> str | None:
+    """Return the proxy of the environment for this address; None if there is none, or `no_proxy` excludes it."""
     proxies, parts = getproxies(), urlsplit(url)
     host, port = parts.hostname or "", parts.port or _PORTS[parts.scheme]
     excepted = re.split(r"[\s,]+", proxies.get("no", ""))
     proxy = proxies.get(parts.scheme, "")
     if not proxy or any(_matches_no_proxy(entry, host, port) for entry in excepted):
-        return ""
+        return None
     return proxy if "://" in proxy else f"http://{proxy}"
 
 

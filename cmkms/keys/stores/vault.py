@@ -147,8 +147,8 @@ def _log_in(table: StoreTable, client: StoreClient) -> dict[str, str]:
     return headers
 
 
-def _find_token(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> str:
-    """Return the configured token, or log in by the first configured method; empty if there is none."""
+def _find_token(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> str | None:
+    """Return the configured token, or log in by the first configured method; None if there is none."""
     try:
         if token := table.secret("token"):
             return token
@@ -158,7 +158,7 @@ def _find_token(table: StoreTable, client: StoreClient, headers: Mapping[str, st
         return _log_in_by_jwt(table, client, headers, role)
     if table.get("role_id") or table.get("secret_id"):
         return _log_in_by_approle(table, client, headers)
-    return _log_in_by_certificate(table, client, headers) if table.get("client_cert") else ""
+    return _log_in_by_certificate(table, client, headers) if table.get("client_cert") else None
 
 
 def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> str:
@@ -176,14 +176,14 @@ def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[
     return _token(client, path, status, answer, "the role is locked for some minutes")
 
 
-def _log_in_by_certificate(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> str:
-    """Log in by the client certificate; empty if Vault does not know it, or has no such login."""
+def _log_in_by_certificate(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> str | None:
+    """Log in by the client certificate; None if Vault does not know it, or has no such login."""
     _, answer = client.call("POST", f"/auth/{_mount(table, 'cert')}/login", headers=headers, body={})
     match answer:
         case {"auth": {"client_token": str(token)}}:
             return token
         case _:
-            return ""
+            return None
 
 
 def _log_in_by_jwt(table: StoreTable, client: StoreClient, headers: Mapping[str, str], role: str) -> str:

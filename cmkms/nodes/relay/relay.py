@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from cmkms.common.tcp import listen, why_only_here
+from cmkms.common.tcp import listen, loopback_problem
 from cmkms.config.model import ValidatorAddress
 from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.identity import Identity
@@ -115,8 +115,8 @@ class Relay:
                 self._listener.close()
             elif has_node and not self._listener.is_open:
                 sock = await retry(partial(listen, self._listen_at), failed, RETRY_SECONDS)
-                why = why_only_here(self._listen_at, sock)
-                self.monitor.trouble = why and f"listen {why}"
+                problem = loopback_problem(self._listen_at, sock)
+                self.monitor.trouble = "" if problem is None else f"listen {problem}"
                 await self._listener.open(sock)
             await self._changed.wait()
 

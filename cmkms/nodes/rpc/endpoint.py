@@ -28,6 +28,8 @@ from cmkms import __version__
 from cmkms.common import http
 from cmkms.common.binary import quoted
 from cmkms.core.errors import UnavailableError
+from cmkms.problems import Problem
+from cmkms.problems.network import RpcRateLimited
 
 MAX_PAUSE_SECONDS: Final = 60.0
 """The longest `Retry-After` that is honoured. An endpoint must not be able to silence itself for a day."""
@@ -88,16 +90,16 @@ class _Throttle:
 
     def __init__(self) -> None:
         self.until = -MAX_PAUSE_SECONDS
-        self.reason = ""
-        """Empty once a request has succeeded again."""
+        self.reason: Problem | None = None
+        """None once a request has succeeded again."""
         self._backoff = _FIRST_PAUSE_SECONDS
 
-    def pause(self, reason: str, retry_after: float) -> None:
+    def pause(self, reason: Problem, retry_after: float) -> None:
         self.until = time.monotonic() + min(max(retry_after, self._backoff), MAX_PAUSE_SECONDS)
         self.reason, self._backoff = reason, min(2 * self._backoff, MAX_PAUSE_SECONDS)
 
     def lift(self) -> None:
-        self.reason, self._backoff = "", _FIRST_PAUSE_SECONDS
+        self.reason, self._backoff = None, _FIRST_PAUSE_SECONDS
 
 
 @lru_cache(maxsize=1024)
@@ -134,8 +136,8 @@ class Endpoint:
         self._secrets = [text for text in private if len(text) >= _MIN_SECRET_CHARS]
 
     @property
-    def throttled(self) -> str:
-        """Why requests are being held back, or an empty string."""
+    def throttled(self) -> Problem | None:
+        """Why requests are being held back, if they are."""
         return self._throttle.reason
 
     @property
@@ -160,7 +162,7 @@ class Endpoint:
         while True:
             while (pause := self._throttle.until - time.monotonic()) > 0:
                 if self._throttle.until > give_up_at:
-                    raise RpcError(self._throttle.reason or f"{self.name}: it has asked for a pause")
+                    raise RpcError(str(self._throttle.reason or f"{self.name}: it has asked for a pause"))
                 time.sleep(pause)
             try:
                 response = self._attempt(target, limits)
@@ -221,9 +223,9 @@ class Endpoint:
             return
         failed = f"{self.name}: {call} failed with HTTP {status}"
         if status == HTTPStatus.TOO_MANY_REQUESTS or (status == HTTPStatus.SERVICE_UNAVAILABLE and retry_after):
-            reason = f"{failed}: it limits the rate of requests; exempt the replicas, or use a sentry of your own"
+            reason = RpcRateLimited(self.name, call, status)
             self._throttle.pause(reason, _seconds_in(retry_after))
-            raise _ThrottledError(reason)
+            raise _ThrottledError(str(reason))
         if status in _GATEWAY_ERRORS:
             raise _TransientError(f"{failed}: a proxy cannot reach the node; check that the node runs")
         raise RpcError(f"{failed}: {self._remedy(status, response.headers.get('Location', ''))}")

@@ -19,6 +19,8 @@ from cmkms.nodes.rpc import slashing
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.replies import Commit, CommitSignature, SyncInfo
+from cmkms.problems import Problem
+from cmkms.problems.network import NodeCatchingUp, NodeHasNoRecentBlock
 
 _BEHIND_SECONDS: Final = 120.0
 """Most chains have a block every few seconds. Behind an older one, newer signatures are unknown."""
@@ -73,7 +75,7 @@ class ValidatorReader:
             other = node.endpoint.quote(network)
             raise RpcError(f"{node.name} is a node of {other}, not of {chain_of(self._key_id)}; correct `rpc`")
         height = sync.latest_block_height
-        if (height or sync.catching_up) and (reason := _why_behind(sync)):
+        if (height or sync.catching_up) and (reason := _lag(sync)):
             return Reading(OnChain(height, trouble=f"{node.name} shows nothing current: {reason}", is_behind=True))
         searched = range(height, max(height - SEARCHED_COMMITS, 0), -1)
         self._commits = {block: self._presence(network, block) for block in searched}
@@ -147,12 +149,10 @@ def _precommit(chain_id: str, commit: Commit, signature: CommitSignature) -> Pre
         return None
 
 
-def _why_behind(sync: SyncInfo) -> str:
-    """Return why a node does not know the newest blocks; empty if it does, by this machine's clock."""
+def _lag(sync: SyncInfo) -> Problem | None:
+    """Return why a node lacks the newest blocks by this machine's clock, or None if it has them."""
     if sync.catching_up:
-        return "the node is still catching up"
+        return NodeCatchingUp()
     newest = unix(sync.latest_block_time)
     age = 0.0 if newest is None else time.time() - newest
-    if age > _BEHIND_SECONDS:
-        return f"its newest block is {duration(age)} old. The chain is halted, or that node has no peers"
-    return ""
+    return NodeHasNoRecentBlock(duration(age)) if age > _BEHIND_SECONDS else None

@@ -80,7 +80,7 @@ class CatchUp:
             elif not self._take_state(state, guard, record):
                 why = _UNHEARD
             else:
-                self._warn(event, set_state_file_aside(self._files, self._disk, guard.record or record))
+                self._warn(event, str(set_state_file_aside(self._files, self._disk, guard.record or record) or ""))
         except OperatorError as error:
             # The file may be incomplete, because somebody is copying it.
             event, why = "a state file was laid here that cannot be used", str(error)

@@ -54,7 +54,7 @@ class GuardTransport:
         self.raw_bytes: Final = RawBytes(key_id, config.raw_bytes, self.key)
         self._cosigning: CosigningGuard | None = None
         if sharing is not None:
-            objection = self.raw_bytes.objection
+            objection = self.raw_bytes.refuses
             self._cosigning = CosigningGuard(own, sharing, files.verify, environment.timer, objection, guards.local)
 
     def _blame(self, member: str) -> None:

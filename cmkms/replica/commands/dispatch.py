@@ -418,8 +418,8 @@ def _begin(replica: Replica, chain: Chain, request: dict[str, Any]) -> Reply:
         return _refused(f"expected where the key stands, and the replicas that begin: {error}")
     if initial.kind is not WatermarkKind.STATE and initial != NEVER_SIGNED:
         return _refused("expected a state, or that the key has never signed")
-    if why := unusable(initial, chain.key_id):
-        return _refused(f"this is no state of chain {chain.key_id}: {why}")
+    if defect := unusable(initial, chain.key_id):
+        return _refused(f"this is no state of chain {chain.key_id}: {defect}")
     for member, guard in chain.guards.all.items():
         if guard.claim.beyond.hrs > initial.hrs:
             return _refused(f"{member} knows of {guard.claim.beyond.hrs.words}: the key cannot begin below that")

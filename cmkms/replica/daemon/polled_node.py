@@ -109,7 +109,7 @@ class _PolledNode:
 
     def problem(self, *, is_awaited: bool) -> str:
         """Return why the node is of no use at the moment, with the remedy; empty if it works."""
-        return self._node.endpoint.throttled or self._trouble or (self._witness.problem if is_awaited else "")
+        return str(self._node.endpoint.throttled or self._trouble or (is_awaited and self._witness.problem) or "")
 
     def ask(self, height: int) -> None:
         """Ask the node now about the votes at this height or, for 0, about its newest blocks."""

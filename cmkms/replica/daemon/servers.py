@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from cmkms.common.tcp import listen, why_only_here
+from cmkms.common.tcp import listen, loopback_problem
 from cmkms.config.model import NodeConfig
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.retry import retry
@@ -72,7 +72,7 @@ class Servers:
 
         sock = await retry(partial(listen, address), failed, RETRY_SECONDS)
         self.troubles.pop(_NO_PAGE, None)
-        if why := why_only_here(address, sock):
+        if why := loopback_problem(address, sock):
             self.troubles[_NO_PAGE] = f"http_addr {why}"
         return sock
 

@@ -108,14 +108,14 @@ class StatusReporter:
             verdict = self._statuses.evaluate(chain, chain.on_chain.newest_report)
             if why := verdict.waiting_for:
                 log.warning("still waiting", chain=chain.chain_id, code=verdict.code, waiting_for=why)
-        if why := self._network.trouble:
+        if why := str(self._network.trouble or ""):
             log.warning("the other replicas cannot connect to this one", reason=why)
         for key_id, error in self._errors.refused.items():
             log.warning("still waiting", chain=self._shown_name(key_id), waiting_for=str(error))
 
     def _own_troubles(self) -> tuple[str, ...]:
         """Return the problems of this machine that the other replicas cannot know."""
-        deaf = self._network.trouble
+        deaf = str(self._network.trouble or "")
         unreachable = {f"the other replicas cannot connect to {self._config.started.id}": deaf} if deaf else {}
         chains: dict[str, str] = {name: nodes.why_former for name, nodes in self._nodes.items() if nodes.why_former}
         chains |= {key_id: _LOST.format(quote(key_id)) for key_id in self._chains.unlisted}

@@ -99,13 +99,15 @@ def diagnose_witnesses(chain: LoadedKey) -> Iterator[Finding]:
                 break
         match [*witness.show(MAX_HEIGHT)]:
             case []:
-                problems.append(witness.problem)
+                problems.append(str(witness.problem or ""))
             case [observed, *_] if not signs_for(chain.config.id, observed.chain_id):
                 problems.append(f"{node.name} is a node of {node.endpoint.quote(observed.chain_id)}")
             case [*_, observed] if observed.is_own:
                 pass
             case [_]:
-                problems.append(f"{node.name} does not show votes: {witness.problem.removeprefix(f'{node.name}: ')}")
+                problems.append(
+                    f"{node.name} does not show votes: {str(witness.problem).removeprefix(f'{node.name}: ')}"
+                )
             case _:
                 sentries.append(node.name)
         if (count := len(witness.backends.ids)) > 1:

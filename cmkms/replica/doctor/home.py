@@ -49,7 +49,7 @@ def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
             faults[str(error)] = None
     yield from (Finding("bad", "home", fault) for fault in faults)
     warnings = config.warnings_for(len(stored_members(config)))
-    yield from (Finding("doubt", "configuration", warning) for warning in warnings)
+    yield from (Finding("doubt", "configuration", str(warning)) for warning in warnings)
     for chain in config.chains:
         path = chain.key.path
         if path is None or is_missing(path) or is_missing(home.shares_marker(chain.id)):
@@ -77,7 +77,7 @@ def diagnose_chains(config: NodeConfig, loaded: list[LoadedKey]) -> Iterator[Fin
     for chain in config.chains:
         try:
             loaded.append(opened := load_key(config, chain))
-            missing = "" if may_have_answered(opened.files) else missing_state(opened.files)
+            missing = None if may_have_answered(opened.files) else missing_state(opened.files)
         except KeyToComeError as error:
             yield Finding("doubt", chain.chain_id, str(error))
         except (OperatorError, UnavailableError) as error:
@@ -85,7 +85,7 @@ def diagnose_chains(config: NodeConfig, loaded: list[LoadedKey]) -> Iterator[Fin
         else:
             yield Finding("good", chain.chain_id, f"the key of validator {opened.key.address} is there")
             if missing:
-                yield Finding("bad", chain.chain_id, missing)
+                yield Finding("bad", chain.chain_id, str(missing))
 
 
 def why_not_started(files: GuardFiles) -> str:

@@ -15,7 +15,7 @@ from typing import Final
 from cmkms.cluster.peers.dialling import explain_dial_error
 from cmkms.cluster.peers.links import PeerLink
 from cmkms.cluster.peers.sockets import dial
-from cmkms.common.tcp import Host, connect, listen, why_only_here
+from cmkms.common.tcp import Host, connect, listen, loopback_problem
 from cmkms.config.model import HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
 from cmkms.core.errors import UnavailableError
 from cmkms.nodes.connection_errors import from_lost_connection, from_os_error
@@ -81,8 +81,8 @@ async def _check_port(name: str, address: HostPort, others: Iterable[Peer] = ())
         return Finding("bad", name, str(error))
     with sock:
         resolved = await asyncio.gather(*(Host(other.addr.host).get() for other in others), return_exceptions=True)
-        why = why_only_here(address, sock, [() if isinstance(ips, BaseException) else ips for ips in resolved])
-    return Finding("bad", name, why) if why else Finding("good", name, f"{address} is free")
+        why = loopback_problem(address, sock, [() if isinstance(ips, BaseException) else ips for ips in resolved])
+    return Finding("bad", name, str(why)) if why else Finding("good", name, f"{address} is free")
 
 
 async def _check_peer(peer: Peer) -> Finding:

@@ -346,7 +346,7 @@ def state_objection(files: GuardFiles, record: GuardRecord) -> str:
     accepted something.
     """
     state = home_state(files)
-    why = "" if state is None or not record.armed else knows_more(state, record)
+    why = None if state is None or not record.armed else knows_more(state, record)
     if state is None or not why or (state.signature is not None and state.hrs > record.hrs):
         return ""
     # The others do not know of that signature, and would sign the same heights again.

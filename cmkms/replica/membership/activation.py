@@ -171,7 +171,7 @@ class Activation:
                 "",
             )
             if guard.phase is GuardPhase.UNBOUND and self._said.beyond == UNKNOWN:
-                self._said.refused = missing_state(self._guards.files)
+                self._said.refused = str(missing_state(self._guards.files) or "")
         except OperatorError as error:
             self._said.refused = str(error)
         if self._said.refused:

@@ -105,10 +105,10 @@ class CosigningGuard:
         epochs: Epochs,
         verify: Callable[[bytes, bytes], bool],
         timer: Timer,
-        objection: Callable[[SignRawBytesRequest], str],
+        objection: Callable[[SignRawBytesRequest], bool],
         guards: Electorate,
     ) -> None:
-        """`verify(sign_bytes, signature)` checks a signature by the key. `objection` returns why raw bytes are not
+        """`verify(sign_bytes, signature)` checks a signature by the key. `objection` is true if raw bytes are not
         signed.
 
         `guards`: see `GuardedShare`.

@@ -36,7 +36,7 @@ def sound(home):
 @pytest.fixture(scope="module")
 def newest(sound):
     found = survey(sound)
-    assert (found.rot, found.damage) == ("", ())
+    assert (found.rot, found.damage) == (None, ())
     assert found.highest.sign_bytes == STORED
     return found.highest
 
@@ -100,7 +100,7 @@ def test_a_start_with_a_damaged_file_keeps_the_watermark_or_disables_the_guard(h
             assert (opened.disabled_state.disabled is None) is healthy
     if healthy:
         repaired = survey(home.path.read_bytes())
-        assert (repaired.damage, repaired.rot) == ((), "")
+        assert (repaired.damage, repaired.rot) == ((), None)
     else:
         assert home.path.read_bytes() == bytes(data), "what is left is evidence, and is not touched"
 

@@ -35,7 +35,7 @@ def test_raw_bytes_are_signed_together_for_the_node_of_any_replica(cluster):
     request = SignRawBytesRequest(CHAIN, bytes(35_000), "compactBlock")
     signatures = []
     for number, process in enumerate(cluster.running, 1):
-        assert process.chain.transport.raw_bytes.sign(request, signatures.append) == ""
+        process.chain.transport.raw_bytes.sign(request, signatures.append)
         assert cluster.run(1.0, until=lambda wanted=number: len(signatures) == wanted)
     assert all(is_signature(raw_sign_bytes(request), signature) for signature in signatures)
 
@@ -76,7 +76,7 @@ def test_false_shares_of_one_replica_do_not_prevent_signing(cluster):
 def test_raw_bytes_allowed_by_one_replica_only_time_out_and_votes_continue(cluster):
     chain = next(process.chain for process in cluster.running if process.holds)
     chain.transport.raw_bytes.ids = {"only here"}
-    assert chain.transport.raw_bytes.sign(SignRawBytesRequest(CHAIN, b"content", "only here"), pytest.fail) == ""
+    chain.transport.raw_bytes.sign(SignRawBytesRequest(CHAIN, b"content", "only here"), pytest.fail)
     assert chain.transport._shared._sessions
     for height in range(1, 4):
         assert cluster.ask(prevote(height), within=0.2).signed

@@ -29,7 +29,7 @@ def mistake(put_in):
 
 def _lax_file(product):
     """Each write is checked again against the one before. So a mistake in the decision alone has no effect."""
-    product.setattr(record_file, "_not_a_successor", lambda _older, _newer: "")
+    product.setattr(record_file, "_not_a_successor", lambda _older, _newer: None)
 
 
 def _accepts(product, kind):

@@ -348,7 +348,7 @@ def _simulated(loop, seed):
     time, seeded = SimpleNamespace(monotonic=loop.time), SimpleNamespace(Random=lambda: random.Random(chance.random()))
     with (
         patch.object(product, "listen", _listen),
-        patch.object(product, "why_only_here", lambda _address, _listening: ""),
+        patch.object(product, "loopback_problem", lambda _address, _listening: None),
         patch.object(product, "time", time),
         patch.object(dialling, "connect", loop.dial),
         patch.object(dialling, "connect_unix", loop.dial_unix),

@@ -39,5 +39,5 @@ def test_relay_command_has_the_fingerprints_of_the_members(joined):
 
 
 def test_warning_about_two_replicas_counts_the_members(joined):
-    assert any("2 replicas" in warning for warning in joined.config().warnings)
+    assert any("2 replicas" in str(warning) for warning in joined.config().warnings)
     assert not any("2 replicas" in warning for warning in check_home(joined.config()))

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from cmkms.common.tcp import Host, listen, why_only_here
+from cmkms.common.tcp import Host, listen, loopback_problem
 from cmkms.config.model import HostPort
 from cmkms.core.errors import UnavailableError
 from tests.patience import within
@@ -159,9 +159,9 @@ REACH = {
 @pytest.mark.parametrize(("host", "ip", "others", "is_well"), REACH.values(), ids=REACH)
 def test_a_name_that_only_this_machine_can_reach_is_reported(host, ip, others, is_well):
     with socket.create_server((ip, 0)) as sock:
-        why = why_only_here(HostPort(host, 9430), sock, others)
+        why = loopback_problem(HostPort(host, 9430), sock, others)
     assert bool(why) is not is_well
-    assert is_well or f"because {host} is {ip} here. Write `:9430` there" in why
+    assert is_well or f"because {host} is {ip} here. Write `:9430` there" in str(why)
 
 
 async def test_every_interface_means_ipv6_and_ipv4_if_the_kernel_has_both():

@@ -28,7 +28,7 @@ class TestANodesAddress:
     )
     def test_that_is_probably_a_mistake_gets_a_warning(self, addr, why):
         (warning,) = load(validator_addr=(addr,)).warnings
-        assert why in warning
+        assert why in str(warning)
 
 
 class TestAChainOfCelestia:
@@ -46,7 +46,7 @@ class TestAChainOfCelestia:
 
     def test_without_raw_bytes_gets_a_warning(self):
         (warning,) = load(chain_id="celestia").warnings
-        assert 'proposes no block, without raw_bytes = "celestia"' in warning
+        assert 'proposes no block, without raw_bytes = "celestia"' in str(warning)
 
 
 class TestAsPeopleSaveIt:

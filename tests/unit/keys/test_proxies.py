@@ -26,7 +26,7 @@ EXCLUDED = {
 @pytest.mark.parametrize(("url", "no_proxy"), [(url, one) for url, several in EXCLUDED.items() for one in several])
 def test_excluded_addresses_are_reached_directly(monkeypatch, url, no_proxy):
     monkeypatch.setenv("no_proxy", no_proxy)
-    assert proxy_for(url) == ""
+    assert proxy_for(url) is None
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from cmkms.keys.stores.deferred import DeferredKey
 from cmkms.keys.stores.store import SILENT, InputRejectedError
 from cmkms.privval.messages import SignRawBytesRequest, decode_request, encode_signed_raw_bytes_response, raw_sign_bytes
 from cmkms.signing.keys import UnsharedKey
-from cmkms.signing.raw_bytes import MAX_RAW_BYTES, RawBytes
+from cmkms.signing.raw_bytes import MAX_RAW_BYTES, RawBytes, RawBytesRefusedError
 from judge.protobuf import delimited
 from judge.wire import VoteReply
 from tests.patience import eventually
@@ -50,10 +50,13 @@ def test_recorded_requests_get_the_recorded_signatures(tmp_path, name):
     recorded = {what: bytes.fromhex(value) for what, value in RECORDED["messages"][name].items()}
     key = load_key_file(put(tmp_path, (GOLDEN / "ed25519.json").read_bytes()))
     request, signatures = decode_request(recorded["request"]), []
-    why = RawBytes(RECORDED["chain_id"], CELESTIA, UnsharedKey(key)).sign(request, signatures.append)
+    raw_bytes = RawBytes(RECORDED["chain_id"], CELESTIA, UnsharedKey(key))
     if name in {"no unique id", "no bytes"}:
-        assert (bool(why), signatures) == (True, [])
+        with pytest.raises(RawBytesRefusedError):
+            raw_bytes.sign(request, signatures.append)
+        assert signatures == []
     else:
+        raw_bytes.sign(request, signatures.append)
         assert raw_sign_bytes(request) == recorded["sign_bytes"]
         assert encode_signed_raw_bytes_response(*signatures) == recorded["response"]
 

@@ -128,7 +128,7 @@ def test_huge_string_is_never_decoded_and_no_failed_response_is_retained(field):
     with web(answer) as url:
         witness = Witness(NodeRpc(url), "c-1", "AB" * 20)
         _, peak = peak_memory(lambda: [[*witness.show(MAX_HEIGHT)] for _ in range(3)])
-    assert ("unknown form" in witness.problem, peak < 12 * MIB) == (True, True)
+    assert ("unknown form" in str(witness.problem), peak < 12 * MIB) == (True, True)
 
 
 def test_response_with_too_many_objects_is_not_decoded():

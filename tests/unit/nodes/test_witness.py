@@ -149,7 +149,7 @@ def test_sei_sentry_shows_the_last_vote_of_this_key(votes, voted):
 def test_sentry_with_votes_of_an_unknown_form_counts_as_silent(old, new):
     with node(votes=[(0, 1)], rewrite=lambda body: body.replace(old, new)) as witness:
         assert settled(witness).round < 0
-        assert "unknown form" in witness.problem
+        assert "unknown form" in str(witness.problem)
 
 
 def test_vote_of_this_key_counts_even_beside_one_of_an_unknown_form():

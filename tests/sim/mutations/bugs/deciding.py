@@ -19,8 +19,8 @@ def lax_file(product):
     strict = record_file._not_a_successor
 
     def lax(older, newer):
-        why = strict(older, newer)
-        return "" if "went backwards" in why or "other sign-bytes" in why else why
+        rot = strict(older, newer)
+        return None if rot and rot.kind in {record_file.Rot.LOWERED, record_file.Rot.OTHER_SIGN_BYTES} else rot
 
     product.setattr(record_file, "_not_a_successor", lax)
 

@@ -79,7 +79,8 @@ def fall_back_to_the_older_slot(product):
 
     def lenient(data):
         found = strict(data)
-        return replace(found, rot="") if "neither copy" in found.rot and found.highest is not None else found
+        is_unreadable = found.rot is not None and found.rot.kind is record_file.Rot.UNREADABLE_SLOT
+        return replace(found, rot=None) if is_unreadable and found.highest is not None else found
 
     product.setattr(record_file, "survey", lenient)
 

@@ -122,7 +122,7 @@ async def test_the_first_bound_identity_stays_even_if_another_session_began_befo
     async with running(one):
         slow = Session(one.net, "slow", dialled=True, called="node-1")
         slow.key = two.identity.public_key
-        assert one.net.identify(slow, "node-1") == ""
+        one.net.identify(slow, "node-1")
         TrustOnFirstUse(one.home, ()).bind("node-1", identity().public_key)
         with pytest.raises(PeerError, match="node-1 has another identity than before"):
             one.net.established(slow, two.hello())

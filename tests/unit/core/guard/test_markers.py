@@ -47,7 +47,7 @@ class TestTheBornMarker:
         assert json.loads(path.read_bytes())["chain_id"] == CHAIN
 
     def test_it_fits_its_guard(self):
-        assert MARKER.mismatch(RECORD) == ""
+        assert MARKER.mismatch(RECORD) is None
         assert MARKER.member("node-0") == MEMBER
         assert MARKER.member("node-1") is None
 
@@ -63,7 +63,7 @@ class TestTheBornMarker:
         ids=["nonce", "number", "hash", "chain", "key"],
     )
     def test_it_fits_no_other(self, other, why):
-        assert why in MARKER.mismatch(other)
+        assert why in str(MARKER.mismatch(other))
 
     @pytest.mark.parametrize("data", NASTY)
     def test_an_unreadable_marker_is_an_error(self, tmp_path, data):
