@@ -38,6 +38,8 @@ _LATE = (
 _REQUEST_BYTES = 1 << 17
 _status = []
 """In a forked process: the status with which its command has ended."""
+_skips_teardown = [False]
+"""In a forked process: whether `_exit_without_teardown` applies."""
 _REPOSITORY = Path(__file__).resolve().parents[1]
 
 
@@ -172,6 +174,7 @@ def _become(request, descriptors):
         os.close(descriptor)
     _shorten_life(request["harm"].get("dies_at", 0))
     _lose_writes(request["harm"].get("forgets_after", 0))
+    _skips_teardown[0] |= request["harm"].get("skips_teardown", False)
     sys.argv[:] = ["cmkms", *request["start"]]
     from cmkms.__main__ import main  # noqa: PLC0415 - only a nursery has use for it
 
@@ -186,9 +189,9 @@ def _become(request, descriptors):
 def _exit_without_teardown():
     """Skip the teardown of the modules, which would copy every page that this process shares with its parent.
 
-    That is two thirds of a short command's time. The test suite keeps the teardown, to see the warnings that it prints.
+    That is two thirds of a short command's time. Most tests keep the teardown, to see the warnings that it prints.
     """
-    if _status and isinstance(_status[0], int | None):
+    if _skips_teardown[0] and _status and isinstance(_status[0], int | None):
         with suppress(OSError, ValueError):
             sys.stdout.flush()
             sys.stderr.flush()
@@ -225,7 +228,8 @@ def _lose_writes(kept):
 if __name__ == "__main__":
     if source := sys.argv[2:]:
         sys.path[:0] = source
-        atexit.register(_exit_without_teardown)  # Registered first, so it runs after all other handlers.
+        _skips_teardown[0] = True
+    atexit.register(_exit_without_teardown)  # Registered first, so it runs after all other handlers.
     from cmkms import cli
 
     commands = (module.name for module in pkgutil.walk_packages(cli.__path__, "cmkms.cli."))

@@ -1,6 +1,7 @@
 """The texts in the source of the product: what its messages, its help and its comments say."""
 
 import ast
+import gc
 from functools import cache
 
 from tests.docs.markdown import repository
@@ -23,14 +24,21 @@ def text_of(node):
 def sources():
     """Return each file of the product with all nodes of its syntax tree."""
     paths = sorted((repository() / "cmkms").rglob("*.py"))
-    return [(path.relative_to(repository()), [*ast.walk(ast.parse(path.read_text()))]) for path in paths]
+    gc.disable()  # The collector would otherwise traverse these long-lived nodes again and again.
+    try:
+        return [(path.relative_to(repository()), [*ast.walk(ast.parse(path.read_text()))]) for path in paths]
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
+@cache
 def texts():
     """Return every text of the product."""
     return [text for _, nodes in sources() for node in nodes if (text := text_of(node))]
 
 
+@cache
 def messages():
     """Return the texts of several words that are no comments, nor former names of events."""
     nodes = [node for _, found in sources() for node in found]

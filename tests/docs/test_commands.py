@@ -3,6 +3,7 @@
 import re
 import shlex
 import tomllib
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -32,7 +33,13 @@ def targets():
 
 def find_command(words):
     """Walk the words down the tree of commands; raises ValueError with the word that is no command."""
-    command = typer.main.get_command(app)
+    return _find_command(*words)
+
+
+@cache
+def _find_command(*words):
+    """Cached, because the documents repeat themselves, and typer builds a command anew for every lookup."""
+    command, words = typer.main.get_command(app), list(words)
     while isinstance(command, TyperGroup) and words and re.match(r"[a-z]", words[0]):
         if words[0] not in command.commands:
             raise ValueError(f"cmkms has no command {words[0]!r} here; it has: {[*command.commands]}")

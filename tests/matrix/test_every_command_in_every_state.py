@@ -15,10 +15,11 @@ from types import GeneratorType
 import pytest
 
 from cmkms.config.home_detection import Kind, classify_folder
-from judge.signer_process import CMKMS, launch
+from judge.signer_process import CMKMS
 from tests.docs.test_commands import complaint
 from tests.matrix import states
 from tests.matrix.commands import SERVE, every_command, named_in, secrets_in
+from tests.nursery import launch
 from tests.ports import free_port
 
 QUICK = {"never_started"}
@@ -34,9 +35,10 @@ OF_STATES = {
 
 
 class Place:
-    """A state as it was made; `type` leaves it as it was."""
+    """A state as it was made; `type` leaves it as it was. `quick` commands skip the interpreter's teardown."""
 
-    def __init__(self, folder, home, *, runs):
+    def __init__(self, folder, home, *, runs, quick):
+        self.quick = quick
         self.folder, self.home, self.runs, self.faults = folder, home, runs, []
         self.secrets = secrets_in(folder) | {states.SECRET}
         self.kept = folder.with_name("kept")
@@ -52,7 +54,8 @@ class Place:
         """Run a command for so long; return its exit code, None if it still ran, and its output."""
         line = shlex.join(words)
         with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as errors:
-            process, begun = launch(CMKMS, words, out, errors, {"HOME": str(self.folder)}), time.monotonic()
+            process = launch(CMKMS, words, out, errors, {"HOME": str(self.folder)}, skips_teardown=self.quick)
+            begun = time.monotonic()
             while (code := process.poll()) is None and time.monotonic() < begun + seconds:
                 time.sleep(0.005)
             process.kill()
@@ -94,7 +97,8 @@ def test_every_command_ends_well(tmp_path, state):
     folder = tmp_path / "here"
     folder.mkdir()
     made = OF_STATES[state](folder)
-    place = Place(folder, next(made) if isinstance(made, GeneratorType) else made, runs=isinstance(made, GeneratorType))
+    runs = isinstance(made, GeneratorType)
+    place = Place(folder, next(made) if runs else made, runs=runs, quick=state in QUICK)
     given = {"here": folder, "home": place.home, "chain": states.CHAIN, "port": free_port()}
     named, codes = {}, {}
     for command in every_command():
@@ -120,7 +124,7 @@ def test_every_command_ends_well(tmp_path, state):
 
 def test_every_command_knows_what_the_flags_of_a_running_replica_say(tmp_path):
     running = states.started_by_flags(tmp_path)
-    place = Place(tmp_path, next(running), runs=True)
+    place = Place(tmp_path, next(running), runs=True, quick=True)
     given = {"here": tmp_path, "home": place.home, "chain": states.CHAIN, "port": free_port()}
     refused = {}
     for command in every_command():

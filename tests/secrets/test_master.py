@@ -39,7 +39,7 @@ def kill_at_the_end(operators, server, left):
         operators.kill(server)
 
 
-@pytest.mark.parametrize("dies", [*"123"])
+@pytest.mark.parametrize("dies", ["1", *(pytest.param(server, marks=pytest.mark.slow) for server in "23")])
 def test_after_a_failure_during_a_renewal_the_others_agree(tmp_path, dies):
     operators, _ = started(tmp_path)
     for last in range(10, 26):

@@ -109,7 +109,7 @@ def prepared(site):
     return site
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 12))])
 def test_interrupted_rotation_is_finished_on_any_replica_and_replaces_the_old_key(tmp_path, seed):
     site, random = Rotating(tmp_path, seed), Random(seed)
     for _ in range(3):

@@ -18,10 +18,11 @@ PLAIN = (
 """Mistakes that the first lives show."""
 
 
-def test_no_key_signs_twice_among_lies():
-    seen = [live(seed) for seed in range(LIVES)]
+@pytest.mark.parametrize("lives", [LIVES // 2, pytest.param(LIVES, marks=pytest.mark.slow)])
+def test_no_key_signs_twice_among_lies(lives):
+    seen = [live(seed) for seed in range(lives)]
     assert [why for _, why in seen if why] == []
-    assert sum(what["signatures"] for what, _ in seen) > LIVES
+    assert sum(what["signatures"] for what, _ in seen) > lives
 
 
 @pytest.mark.parametrize("name", PLAIN)

@@ -1,5 +1,7 @@
 """One replica always sends the same false value: each field of each message, at its limits."""
 
+from itertools import cycle
+
 import pytest
 
 from tests.sim.cluster.cluster import Cluster
@@ -36,7 +38,9 @@ class Liar:
 
 
 @pytest.mark.parametrize("threshold", [0, 2], ids=["whole key", "shares"])
-def test_no_false_field_changes_what_the_others_do(tmp_path, threshold):
+@pytest.mark.parametrize("every", [pytest.param(5, id="sample"), pytest.param(1, id="all", marks=pytest.mark.slow)])
+def test_no_false_field_changes_what_the_others_do(tmp_path, threshold, every):
+    is_tried = cycle(number == threshold % every for number in range(every))
     cluster = Cluster(tmp_path, 3, seed=7, threshold=threshold).up()
     height = 10
     assert cluster.ask(precommit(height)).signed
@@ -46,7 +50,7 @@ def test_no_false_field_changes_what_the_others_do(tmp_path, threshold):
         kind = type(message).__name__
         for path, value in places(message):
             for new in lies(value):
-                if not can_be_written(put(message, path, new)):
+                if not can_be_written(put(message, path, new)) or not next(is_tried):
                     continue
                 liar.say(kind, path, new)
                 height += 1

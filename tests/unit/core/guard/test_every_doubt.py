@@ -6,6 +6,7 @@ blocks: a height begins at its own number. A sentry may be silent or behind at a
 
 import inspect
 import sys
+from functools import cache, lru_cache
 from itertools import product
 from typing import NamedTuple
 
@@ -38,6 +39,7 @@ class World(NamedTuple):
     doubt: Doubt | None = None
 
 
+@cache
 def place(height):
     return HRS(height, 0, Step.PRECOMMIT) if height else NEVER
 
@@ -58,11 +60,22 @@ def sentry(world, at):
 
 
 def all_shown(world, rpc):
-    """All that the nodes may show."""
+    """All that the nodes may show. It does not depend on the guard."""
+    return _all_shown(World(world.head, world.signed, world.node), rpc)
+
+
+@cache
+def _all_shown(world, rpc):
     sentries = [sentry(world, at) for at in (None, *range(1, world.head + 1))]
     unaware = [replace(shown, voted=NEVER) for shown in sentries[-1:] if shown.round >= 0]
     kinds = {"own": [own(world), own(world, is_right=False)], "sentry": sentries, "new": [*sentries, *unaware]}
-    return product(*(kinds[kind] for kind in NODES[rpc]))
+    return [*dict.fromkeys(product(*(kinds[kind] for kind in NODES[rpc])))]
+
+
+@lru_cache(maxsize=100_000)
+def judged(rule, doubt, known, height, nodes):
+    """The rule is pure, and many states differ only in what it cannot see."""
+    return rule(doubt, known, place(height), nodes, PATIENCE_SECONDS, opened=False)
 
 
 def answer(world, vote, nodes, *, rested=True, may_wait=True):
@@ -75,10 +88,10 @@ def answer(world, vote, nodes, *, rested=True, may_wait=True):
     result = Verdict.ACCEPTED
     if doubt is not None:
         known = Known(place(world.mark), world.mark, may_wait, rested)
-        result, doubt = judge(doubt, known, place(height), nodes, PATIENCE_SECONDS, opened=False)
+        result, doubt = judged(judge, doubt, known, height, tuple(nodes))
     if result is Verdict.ACCEPTED:
-        return result, world._replace(mark=height, holds=vote, doubt=None)
-    return result, world._replace(doubt=doubt)
+        return result, World(world.head, world.signed, height, mark=height, holds=vote)
+    return result, world if doubt == world.doubt else world._replace(doubt=doubt)
 
 
 def put(world, height, vote):
@@ -110,19 +123,28 @@ def what_may_happen(world, operators, *, needs_key):
 
 def search(rpc, operators, *, needs_key=False):
     """Return every state that can come about, and one in which the key signs twice, if there is one."""
+    return _search(judge, rpc, operators, needs_key)
+
+
+@lru_cache(maxsize=8)
+def _search(_rule, rpc, operators, needs_key):
+    """`_rule` only separates the cached results, because a test may replace `judge`."""
     seen, waiting = {World()}, [World()]
     while waiting:
         world = waiting.pop()
         after = {*what_may_happen(world, operators, needs_key=needs_key)}
-        for vote, nodes in product((BLOCK, NIL), all_shown(world, rpc) if world.doubt else [()]):
-            # A node that catches up is as fast as the chain was: after that time it is where the chain then was.
-            is_rested = world.doubt is not None and world.node >= world.doubt.since
-            for rested, may_wait in product({False, is_rested}, (False, True)):
-                result, then = answer(world, vote, nodes, rested=rested, may_wait=may_wait)
-                if result is Verdict.ACCEPTED:
-                    if world.signed[world.node - 1] not in {"", vote}:
-                        return seen, (world, vote, nodes)
-                    then = put(then, world.node, vote)
+        # A node that catches up is as fast as the chain was: after that time it is where the chain then was.
+        is_rested = world.doubt is not None and world.node >= world.doubt.since
+        shown = all_shown(world, rpc) if world.doubt else [()]
+        for vote in (BLOCK, NIL):
+            outcomes = {
+                answer(world, vote, nodes, rested=rested, may_wait=may_wait): nodes
+                for nodes, rested, may_wait in product(shown, {False, is_rested}, (False, True))
+            }
+            for (result, answered), nodes in outcomes.items():
+                if result is Verdict.ACCEPTED and world.signed[world.node - 1] not in {"", vote}:
+                    return seen, (world, vote, nodes)
+                then = put(answered, world.node, vote) if result is Verdict.ACCEPTED else answered
                 after |= {then, then._replace(node=min(world.node + 1, world.head))}
         waiting += after - seen
         seen |= after

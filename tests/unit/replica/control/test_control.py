@@ -85,7 +85,8 @@ async def test_error_in_a_command_is_reported_and_the_next_command_is_served(ser
     assert (await served.ask({"do": "it"}))["ok"]
 
 
-async def test_without_a_running_replica_the_error_says_that(tmp_path):
+async def test_without_a_running_replica_the_error_says_that(tmp_path, monkeypatch):
+    monkeypatch.setattr("cmkms.replica.control.client.TIMEOUT_SECONDS", 0.3)
     with pytest.raises(UnavailableError, match="no replica is running in this home"):
         control(tmp_path / "@control", {})
     with socket.socket(socket.AF_UNIX) as left:
