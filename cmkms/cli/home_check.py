@@ -17,7 +17,7 @@ from cmkms.config.settings import HOME, RELAY_HOME
 from cmkms.config.value_sources import SERVICE_HOME, Flags, adopt_settings, find_home
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import user_name
-from cmkms.core.limits import is_service, why_hidden
+from cmkms.core.limits import hint_if_hidden, is_service
 from cmkms.replica.control.client import call
 from cmkms.replica.control.requests import GetSettings
 
@@ -64,10 +64,10 @@ def _remedy(found: Folder) -> str:
     where = shlex.quote(str(found.path))
     match found.kind:
         case Kind.MISSING | Kind.EMPTY | Kind.OTHER:
-            # `why_hidden` advises another folder for files that the service only reads. A home must be writable.
-            hidden = why_hidden(f"{found.path}/").partition(". Use another")[0] if is_service() else ""
-            if hidden:
-                return f"{hidden}. Move it to {SERVICE_HOME}, the home of the service"
+            # The usual remedy is for files that the service only reads. A home must be writable.
+            move = f"Move it to {SERVICE_HOME}, the home of the service"
+            if is_service() and (hint := hint_if_hidden(f"{found.path}/", move)):
+                return hint
             return f". Give the right --home, or make one with `cmkms init --home {where}`"
         case Kind.CLOSED:
             if found.closed is not None and found.closed != found.path and found.path.stat().st_uid == os.geteuid():

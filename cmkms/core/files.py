@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from cmkms.core.errors import AlreadyThereError, DiskError, OperatorError
-from cmkms.core.limits import explain_limit, is_service, why_hidden
+from cmkms.core.limits import explain_limit, hint_if_hidden, is_service
 
 PRIVATE_DIR_MODE: Final = 0o700
 """A home holds keys and the guard: only its owner may read it."""
@@ -180,7 +180,7 @@ def why_denied(error: OSError) -> str:
 def why_unreadable(path: Path, error: OSError) -> str:
     """Return why a file cannot be read, and the remedy."""
     if error.errno == errno.ENOENT:
-        return f"{path}: no such file{why_hidden(str(path)) if is_service() else ''}"
+        return f"{path}: no such file{hint_if_hidden(str(path)) if is_service() else ''}"
     if error.errno == errno.ELOOP:
         return f"{path}: is a symbolic link; a secret is only read from a regular file, put the file itself there"
     return f"{path}: cannot be read{why_denied(error)}"

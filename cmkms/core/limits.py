@@ -31,15 +31,14 @@ def is_contained() -> bool:
     return "KUBERNETES_SERVICE_HOST" in os.environ or any(path.exists() for path in _ENGINES)
 
 
-def why_hidden(path: str) -> str:
-    """Return why a service cannot see this path, though other processes can; empty if it can."""
-    folder = next((folder for folder in _HIDDEN if path.startswith(folder)), "")
-    if not folder:
+def hint_if_hidden(path: str, remedy: str = "Use another folder, such as one in /run or /etc") -> str:
+    """Return the sentences to append to an error about a path, if a service cannot see it though others can."""
+    folder = next((folder for folder in _HIDDEN if path.startswith(folder)), None)
+    if folder is None:
         return ""
-    name = folder.rstrip("/")
     return (
-        f". If it is there, the service cmkms cannot see it, because its unit gives it a {name} of its own "
-        f"({_HIDDEN[folder]}=). Use another folder, such as one in /run or /etc"
+        f". If it is there, the service cmkms cannot see it, because its unit gives it a {folder.rstrip('/')} of its "
+        f"own ({_HIDDEN[folder]}=). {remedy}"
     )
 
 

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from cmkms.config.model import HostPort, ValidatorAddress
 from cmkms.core.files import user_name
-from cmkms.core.limits import explain_limit, is_contained, is_service, why_hidden
+from cmkms.core.limits import explain_limit, hint_if_hidden, is_contained, is_service
 
 
 class TroubleKind(Enum):
@@ -67,7 +67,7 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> Trouble:
             check += f". If it runs outside this container, write its address: {address.host} is the container itself"
         return Trouble(TroubleKind.REFUSED, f"{where}. {check}")
     if isinstance(error, FileNotFoundError):
-        return Trouble(TroubleKind.ABSENT, f"no such socket. {check}{why_hidden(address.path or '')}")
+        return Trouble(TroubleKind.ABSENT, f"no such socket. {check}{hint_if_hidden(address.path or '')}")
     if isinstance(error, PermissionError):
         if not unix:
             return Trouble(TroubleKind.PERMISSION, f"permission denied: {error.strerror}")

@@ -132,7 +132,7 @@ class RpcNodes(Protocol):
     def ask(self, height: int, /) -> None:
         """Ask the nodes now about the votes at this height or, for 0, about their newest blocks."""
 
-    def problems(self, *, is_awaited: bool) -> Sequence[str]:
+    def problems(self, *, is_awaited: bool) -> Sequence[Problem]:
         """Return why nodes are of no use. `is_awaited`: a vote depends on them."""
 
     def close(self) -> None:

@@ -165,7 +165,7 @@ class ChainNodes:
         ]
 
     @property
-    def rpc_problems(self) -> list[str]:
+    def rpc_problems(self) -> list[Problem]:
         """What is wrong with the nodes in `rpc`, which all keys share."""
         return list(dict.fromkeys(problem for served in self.served for problem in served.rpc_problems))
 

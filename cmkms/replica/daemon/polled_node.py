@@ -18,6 +18,7 @@ from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import MAX_PAUSE_SECONDS
 from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.nodes.witness import Witness
+from cmkms.problems import Problem, Verbatim
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.ports import RpcListener
 
@@ -78,7 +79,7 @@ class PolledNodes:
         for node in self._polled:
             node.ask(height)
 
-    def problems(self, *, is_awaited: bool) -> Sequence[str]:
+    def problems(self, *, is_awaited: bool) -> Sequence[Problem]:
         return [problem for node in self._polled if (problem := node.problem(is_awaited=is_awaited))]
 
     def close(self) -> None:
@@ -99,7 +100,7 @@ class _PolledNode:
         self._witness = Witness(node, key.config.id, key.key.address, addresses)
         self._loop = asyncio.get_running_loop()
         self._height = 0
-        self._trouble = ""
+        self._trouble: Problem | None = None
         self._backoff = _PAUSE_SECONDS
         self._survey_at = 0.0
         self._is_surveyed = False
@@ -107,9 +108,9 @@ class _PolledNode:
         self._poller.wake()
         self._observer.start()
 
-    def problem(self, *, is_awaited: bool) -> str:
-        """Return why the node is of no use at the moment, with the remedy; empty if it works."""
-        return self._node.endpoint.throttled or self._trouble or (self._witness.problem if is_awaited else "")
+    def problem(self, *, is_awaited: bool) -> Problem | None:
+        """Return why the node is of no use at the moment."""
+        return self._node.endpoint.throttled or self._trouble or (self._witness.problem if is_awaited else None)
 
     def ask(self, height: int) -> None:
         """Ask the node now about the votes at this height or, for 0, about its newest blocks."""
@@ -128,7 +129,7 @@ class _PolledNode:
         if self._poller.is_stopped:
             return
         reading = self._reader.read()
-        self._trouble = reading.report.trouble
+        self._trouble = Verbatim(reading.report.trouble) if reading.report.trouble else None
         self._deliver(self._listener.report, self._name, *reading)
         time.sleep(_THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _PAUSE_SECONDS)
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from cmkms.common.tcp import listen, why_only_here
+from cmkms.common.tcp import listen, loopback_problem
 from cmkms.config.model import NodeConfig
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.retry import retry
@@ -77,7 +77,7 @@ class Servers:
 
         sock = await retry(partial(listen, address), failed, RETRY_SECONDS)
         self._http_problem = None
-        if why := why_only_here(address, sock):
+        if why := loopback_problem(address, sock):
             self._http_problem = NoStatusPage(str(why))
         return sock
 

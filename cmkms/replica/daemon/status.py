@@ -24,7 +24,7 @@ from cmkms.monitoring.status import (
     ProblemStatus,
     PubKey,
 )
-from cmkms.problems import Problem, Verbatim, problem_of, text_of
+from cmkms.problems import Problem, problem_of, text_of
 from cmkms.problems.machine import ChainUnlisted, SettingsNotApplied, Unreachable
 from cmkms.problems.membership import Starting
 from cmkms.problems.signing import NotReady
@@ -113,7 +113,7 @@ class StatusReporter:
             verdict = self._statuses.evaluate(chain, chain.on_chain.newest_report)
             if why := verdict.waiting_for:
                 log.warning("still waiting", chain=chain.chain_id, code=verdict.code, waiting_for=why)
-        if why := self._network.trouble:
+        if why := str(self._network.trouble or ""):
             log.warning("the other replicas cannot connect to this one", reason=why)
         for key_id, error in self._errors.refused.items():
             log.warning("still waiting", chain=self._shown_name(key_id), waiting_for=str(error))
@@ -122,7 +122,7 @@ class StatusReporter:
         """Return the problems of this machine that the other replicas cannot know."""
         deaf = self._network.trouble
         return [
-            *([Unreachable(self._config.started.id, Verbatim(deaf))] if deaf else []),
+            *([Unreachable(self._config.started.id, deaf)] if deaf else []),
             *self._machine_problems(),
             *filter(None, (nodes.why_former for nodes in self._nodes.values())),
             *(ChainUnlisted(key_id) for key_id in self._chains.unlisted if key_id not in self._errors.outdated),

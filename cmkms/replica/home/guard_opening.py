@@ -40,7 +40,7 @@ from cmkms.core.membership.rules import RosterError
 from cmkms.core.membership.signed_statements import MembershipProof
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.votes.hrs import NEVER
-from cmkms.core.votes.names import ChainId, KeyId, chain_of, number_of, signs_for
+from cmkms.core.votes.names import ChainId, KeyId, chain_of, number_of
 from cmkms.keys.guard_files import GuardFiles, home_state, is_forgotten, knows_more, last_known_signature, load_released
 from cmkms.problems import Problem, problem_of
 from cmkms.problems.guards import (
@@ -50,6 +50,7 @@ from cmkms.problems.guards import (
     GuardLost,
     GuardRestored,
     GuardRotten,
+    KeyHasAnotherName,
     MarkerLost,
     MarkerMismatch,
     OtherConsensusKey,
@@ -64,6 +65,7 @@ from cmkms.problems.guards import (
     StateUnreadable,
 )
 from cmkms.problems.membership import GuardAwaitsMembers, GuardNotActivated, Inactive
+from cmkms.replica.home.guard_index import GuardIndex
 
 SYSTEM_CLOCKS: Final = GuardClocks(wall=time.time, monotonic=lambda: time.clock_gettime(time.CLOCK_BOOTTIME))
 SIGNED_ELSEWHERE: Final = "another signer has signed with this key: nothing is signed there or below any more"
@@ -79,8 +81,11 @@ def open_guard(
     *,
     clocks: GuardClocks = SYSTEM_CLOCKS,
     random: Callable[[int], bytes] = random_bytes,
+    index: GuardIndex | None = None,
 ) -> VotingGuard:
     """Open the guard of `files`, or make its file. `tell` receives notes for the operator.
+
+    A caller that opens many guards of one home passes the same `index` for all of them.
 
     Raises GuardRefusedError, StateFileError, GuardBusyError, GuardUnopenedError, OperatorError; DiskError if not even a
     new file can be written. Returns a disabled guard if its content cannot be trusted.
@@ -92,7 +97,11 @@ def open_guard(
     try:
         file = GuardFile.open(disk, files.path)
     except FileNotFoundError:
-        if objection := _peer_list_objection(files, proofs) or _why_lost(files, marker) or _under_another_name(files):
+        if (
+            objection := _peer_list_objection(files, proofs)
+            or _why_lost(files, marker)
+            or _under_another_name(files, index or GuardIndex())
+        ):
             raise GuardRefusedError(objection) from None
         disk.make_dir(files.path.parent)
         GuardFile.create(disk, files.path, new_record(files, random))
@@ -256,18 +265,12 @@ def _why_lost(files: GuardFiles, marker: ExpectedGuard | None) -> Problem | None
     return None if marker is None else GuardLost(files.key_id, files.marker_file, files.path, recovery_hint(files))
 
 
-def _under_another_name(files: GuardFiles) -> str:
+def _under_another_name(files: GuardFiles, index: GuardIndex) -> Problem | None:
     """Two guards for one key would sign twice. So refuse a key's second name, also if the first one was removed."""
-    for path in sorted(files.home.data_dir.glob("*/guard")):
-        record = readable_record(path)
-        if record is None or record.key_hash != files.key_hash or record.chain_id == files.key_id:
-            continue
-        if any(signs_for(record.chain_id, chain_id) for chain_id in (files.key_id, files.chain_id)):
-            return (
-                f"{files.key_id} has the key of {record.chain_id}, whose guard is {path}: one key has one guard. Use "
-                f"the name {record.chain_id}, or run `cmkms key rotate` for a new key"
-            )
-    return ""
+    for path, record in index.guards_beside(files.home, files.key_id):
+        if record.key_hash == files.key_hash and record.chain_id != files.key_id:
+            return KeyHasAnotherName(files.key_id, record.chain_id, path)
+    return None
 
 
 def _key_objection(files: GuardFiles) -> Problem:
@@ -330,12 +333,12 @@ def state_objection(files: GuardFiles, record: GuardRecord) -> Problem | None:
     accepted something.
     """
     state = home_state(files)
-    why = "" if state is None or not record.armed else knows_more(state, record)
+    why = None if state is None or not record.armed else knows_more(state, record)
     if state is None or not why or (state.signature is not None and state.hrs > record.hrs):
         return None
     # The others do not know of that signature, and would sign the same heights again.
     ahead = StateAhead if files.alone else StateAheadOfCluster
-    return ahead(files.state_file, state.hrs, why, files.home.path, files.chain_id)
+    return ahead(files.state_file, state.hrs, str(why), files.home.path, files.chain_id)
 
 
 def recovery_hint(files: GuardFiles) -> Problem:
@@ -442,7 +445,7 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
             successors = _successors(files, record, proofs)
             problems.append(_why_not_armed(files, record, successors))
             problems += _objections(files, record, marker, proofs)
-        problems.append(GuardRotten(found.rot) if found.rot else None)
+        problems.append(GuardRotten(str(found.rot)) if found.rot else None)
     except FileNotFoundError:
         problems.append(_why_lost(files, marker) or Inactive())
     except CmkmsError as error:

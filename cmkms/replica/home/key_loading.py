@@ -20,7 +20,7 @@ from cmkms.config.load import default_state_file
 from cmkms.config.model import ChainConfig, NodeConfig, Scheme, ValidatorAddress
 from cmkms.core.errors import OperatorError, SecretFileError, UnavailableError
 from cmkms.core.files import make_private_dir
-from cmkms.core.limits import is_service, why_hidden
+from cmkms.core.limits import hint_if_hidden, is_service
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import ConsensusKey, KeyInShares, trouble_of
 from cmkms.keys.derived_identities import identity_for_nodes
@@ -128,9 +128,8 @@ def load_key(
 
 def _former_nodes(config: NodeConfig, former: LoadedKey) -> tuple[ValidatorAddress, ...]:
     """Return the nodes that were served and are in no chain's settings any more."""
-    listed = {(addr.host, addr.port, addr.path) for chain in config.chains for addr in chain.validator_addrs}
     nodes = (*former.config.validator_addrs, *former.former_nodes)
-    return tuple(addr for addr in nodes if (addr.host, addr.port, addr.path) not in listed)
+    return tuple(addr for addr in nodes if not config.has_node_at(addr))
 
 
 def noise_identity(chain: ChainConfig, home: Home, key: ConsensusKey) -> Identity | None:
@@ -160,15 +159,15 @@ def _load_key(
     if former is not None and former.config.key == chain.key and not trouble_of(former.key):
         return former.key, former.notice
     if chain.key.path is not None and is_missing(chain.key.path):
-        known = {config.home.shares_marker(chain.id) for chain in config.chains}
-        if others := sorted({*config.home.shares_marker(chain.id).parent.glob("*.shares")} - known):
+        markers = {*config.home.shares_marker(chain.id).parent.glob("*.shares")}
+        if markers and (others := sorted(markers - {config.home.shares_marker(key.id) for key in config.chains})):
             raise SecretFileError(
                 f"chain {chain.id} has no key here, and {others[0].stem} has one in shares: if that is its former id, "
                 f"stop this replica and run `cmkms shares rename {quote(others[0].stem)} {quote(chain.id)}`"
             )
         raise SecretFileError(
             f"{chain.key.path}: no such file; the configuration has the key of chain {chain.id} there. Put it there "
-            f"(mode 0600), or correct the configuration{why_hidden(str(chain.key.path)) if is_service() else ''}"
+            f"(mode 0600), or correct the configuration{hint_if_hidden(str(chain.key.path)) if is_service() else ''}"
         )
     stores, owner = KeyStores(config.home.path, config.key_stores, log or SILENT), Owner(config.id, chain.id)
     if log is not None:

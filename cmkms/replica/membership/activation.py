@@ -17,7 +17,7 @@ from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.names import KeyId, chain_of, keys_of
 from cmkms.keys.guard_files import last_known_signature, missing_state
 from cmkms.monitoring.logs import Log
-from cmkms.problems import Problem, Verbatim, problem_of
+from cmkms.problems import Problem, problem_of
 from cmkms.problems.membership import PredecessorInactive, Starting
 from cmkms.replica.membership.activation_rules import Activated, Announce, Arm, Bind, Blocked, NextStep, Wait, next_step
 from cmkms.replica.membership.guard_set import GuardSet
@@ -172,7 +172,7 @@ class Activation:
                 None,
             )
             if guard.phase is GuardPhase.UNBOUND and self._said.beyond == UNKNOWN:
-                self._said.refused = Verbatim(why) if (why := missing_state(self._guards.files)) else None
+                self._said.refused = missing_state(self._guards.files)
         except OperatorError as error:
             self._said.refused = problem_of(error)
         if self._said.refused:

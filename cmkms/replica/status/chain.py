@@ -78,7 +78,7 @@ class ChainStatuses:
             heights_counted=counted,
             nil_heights=votes.nil_heights,
             on_chain=on_chain,
-            rpc_problems=chain.rpc_problems,
+            rpc_problems=tuple(map(str, chain.rpc_problems)),
             awaits_block=self._awaits_block(chain),
             key_notice=text_of(chain.key_notice),
             key_silent_since="" if chain.key_silent_since is None else rfc3339(chain.key_silent_since),

@@ -79,7 +79,8 @@ def fall_back_to_the_older_slot(product):
 
     def lenient(data):
         found = strict(data)
-        return replace(found, rot="") if "neither copy" in found.rot and found.highest is not None else found
+        is_unreadable = found.rot is not None and found.rot.kind is record_file.Rot.UNREADABLE_SLOT
+        return replace(found, rot=None) if is_unreadable and found.highest is not None else found
 
     product.setattr(record_file, "survey", lenient)
 
@@ -167,4 +168,4 @@ def read_the_state_file_once(product):
 @seeds("one key has one guard on each chain", ROTATION)
 def begin_a_key_again_under_another_name(product):
     """The old key of a validator is taken for a new one, and gets more guards."""
-    product.setattr(guard_opening, "_under_another_name", lambda _files: "")
+    product.setattr(guard_opening, "_under_another_name", lambda _files, _index: "")

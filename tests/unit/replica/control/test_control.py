@@ -104,7 +104,8 @@ async def test_error_in_a_command_is_reported_and_the_next_command_is_served(ser
     assert await served.ask(Reopen()) == Done()
 
 
-async def test_without_a_running_replica_the_error_says_that(tmp_path):
+async def test_without_a_running_replica_the_error_says_that(tmp_path, monkeypatch):
+    monkeypatch.setattr("cmkms.replica.control.client.TIMEOUT_SECONDS", 0.3)
     with pytest.raises(UnavailableError, match="no replica is running in this home"):
         call(tmp_path / "@control", Reopen())
     with socket.socket(socket.AF_UNIX) as left:
