@@ -2,7 +2,7 @@
 
 import shlex
 from pathlib import PurePath
-from typing import get_type_hints
+from typing import get_args, get_origin, get_type_hints
 
 import pytest
 
@@ -25,15 +25,16 @@ SAMPLES = {
     PurePath: PurePath(HOSTILE),
     HRS: end_of(7),
     RosterId: NO_ROSTER,
-    Problem: Verbatim("a cause"),
-    tuple[str, ...]: ("x", "y"),
-    tuple[Problem, ...]: (Verbatim("a cause"),),
 }
 
 
 def sample(kind):
+    if get_origin(kind) is tuple:
+        return (sample(get_args(kind)[0]),) * 2
+    if kind in SAMPLES or kind is Problem:
+        return SAMPLES.get(kind, Verbatim("a cause"))
     types = get_type_hints(kind)
-    return kind(*(SAMPLES[types[name]] for name in kind.__struct_fields__))
+    return kind(*(sample(types[name]) for name in kind.__struct_fields__))
 
 
 def test_each_message_renders_and_explain_finds_its_code():
