@@ -172,6 +172,7 @@ async def connect(host: str, port: int, seconds: float | None = None) -> socket.
 
 async def connect_unix(path: str) -> socket.socket:
     """Connect to a Unix socket, which accepts or fails immediately. Raises OSError."""
+    os.stat(path)  # noqa: PTH116 - fails like `connect` if the node is down, at a fraction of the cost of a socket
     sock = socket.socket(socket.AF_UNIX, _NON_BLOCKING)
     try:
         code = sock.connect_ex(path)
