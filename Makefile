@@ -79,7 +79,7 @@ realnode: $(DEV) ## tests against real CometBFT nodes (needs Go or ready-made bi
 
 .PHONY: chains
 chains: $(DEV) ## build a Cosmos SDK node and a gno.land node, and run their tests (needs Go; 1.5 GB of downloads)
-	$(BIN)/python -m tests.realnode.binaries
+	$(BIN)/python -m tests.support.binaries
 	$(PYTEST) -m realnode tests/realnode/test_cosmos_sdk.py tests/realnode/test_gno.py
 
 .PHONY: bench

@@ -17,7 +17,7 @@ import cmkms
 from benchmarks.sign_latency import requests
 from cmkms.privval.messages import decode_request
 from tests.sim.cluster.cluster import Cluster
-from tests.unit.signing.messages import CHAIN
+from tests.support.votes import CHAIN
 
 SOURCE = str(Path(cmkms.__file__).parent)
 WARM_UP_HEIGHTS = 20

@@ -27,7 +27,7 @@ from judge.node import SimulatedNode
 from judge.oracle import Oracle
 from judge.signer_process import CMKMS, run_cmkms
 from judge.values import MessageType, Time, Vote
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 REPLICAS = 3
 READY_SECONDS = 180.0

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import settings
 
 from judge import signer_process
-from tests import ending, nursery
+from tests.support import child_processes, fork_server
 
 # A deadline in milliseconds measures the machine and not the code, so only the time limit of a test counts. The blob
 # lets a failure from another machine be repeated here.
@@ -33,10 +33,10 @@ if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
     signal.signal(signal.SIGHUP, lambda _number, _frame: None)
 
 # A test that exceeds its time limit leaves no servers behind.
-ending.take_all_along()
+child_processes.take_all_along()
 
 # Tests start replicas and commands from a process that has loaded the modules.
-signer_process.launch = nursery.launch
+signer_process.launch = fork_server.launch
 
 TURNS = 10
 """After this many CI runs, every long test has run once."""

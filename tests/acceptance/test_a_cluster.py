@@ -15,8 +15,8 @@ import pytest_asyncio
 from judge.chain import ChainPlan, block_id, run_chain
 from judge.errors import RemoteSignerError
 from judge.values import HRS
-from tests.acceptance.attachment import SOME_TIME, TRANSPORTS, attached, prevote, proposal
-from tests.patience import within
+from tests.support.attachment import SOME_TIME, TRANSPORTS, attached, prevote, proposal
+from tests.support.timeouts import within
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(300)]
 

@@ -7,8 +7,8 @@ import pytest
 import pytest_asyncio
 
 from judge.chain import ChainPlan, run_chain
-from tests.acceptance.attachment import TRANSPORTS, attached, precommit, prevote
-from tests.patience import within
+from tests.support.attachment import TRANSPORTS, attached, precommit, prevote
+from tests.support.timeouts import within
 
 # Seconds from the return of a node to the signer's answer: a redial within half a second.
 BACK_SECONDS = within(1.0)

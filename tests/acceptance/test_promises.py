@@ -14,7 +14,7 @@ from judge.oracle import verify_signature
 from judge.signbytes import extension_sign_bytes
 from judge.values import NIL_BLOCK, Proposal
 from judge.wire import SignVoteRequest, encode_request
-from tests.acceptance.attachment import CHAIN, SIGNERS, SOME_TIME, TRANSPORTS, attached, precommit, prevote, proposal
+from tests.support.attachment import CHAIN, SIGNERS, SOME_TIME, TRANSPORTS, attached, precommit, prevote, proposal
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

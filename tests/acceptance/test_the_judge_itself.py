@@ -12,8 +12,8 @@ from judge.chain import ChainPlan, block_id, run_chain
 from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode
 from judge.oracle import Oracle, Rule
-from tests.acceptance.attachment import CHAIN, SOME_TIME, TRANSPORTS, precommit, prevote
-from tests.realnode.binaries import REFERENCE_SIGNER, Unavailable, binary
+from tests.support.attachment import CHAIN, SOME_TIME, TRANSPORTS, precommit, prevote
+from tests.support.binaries import REFERENCE_SIGNER, Unavailable, binary
 
 # The first run may have to build the signer.
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(900)]

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.machines import inside, machines, why_none
-from tests.patience import within
+from tests.support.machines import inside, machines, why_none
+from tests.support.timeouts import within
 
 pytestmark = [pytest.mark.skipif(bool(why_none()), reason=why_none()), pytest.mark.timeout(300)]
 

@@ -11,10 +11,10 @@ from judge.node import SimulatedNode
 from judge.oracle import Oracle
 from judge.signer_process import SignerProcessError, free_port, run_cmkms
 from judge.values import MessageType, Time, Vote
-from tests.faults.node.test_rotated_key import sentry
-from tests.patience import within
-from tests.realnode.relay import Relay
-from tests.releases import NOW, command_of
+from tests.support.relay_process import Relay
+from tests.support.releases import NOW, command_of
+from tests.support.sentry_rpc import sentry
+from tests.support.timeouts import within
 
 RELEASED = "6bf9bd4"
 CHAIN = "testnet-1"

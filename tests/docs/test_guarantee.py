@@ -6,7 +6,7 @@ import pytest
 from typer.testing import CliRunner
 
 from cmkms.cli import app
-from tests.docs.markdown import repository
+from tests.support.markdown import repository
 
 EXCEPTIONS = (
     ("another signer", "same time"),

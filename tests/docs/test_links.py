@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.docs.markdown import anchors, documents, links, repository
+from tests.support.markdown import anchors, documents, links, repository
 
 ELSEWHERE = re.compile(r"[a-z][a-z0-9+.-]*:", re.IGNORECASE)
 

@@ -8,8 +8,8 @@ from statistics import median
 import pytest
 
 from cmkms import __version__
-from tests.docs.markdown import repository
-from tests.provenance import COMMIT
+from tests.support.markdown import repository
+from tests.support.provenance import COMMIT
 
 PROOF = repository() / "docs" / "proof"
 

@@ -3,7 +3,7 @@
 import ast
 import re
 
-from tests.docs.messages import sources
+from tests.support.sources import sources
 
 _PLACEHOLDER = "\0"
 _OPEN_COMMAND = re.compile(

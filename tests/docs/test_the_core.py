@@ -3,7 +3,7 @@
 import re
 
 from cmkms.core.guard.status import LIFE
-from tests.docs.markdown import repository
+from tests.support.markdown import repository
 
 
 def test_the_page_names_each_file_of_the_core():

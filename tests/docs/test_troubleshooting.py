@@ -11,8 +11,8 @@ from cmkms.cluster.peers.link_status import LinkState
 from cmkms.monitoring.can_sign import Code
 from cmkms.nodes.connection_errors import TroubleKind
 from cmkms.problems.manual import entries, outline, pattern, problem_types, search
-from tests.docs.markdown import repository
-from tests.docs.messages import ANY, messages, sources, text_of, texts
+from tests.support.markdown import repository
+from tests.support.sources import ANY, messages, sources, text_of, texts
 
 ROWS = tuple(entries())
 NAMES = {name for row in ROWS for name in row.names}

@@ -19,13 +19,13 @@ from pathlib import Path
 
 import pytest
 
-from tests import ending, releases
 from tests.drills import drill, plans
 from tests.drills.drill import Report, Setting, Verdict
 from tests.drills.events import DURING
 from tests.drills.layout import STARTS
 from tests.drills.program import program_at
 from tests.drills.steps import STEPS
+from tests.support import child_processes, releases
 
 _REPOSITORY = Path(__file__).resolve().parents[2]
 _SLICE_SIZE = 14
@@ -187,7 +187,7 @@ def main():
     if arguments.list:
         _list_steps()
         return 0
-    ending.take_all_along()
+    child_processes.take_all_along()
     signal.signal(signal.SIGINT, lambda number, _frame: os._exit(128 + number))
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     began, directory = time.monotonic(), Path(tempfile.mkdtemp(prefix="drills-"))

@@ -84,7 +84,7 @@ class Vault:
 
     def __init__(self):
         try:
-            from tests.keystores import OpenBao  # noqa: PLC0415 - only some drills need it installed
+            from tests.support.key_stores import OpenBao  # noqa: PLC0415 - only some drills need it installed
 
             self._server = OpenBao()
         except (ImportError, FileNotFoundError) as error:

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from tests.patience import within
+from tests.support.timeouts import within
 
 DEADLINE_SECONDS = within(10.0)
 """Upper bound for anything that takes a few seconds on an idle machine."""

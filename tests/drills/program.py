@@ -7,7 +7,7 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
-from tests.nursery import Nursery
+from tests.support.fork_server import Nursery
 
 _POLL_SECONDS = 0.01
 

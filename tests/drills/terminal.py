@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, require
 from tests.drills.program import exit_status
 from tests.drills.remedies import remedies_in
-from tests.patience import within
+from tests.support.timeouts import within
 
 _MAX_REMEDY_ROUNDS = 3
 """One refusal may uncover the next, for example on a second machine."""

@@ -3,10 +3,10 @@
 import ast
 from pathlib import Path
 
-from tests.docs.test_commands import tree
 from tests.drills import procedures  # noqa: F401 - registers the steps
 from tests.drills.commands import OUT_OF_SCOPE, READ_ONLY
 from tests.drills.steps import STEPS
+from tests.support.command_tree import tree
 
 COMMANDS = {name for name, _, _ in tree()}
 DRILLED = {command for step in STEPS.values() for command in step.commands}

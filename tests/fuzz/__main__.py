@@ -15,7 +15,7 @@ from pathlib import Path
 
 from tests.fuzz.decoders import DECODERS
 from tests.fuzz.trial import run
-from tests.provenance import COMMAND, COMMIT
+from tests.support.provenance import COMMAND, COMMIT
 
 RESULT = Path(__file__).parents[2] / "docs" / "proof" / "fuzzing.json"
 ROUND_SECONDS = 2

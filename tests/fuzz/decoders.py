@@ -105,13 +105,10 @@ from cmkms.secrets.server.link import ANSWER, Answer, Question, open_question
 from cmkms.signing.shares.dealing_session import DealingSession, plan_first
 from cmkms.signing.shares.epoch import decode_epoch, encode_epoch
 from cmkms.signing.shares.group import ED25519
-from tests.secrets.test_registry import abi
-from tests.sim.sharing.cluster import SharingCluster
-from tests.statuses import STATUS
-from tests.unit.cluster.peers.test_codec import FRAMES
-from tests.unit.cluster.test_codec import MESSAGES as RAFT_MESSAGES
-from tests.unit.config.test_load import GOOD, TWO_CHAINS
-from tests.unit.core.guard.world import (
+from tests.support import noise_vectors as noise
+from tests.support import votes as requests
+from tests.support.config_samples import GOOD, TWO_CHAINS
+from tests.support.guard_records import (
     CHAIN,
     GOLDEN_CHAIN,
     IDENTITY,
@@ -128,10 +125,13 @@ from tests.unit.core.guard.world import (
     record,
     signed,
 )
-from tests.unit.core.membership.voters import agrees, first, joins, member, members, votes
-from tests.unit.privval import test_noise as noise
-from tests.unit.privval.vectors import HANDSHAKE, MESSAGES, NODE_SEED, SIGN_BYTES, SIGNER_SEED
-from tests.unit.signing import messages as requests
+from tests.support.peer_frames import FRAMES
+from tests.support.privval_vectors import HANDSHAKE, MESSAGES, NODE_SEED, SIGN_BYTES, SIGNER_SEED
+from tests.support.raft_messages import MESSAGES as RAFT_MESSAGES
+from tests.support.registry_abi import abi
+from tests.support.sharing_cluster import SharingCluster
+from tests.support.statuses import STATUS
+from tests.support.voters import agrees, first, joins, member, members, votes
 
 RAW_BYTES = bytes.fromhex(json.loads((noise.DATA / "raw-bytes.json").read_text())["messages"]["no bytes"]["request"])
 

@@ -25,7 +25,7 @@ from judge.protobuf import delimited, uvarint
 from judge.signer_cluster import CmkmsCluster
 from judge.signer_process import CmkmsProcess
 from judge.wire import PingRequest, PubKeyRequest, SignVoteRequest, encode_request
-from tests.faults.cluster.replicas import CHAIN, READY, events, vote
+from tests.support.replica_processes import CHAIN, READY, events, vote
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 

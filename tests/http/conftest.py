@@ -14,8 +14,8 @@ from cmkms.monitoring.http.app import create_app
 from cmkms.monitoring.http.server import HttpServer
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_requests import RecentRequests
-from tests.patience import within
-from tests.statuses import STATUS
+from tests.support.statuses import STATUS
+from tests.support.timeouts import within
 
 _ESTABLISHED = "01"  # include/net/tcp_states.h
 

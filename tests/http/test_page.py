@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
 from cmkms.monitoring.on_chain import OnChain
-from tests.patience import within
-from tests.statuses import peer
+from tests.support.statuses import peer
+from tests.support.timeouts import within
 
 CHROMIUM = shutil.which("chromium")
 FLAGS = (

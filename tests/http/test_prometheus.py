@@ -15,8 +15,8 @@ import yaml
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
-from tests.patience import within
-from tests.ports import free_port
+from tests.support.ports import free_port
+from tests.support.timeouts import within
 
 CONFIGS = Path(__file__).parents[2] / "configs"
 STORIES = Path(__file__).with_name("alerts.yaml")

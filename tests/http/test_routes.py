@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
 from cmkms.monitoring.status import ChainStatus, FuseStatus, LastSigned, OwnGuardStatus, PeerGuardStatus, PubKey
-from tests.statuses import peer
+from tests.support.statuses import peer
 
 PATHS = ["/", "/healthz", "/livez", "/readyz", "/status", "/metrics"]
 

@@ -12,7 +12,7 @@ from cmkms.config.model import HostPort
 from cmkms.core.errors import UnavailableError
 from cmkms.monitoring.http.app import REST_RATIO
 from cmkms.monitoring.http.server import MAX_CONNECTIONS, MAX_HEADER_BYTES, HttpServer
-from tests.patience import within
+from tests.support.timeouts import within
 
 REQUEST = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
 

@@ -9,10 +9,10 @@ import shutil
 from cmkms.config.settings import KEY_STORES
 from judge.signer_cluster import HomesBy
 from judge.signer_process import CMKMS, run_cmkms
-from tests.nursery import NurslingCluster, launch
-from tests.patience import wait_until, within
-from tests.ports import free_port
-from tests.unit.core.guard.world import SIGNERS
+from tests.support.fork_server import NurslingCluster, launch
+from tests.support.guard_records import SIGNERS
+from tests.support.ports import free_port
+from tests.support.timeouts import wait_until, within
 
 CHAIN = "matrix-1"
 RELAY_KEY = "11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo="

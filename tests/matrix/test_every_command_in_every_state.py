@@ -16,11 +16,11 @@ import pytest
 
 from cmkms.config.home_detection import Kind, classify_folder
 from judge.signer_process import CMKMS
-from tests.docs.test_commands import complaint
 from tests.matrix import states
-from tests.matrix.commands import SERVE, every_command, named_in, secrets_in
-from tests.nursery import launch
-from tests.ports import free_port
+from tests.support.command_lines import SERVE, every_command, named_in, secrets_in
+from tests.support.command_tree import complaint
+from tests.support.fork_server import launch
+from tests.support.ports import free_port
 
 QUICK = {"never_started"}
 """These are tried in `make test`."""

@@ -2,7 +2,7 @@ import sys
 
 import pytest
 
-from tests.packaging.installation import REPOSITORY, run
+from tests.support.packaging.installation import REPOSITORY, run
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 import cmkms
-from tests.packaging.installation import REPOSITORY
+from tests.support.packaging.installation import REPOSITORY
 
 DOCUMENTED_SUBMODULES = (
     "cryptography.exceptions",

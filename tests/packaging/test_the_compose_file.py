@@ -6,7 +6,7 @@ from pathlib import Path
 
 import yaml
 
-from tests.docs.test_commands import complaint
+from tests.support.command_tree import complaint
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 TEXT = (REPOSITORY / "configs" / "compose.yaml").read_text()

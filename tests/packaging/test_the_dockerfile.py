@@ -4,7 +4,7 @@ import re
 import shlex
 from pathlib import Path
 
-from tests.packaging.dockerfile_steps import parse
+from tests.support.packaging.dockerfile_steps import parse
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 INSTRUCTIONS = parse((REPOSITORY / "Dockerfile").read_text())

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.packaging.dockerfile_steps import build, start, why_not_here
-from tests.patience import within
-from tests.ports import free_port
+from tests.support.packaging.dockerfile_steps import build, start, why_not_here
+from tests.support.ports import free_port
+from tests.support.timeouts import within
 
 pytestmark = [
     pytest.mark.slow,

@@ -13,7 +13,7 @@ import pytest
 import yaml
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from tests.docs.test_commands import complaint
+from tests.support.command_tree import complaint
 
 FILES = Path(__file__).resolve().parents[2] / "configs" / "kira-sekin"
 SEKAI = ip_address("10.1.0.3")

@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.acceptance.machines import machines, why_none
-from tests.packaging.dockerfile_steps import parse
-from tests.packaging.machine import Machine, why_not_here
+from tests.support.machines import machines, why_none
+from tests.support.packaging.dockerfile_steps import parse
+from tests.support.packaging.machine import Machine, why_not_here
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 FILES = REPOSITORY / "configs" / "kubernetes"

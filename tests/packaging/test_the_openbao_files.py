@@ -13,9 +13,9 @@ import yaml
 from typer.testing import CliRunner
 
 from cmkms.cli import app
-from tests.docs.test_commands import complaint
-from tests.keystores import OpenBao
-from tests.ports import free_port
+from tests.support.command_tree import complaint
+from tests.support.key_stores import OpenBao
+from tests.support.ports import free_port
 
 FILES = Path(__file__).resolve().parents[2] / "configs" / "openbao"
 TEXT = (FILES / "compose.yaml").read_text()

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 import cmkms
-from tests.patience import wait_until, within
-from tests.ports import free_port
+from tests.support.ports import free_port
+from tests.support.timeouts import wait_until, within
 
 can_be_first = os.geteuid() == 0 and shutil.which("unshare") is not None
 

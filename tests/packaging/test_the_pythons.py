@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cmkms.replica.doctor import machine
-from tests.packaging.installation import check_cluster
+from tests.support.packaging.installation import check_cluster
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 WITHOUT_OPTIONAL_CALLS = """

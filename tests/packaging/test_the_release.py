@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.packaging.machine import Machine, why_not_here
+from tests.support.packaging.machine import Machine, why_not_here
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 VERSION = "9.8.7"

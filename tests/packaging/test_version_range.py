@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.packaging.installation import REPOSITORY, check_cluster, installed_cmkms, run
+from tests.support.packaging.installation import REPOSITORY, check_cluster, installed_cmkms, run
 
 pytestmark = [pytest.mark.install, pytest.mark.timeout(600)]
 

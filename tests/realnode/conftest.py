@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.realnode.binaries import COMETBFT_0_38, NODES, Unavailable, binary, built
 from tests.realnode.chain import Chain, replicas_for
 from tests.realnode.node import Node, Transport
+from tests.support.binaries import COMETBFT_0_38, NODES, Unavailable, binary, built
 
 _FOLDER = Path(__file__).parent
 _FIGURES = pytest.StashKey[list[str]]()

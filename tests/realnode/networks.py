@@ -1,7 +1,7 @@
 """Several nodes of one chain, on loopback."""
 
-from tests.realnode.binaries import COMETBFT_0_38
 from tests.realnode.node import Transport
+from tests.support.binaries import COMETBFT_0_38
 
 AT_THE_USUAL_PACE = {
     "timeout_propose": "3s",

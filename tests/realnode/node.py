@@ -14,11 +14,11 @@ from pathlib import Path
 
 import httpx
 
-from tests.patience import wait_until
-from tests.ports import free_port
-from tests.realnode.binaries import binary
 from tests.realnode.commits import Flag, check_commit
-from tests.realnode.process import Child
+from tests.support.binaries import binary
+from tests.support.logged_process import Child
+from tests.support.ports import free_port
+from tests.support.timeouts import wait_until
 
 # The limit for the RPC of a node that has its signer (s). It takes less than one on an idle machine.
 _START_SECONDS = 30.0

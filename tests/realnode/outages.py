@@ -19,17 +19,17 @@ from itertools import pairwise
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.faults.partitions.dials import Dials
-from tests.faults.partitions.liveness_cases import CASES, Case
-from tests.faults.partitions.namespaces import Host, again_inside, is_inside, own_host
-from tests.faults.partitions.stage import DistantCluster
-from tests.faults.partitions.wire import Network
-from tests.patience import wait_until
-from tests.provenance import COMMAND, COMMIT
 from tests.realnode.commits import Flag
 from tests.realnode.networks import four_validators
 from tests.realnode.node import Node, Transport
-from tests.realnode.relay import Relay
+from tests.support.network.dials import Dials
+from tests.support.network.liveness_cases import CASES, Case
+from tests.support.network.namespaces import Host, again_inside, is_inside, own_host
+from tests.support.network.stage import DistantCluster
+from tests.support.network.wire import Network
+from tests.support.provenance import COMMAND, COMMIT
+from tests.support.relay_process import Relay
+from tests.support.timeouts import wait_until
 
 CHAIN = "outages-1"
 NODES = "10.77.0.101"
@@ -183,7 +183,7 @@ async def open_stage(directory, *, relayed):
         await asyncio.to_thread(cluster.initialise, nodes.ours.key_file)
         dials = {member: Dials(directory / f"dials-{member}") for member in cluster.members}
         for member in cluster.members:
-            program = (sys.executable, "-m", "tests.faults.partitions.dials", f"{directory}/dials-{member}")
+            program = (sys.executable, "-m", "tests.support.network.dials", f"{directory}/dials-{member}")
             cluster.replica(member).program = program
         await asyncio.to_thread(cluster.start_all)
         if relay:

@@ -16,11 +16,11 @@ from nacl.signing import SigningKey
 from judge.chain import block_id
 from judge.signbytes import vote_sign_bytes
 from judge.values import MessageType, Time, Vote
-from tests.patience import wait_until
-from tests.ports import free_port
-from tests.realnode.binaries import MINID, binary
 from tests.realnode.node import set_value
-from tests.realnode.process import Child
+from tests.support.binaries import MINID, binary
+from tests.support.logged_process import Child
+from tests.support.ports import free_port
+from tests.support.timeouts import wait_until
 
 CHAIN_ID = "sdk-1"
 BLOCKS_SECONDS = 90.0

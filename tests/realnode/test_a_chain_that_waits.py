@@ -5,10 +5,10 @@ import json
 import pytest
 
 from judge.signer_process import SignerProcessError, run_cmkms
-from tests.patience import within
-from tests.realnode.binaries import COMETBFT_0_38, REFERENCE_SIGNER
 from tests.realnode.networks import AT_THE_USUAL_PACE, validators
-from tests.realnode.test_other_signers import CHAIN, PrivValServer, Replicas
+from tests.realnode.other_signers import CHAIN, PrivValServer, Replicas
+from tests.support.binaries import COMETBFT_0_38, REFERENCE_SIGNER
+from tests.support.timeouts import within
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(600)]
 

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from judge.signer_process import SignerProcessError, run_cmkms
-from tests.patience import wait_until
-from tests.realnode.binaries import COMETBFT_0_38, REFERENCE_SIGNER, TMKMS
-from tests.realnode.test_other_signers import CHAIN, PrivValServer, Replicas, Tmkms, lay_out
+from tests.realnode.other_signers import CHAIN, PrivValServer, Replicas, Tmkms, lay_out
+from tests.support.binaries import COMETBFT_0_38, REFERENCE_SIGNER, TMKMS
+from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(400)]
 

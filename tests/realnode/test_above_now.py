@@ -6,10 +6,10 @@ import re
 import pytest
 
 from judge.signer_process import run_cmkms
-from tests.patience import wait_until, within
-from tests.realnode.binaries import COMETBFT_0_38, REFERENCE_SIGNER
 from tests.realnode.networks import four_validators
-from tests.realnode.test_other_signers import CHAIN, PrivValServer, Replicas
+from tests.realnode.other_signers import CHAIN, PrivValServer, Replicas
+from tests.support.binaries import COMETBFT_0_38, REFERENCE_SIGNER
+from tests.support.timeouts import wait_until, within
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(900)]
 

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from judge.signer_process import run_cmkms
-from tests.packaging.machine import Machine, why_not_here
-from tests.ports import free_port
-from tests.realnode.binaries import COMETBFT_0_38
 from tests.realnode.node import Transport
-from tests.releases import unpack
+from tests.support.binaries import COMETBFT_0_38
+from tests.support.packaging.machine import Machine, why_not_here
+from tests.support.ports import free_port
+from tests.support.releases import unpack
 
 pytestmark = [
     pytest.mark.realnode,

@@ -9,13 +9,13 @@ import subprocess
 import pytest
 
 from judge.signer_process import environment
-from tests.patience import wait_until
-from tests.ports import free_port
 from tests.realnode.commits import Flag
 from tests.realnode.networks import four_validators
-from tests.realnode.process import Child
-from tests.realnode.relay import Relay
-from tests.releases import NOW, command_of
+from tests.support.logged_process import Child
+from tests.support.ports import free_port
+from tests.support.relay_process import Relay
+from tests.support.releases import NOW, command_of
+from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(600)]
 

@@ -11,10 +11,10 @@ from contextlib import suppress
 import pytest
 
 from judge.signer_process import SignerProcessError
-from tests.faults.cluster.changes import all_armed, all_connected, change, lose
-from tests.patience import wait_until
-from tests.realnode.binaries import COMETBFT_0_38
 from tests.realnode.node import Transport
+from tests.support.binaries import COMETBFT_0_38
+from tests.support.membership_changes import all_armed, all_connected, change, lose
+from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(600)]
 

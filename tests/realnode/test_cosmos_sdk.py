@@ -15,10 +15,10 @@ import pytest
 
 from judge.signer_cluster import CmkmsCluster, HomesBy
 from judge.signer_process import environment, run_cmkms
-from tests.patience import wait_until
-from tests.realnode.binaries import MINID, Unavailable
 from tests.realnode.chain import READY_SECONDS
 from tests.realnode.sdk import BLOCKS_SECONDS, CHAIN_ID, Record, SdkChain
+from tests.support.binaries import MINID, Unavailable
+from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(600)]
 PROGRAMS = (MINID,)

@@ -8,13 +8,13 @@ import pytest
 
 from judge.signer_cluster import CmkmsCluster, HomesBy
 from judge.signer_process import run_cmkms
-from tests.patience import wait_until
-from tests.ports import free_port
-from tests.realnode.binaries import GNOLAND, Unavailable, binary
 from tests.realnode.chain import READY_SECONDS
 from tests.realnode.node import set_value
-from tests.realnode.process import Child
-from tests.realnode.relay import Relay
+from tests.support.binaries import GNOLAND, Unavailable, binary
+from tests.support.logged_process import Child
+from tests.support.ports import free_port
+from tests.support.relay_process import Relay
+from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(600)]
 PROGRAMS = (GNOLAND,)

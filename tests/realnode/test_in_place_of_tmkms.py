@@ -15,10 +15,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.machines import inside, machines, on, why_none
-from tests.packaging.dockerfile_steps import Stage, build, parse, start, why_not_here
-from tests.realnode.binaries import COMETBFT_0_38, TMKMS, Program, Unavailable, binary
 from tests.realnode.node import Node, Transport
+from tests.support.binaries import COMETBFT_0_38, TMKMS, Program, Unavailable, binary
+from tests.support.machines import inside, machines, on, why_none
+from tests.support.packaging.dockerfile_steps import Stage, build, parse, start, why_not_here
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 FILES = REPOSITORY / "configs" / "kira-sekin"

@@ -13,14 +13,14 @@ import pytest
 
 from judge.signer_cluster import HomesBy
 from judge.signer_process import CmkmsProcess, run_cmkms
-from tests.patience import wait_until
-from tests.realnode.binaries import COMETBFT_0_38, COMETBFT_0_40
 from tests.realnode.chain import READY_SECONDS, kill_all, replicas_for
 from tests.realnode.commits import Flag
 from tests.realnode.networks import AT_THE_USUAL_PACE, four_validators
 from tests.realnode.node import Transport
-from tests.realnode.relay import Relay
-from tests.web import web
+from tests.support.binaries import COMETBFT_0_38, COMETBFT_0_40
+from tests.support.relay_process import Relay
+from tests.support.timeouts import wait_until
+from tests.support.web_server import web
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(600)]
 

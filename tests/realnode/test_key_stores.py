@@ -6,9 +6,9 @@ from contextlib import closing
 
 import pytest
 
-from tests.keystores import SOFTHSM, InfisicalStandIn, OpenBao, make_token
-from tests.realnode.binaries import COMETBFT_0_38
 from tests.realnode.node import Transport
+from tests.support.binaries import COMETBFT_0_38
+from tests.support.key_stores import SOFTHSM, InfisicalStandIn, OpenBao, make_token
 
 pytestmark = pytest.mark.realnode
 

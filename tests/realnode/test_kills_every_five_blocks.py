@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from judge.values import HRS
-from tests.patience import wait_until
-from tests.provenance import COMMAND, COMMIT
-from tests.realnode.binaries import COMETBFT_0_38
 from tests.realnode.chain import READY_SECONDS, kill_all, replicas_for, watermark
 from tests.realnode.commits import Flag
 from tests.realnode.networks import four_validators
+from tests.support.binaries import COMETBFT_0_38
+from tests.support.provenance import COMMAND, COMMIT
+from tests.support.timeouts import wait_until
 
 pytestmark = pytest.mark.realnode
 

@@ -4,9 +4,9 @@ import shutil
 
 import pytest
 
-from tests.ports import free_port
-from tests.realnode.process import Child
-from tests.realnode.test_what_a_guard_forgot import World, reboot_while_the_chain_waits, restore_while_the_chain_waits
+from tests.realnode.restores import World, reboot_while_the_chain_waits, restore_while_the_chain_waits
+from tests.support.logged_process import Child
+from tests.support.ports import free_port
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(400)]
 

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.machines import inside, machines, on, why_none
-from tests.patience import wait_until, within
-from tests.realnode.binaries import COMETBFT_0_38
 from tests.realnode.chain import NO_ROUND_IS_LOST_BY_CHANCE
 from tests.realnode.node import Transport
-from tests.realnode.process import Child
-from tests.releases import unpack
+from tests.support.binaries import COMETBFT_0_38
+from tests.support.logged_process import Child
+from tests.support.machines import inside, machines, on, why_none
+from tests.support.releases import unpack
+from tests.support.timeouts import wait_until, within
 
 pytestmark = [pytest.mark.realnode, pytest.mark.skipif(bool(why_none()), reason=why_none()), pytest.mark.timeout(600)]
 

@@ -6,10 +6,10 @@ import pytest
 
 from judge.signer_cluster import HomesBy
 from judge.signer_process import SignerProcessError
-from tests.patience import wait_until
-from tests.realnode.binaries import COMETBFT_0_38, COMETBFT_0_40, COMETBFT_1
 from tests.realnode.chain import replicas_for
 from tests.realnode.node import Transport
+from tests.support.binaries import COMETBFT_0_38, COMETBFT_0_40, COMETBFT_1
+from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(300)]
 PROGRAMS = (COMETBFT_0_38, COMETBFT_0_40, COMETBFT_1)

@@ -4,9 +4,9 @@ import sys
 
 import pytest
 
-from tests.packaging.installation import REPOSITORY, CustomCluster, check_http, installed_cmkms, run
-from tests.realnode.binaries import COMETBFT_0_38
 from tests.realnode.node import Transport
+from tests.support.binaries import COMETBFT_0_38
+from tests.support.packaging.installation import REPOSITORY, CustomCluster, check_http, installed_cmkms, run
 
 pytestmark = pytest.mark.realnode
 

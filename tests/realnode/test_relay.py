@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.partitions.namespaces import why_not
-from tests.patience import wait_until
-from tests.realnode.binaries import COMETBFT_0_38, COMETBFT_0_40
 from tests.realnode.chain import READY_SECONDS, Chain, replicas_for
 from tests.realnode.commits import Flag
 from tests.realnode.networks import four_validators
 from tests.realnode.node import Transport
-from tests.realnode.relay import Relay
+from tests.support.binaries import COMETBFT_0_38, COMETBFT_0_40
+from tests.support.network.namespaces import why_not
+from tests.support.relay_process import Relay
+from tests.support.timeouts import wait_until
 
 PROGRAMS = (COMETBFT_0_38, COMETBFT_0_40)
 pytestmark = pytest.mark.realnode

@@ -7,8 +7,8 @@ import time
 import pytest
 
 from judge.signer_cluster import HomesBy
-from tests.realnode.binaries import COMETBFT_0_38
 from tests.realnode.node import Transport
+from tests.support.binaries import COMETBFT_0_38
 
 pytestmark = pytest.mark.realnode
 

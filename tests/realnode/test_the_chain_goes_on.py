@@ -7,8 +7,8 @@ from statistics import median
 
 import pytest
 
-from tests.realnode.binaries import NODES
 from tests.realnode.node import Node
+from tests.support.binaries import NODES
 
 pytestmark = pytest.mark.realnode
 PROGRAMS = NODES

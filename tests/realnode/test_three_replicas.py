@@ -10,10 +10,10 @@ from statistics import median
 
 import pytest
 
-from tests.patience import within
-from tests.realnode.binaries import COMETBFT_0_38, COMETBFT_0_40
 from tests.realnode.chain import NO_ROUND_IS_LOST_BY_CHANCE
 from tests.realnode.node import Transport
+from tests.support.binaries import COMETBFT_0_38, COMETBFT_0_40
+from tests.support.timeouts import within
 
 pytestmark = pytest.mark.realnode
 PROGRAMS = (COMETBFT_0_38, COMETBFT_0_40)

@@ -23,7 +23,7 @@ from cmkms.secrets.server.master_key import KEY_NAME, MasterKey
 from cmkms.signing.shares.epoch import split_key
 from cmkms.signing.shares.sharing import SharingPorts
 from cmkms.signing.shares.store import KeyMarker, ShareStore
-from tests.web import loop_in_a_thread
+from tests.support.web_server import loop_in_a_thread
 
 MASTER = (123456789).to_bytes(32, "big")
 

@@ -13,10 +13,10 @@ from cmkms.secrets.answers import needed_answers
 from cmkms.secrets.config import TRIAL_CHAIN, Operator, read_service
 from cmkms.secrets.curve import G2, key_part
 from cmkms.signing.shares.epoch import split_key
-from tests.certificates import certify
 from tests.secrets.served import MASTER, Holder, holders, served
 from tests.secrets.web import forward
-from tests.web import web
+from tests.support.certificates import certify
+from tests.support.web_server import web
 
 KEY = key_part(MASTER, "test-app")
 

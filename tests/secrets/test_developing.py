@@ -10,8 +10,8 @@ import pytest
 
 from cmkms.core.errors import OperatorError
 from cmkms.secrets.environment import read_environment
-from tests.patience import wait_until, within
-from tests.ports import free_port
+from tests.support.ports import free_port
+from tests.support.timeouts import wait_until, within
 
 CMKMS = [sys.executable, "-m", "cmkms"]
 

@@ -7,7 +7,7 @@ from cmkms.secrets import KMSClient
 from cmkms.secrets.curve import G2, key_part
 from tests.secrets.served import MASTER, holders, served
 from tests.secrets.web import lying
-from tests.web import web
+from tests.support.web_server import web
 
 DIGEST = "sha256:" + "ab" * 32
 LIAR = 2

@@ -16,7 +16,7 @@ from cmkms.problems.shares import (
 from cmkms.secrets.server.master_key import KEY_NAME, FileList
 from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.store import KeyMarker, ShareStore
-from tests.secrets.operators import Operators
+from tests.support.key_servers import Operators
 
 
 def started(folder, homes="123", **options):

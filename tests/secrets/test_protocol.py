@@ -21,7 +21,7 @@ from cmkms.secrets.encryption import decrypt
 from cmkms.signing.shares.shamir import weight
 from tests.secrets.served import MASTER, holders, served
 from tests.secrets.web import lying
-from tests.web import web
+from tests.support.web_server import web
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "secrets" / "PROTOCOL.md").read_text()

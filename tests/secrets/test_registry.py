@@ -19,8 +19,9 @@ from cmkms.secrets.config import trial_seed
 from cmkms.secrets.http_client import new_http
 from cmkms.secrets.registry import contract_address, read_listing, read_registry
 from demo.secrets import Operators
-from tests.ports import free_port
-from tests.web import web
+from tests.support.ports import free_port
+from tests.support.registry_abi import abi
+from tests.support.web_server import web
 
 ROOT = Path(__file__).resolve().parents[2]
 CHAIN = Path(os.environ.get("CMKMS_TEST_CACHE", ROOT / ".cache")) / "kms-chain"
@@ -32,23 +33,6 @@ const settings = {evmVersion: 'london', outputSelection: {'*': {'*': ['evm.bytec
 const input = JSON.stringify({language: 'Solidity', sources, settings})
 console.log(JSON.parse(require('solc').compile(input)).contracts.r.KmsRegistry.evm.bytecode.object)
 """
-
-
-def word(number):
-    return number.to_bytes(32)
-
-
-def abi(operators):
-    """Write `(uint256, string, bytes32)[]` as Solidity does."""
-    entries = []
-    for number, url, key in operators:
-        text = url.encode()
-        padded = text.ljust(-(-len(text) // 32) * 32, b"\0")
-        entries.append(word(number) + word(96) + key + word(len(text)) + padded)
-    offsets, at = b"", 32 * len(entries)
-    for entry in entries:
-        offsets, at = offsets + word(at), at + len(entry)
-    return word(32) + word(len(entries)) + offsets + b"".join(entries)
 
 
 def test_an_answer_without_a_list_is_refused():

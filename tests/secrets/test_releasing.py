@@ -20,8 +20,8 @@ from cmkms.secrets import KMSClient, confidential_space
 from cmkms.secrets.config import trial_seed
 from cmkms.secrets.curve import G2, key_part
 from cmkms.secrets.encoding import to_base64
-from tests.patience import within
 from tests.secrets.served import MASTER, holders, served
+from tests.support.timeouts import within
 
 CHAIN = 11155111
 DIGEST, NEXT = "sha256:" + "ab" * 32, "sha256:" + "cd" * 32

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import yaml
 
-from tests.docs.test_commands import complaint
+from tests.support.command_tree import complaint
 
 CONFIGS = Path(__file__).resolve().parents[2] / "configs"
 

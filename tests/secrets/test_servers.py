@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from cmkms.secrets.encoding import to_base64
 from demo.secrets import Operators
-from tests.patience import wait_until, within
+from tests.support.timeouts import wait_until, within
 
 PATIENCE_SECONDS = 100
 

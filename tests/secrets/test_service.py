@@ -14,9 +14,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from cmkms.core.errors import CmkmsError
 from cmkms.secrets import KMSClient
-from tests.certificates import certify
-from tests.patience import within
-from tests.ports import free_port
+from tests.support.certificates import certify
+from tests.support.ports import free_port
+from tests.support.timeouts import within
 
 OLD, NEW = "sha256:" + "ab" * 32, "sha256:" + "cd" * 32
 

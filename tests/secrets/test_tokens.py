@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cmkms.secrets.config import TokenRules
 from cmkms.secrets.http_client import new_http
 from cmkms.secrets.server.attestation import ProofError, TokenKeys
-from tests.web import web
+from tests.support.web_server import web
 
 DAY = 86400
 

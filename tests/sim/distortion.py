@@ -14,7 +14,7 @@ from cmkms.replica.membership.messages import MESSAGE
 from cmkms.signing.shares.dealing_session import _MESSAGES as STEPS
 from cmkms.signing.shares.epoch import encode_epoch
 from cmkms.signing.shares.messages import MESSAGES, Said
-from tests.unit.signing.messages import CHAIN
+from tests.support.votes import CHAIN
 
 CARRIERS = {
     RaftMessage: (raft.decode, raft.encode),

@@ -9,7 +9,7 @@ from msgspec import StructMeta
 from msgspec.inspect import multi_type_info
 
 from cmkms.replica.commands.dispatch import ROUTES
-from tests.docs.messages import sources
+from tests.support.sources import sources
 
 FORMATTERS = {
     "cmkms/cli/commands/cluster/begin.py: _last_known",

@@ -12,7 +12,7 @@ from tests.drills.homes import restart_in_turn
 from tests.drills.layout import Custody
 from tests.drills.outcomes import until
 from tests.drills.steps import CLUSTER, Need, sets, step
-from tests.releases import LAST_RELEASE
+from tests.support.releases import LAST_RELEASE
 
 _BUILD_WITHOUT_KEY_STATES = "dfe574fd"
 

@@ -8,7 +8,7 @@ from judge.node import SimulatedNode, witnesses
 from judge.oracle import Oracle
 from tests.faults.cluster.machines import Machines
 from tests.faults.cluster.operator import Operator
-from tests.faults.cluster.replicas import CHAIN, READY, make_cluster
+from tests.support.replica_processes import CHAIN, READY, make_cluster
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 import asyncio
 from itertools import count
 
-from tests.faults.cluster.replicas import CHAIN, READY, eventually, signed, vote, warnings
+from tests.support.replica_processes import CHAIN, READY, eventually, signed, vote, warnings
 
 _BLOCK_SECONDS = 0.04
 

@@ -15,8 +15,8 @@ from cmkms.core.guard.status import GuardPhase
 from cmkms.keys.file import load_key_file
 from cmkms.keys.identity import load_identity
 from judge.signer_process import CMKMS, environment
-from tests.faults.cluster.replicas import CHAIN, eventually
-from tests.unit.cluster.peers.replica import Replica
+from tests.support.peer_replica import Replica
+from tests.support.replica_processes import CHAIN, eventually
 
 pytestmark = pytest.mark.slow
 

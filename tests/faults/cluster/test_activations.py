@@ -7,7 +7,7 @@ import pytest
 
 from judge.errors import RemoteSignerError
 from judge.signer_process import SignerProcessError
-from tests.faults.cluster.replicas import CHAIN, READY, eventually, vote
+from tests.support.replica_processes import CHAIN, READY, eventually, vote
 
 pytestmark = pytest.mark.slow
 

@@ -7,8 +7,8 @@ import shutil
 import pytest
 
 from judge.signer_process import CmkmsProcess
-from tests.faults.cluster.changes import all_connected
-from tests.faults.cluster.replicas import CHAIN, READY, eventually
+from tests.support.membership_changes import all_connected
+from tests.support.replica_processes import CHAIN, READY, eventually
 
 pytestmark = pytest.mark.slow
 

@@ -5,9 +5,9 @@ from contextlib import closing
 
 import pytest
 
-from tests.faults.cluster.replicas import READY, eventually, signed, vote, warnings
-from tests.keystores import SOFTHSM, OpenBao, make_token
-from tests.patience import within
+from tests.support.key_stores import SOFTHSM, OpenBao, make_token
+from tests.support.replica_processes import READY, eventually, signed, vote, warnings
+from tests.support.timeouts import within
 
 SECRET = "a-s3cret-of-the-store"
 

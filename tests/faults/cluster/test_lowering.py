@@ -9,8 +9,8 @@ from judge.errors import RemoteSignerError
 from judge.node import witnesses
 from judge.oracle import Oracle
 from judge.signer_process import CMKMS
-from tests.faults.cluster.changes import all_armed, all_connected
-from tests.faults.cluster.replicas import CHAIN, READY, eventually, signed, vote, warnings
+from tests.support.membership_changes import all_armed, all_connected
+from tests.support.replica_processes import CHAIN, READY, eventually, signed, vote, warnings
 
 OLD_HEIGHT = 5
 

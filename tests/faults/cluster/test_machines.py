@@ -15,9 +15,9 @@ from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import PromiseRecord
 from cmkms.replica.home.key_loading import load_key
 from judge.signer_process import SignerProcessError
-from tests.faults.cluster.replicas import CHAIN, READY, eventually, warnings
-from tests.guards import open_offline
-from tests.unit.cli.conftest import config_of
+from tests.support.guard_homes import open_offline
+from tests.support.operator import config_of
+from tests.support.replica_processes import CHAIN, READY, eventually, warnings
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

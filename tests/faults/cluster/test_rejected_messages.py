@@ -12,8 +12,8 @@ from cmkms.keys.file import load_key_file
 from cmkms.keys.identity import load_identity
 from judge.errors import RemoteSignerError
 from judge.values import MessageType
-from tests.faults.cluster.replicas import READY, eventually, signed, vote
-from tests.web import web
+from tests.support.replica_processes import READY, eventually, signed, vote
+from tests.support.web_server import web
 
 LIMIT = 2019
 """The largest message that a YubiHSM 2 signs."""

@@ -8,8 +8,8 @@ import pytest
 
 from cmkms.problems.manual import entries, pattern
 from judge.signer_process import SignerProcessError
-from tests.faults.cluster.replicas import CHAIN, READY, eventually
-from tests.ports import free_port
+from tests.support.ports import free_port
+from tests.support.replica_processes import CHAIN, READY, eventually
 
 pytestmark = [pytest.mark.timeout(300)]
 

@@ -7,9 +7,9 @@ import pytest
 from judge.signer_cluster import CmkmsCluster, HomesBy
 from tests.faults.cluster.machines import Machine, Machines
 from tests.faults.cluster.operator import Operator
-from tests.faults.cluster.replicas import CHAIN, READY, eventually, signed, vote
-from tests.patience import wait_until
-from tests.unit.signing.messages import KEY
+from tests.support.replica_processes import CHAIN, READY, eventually, signed, vote
+from tests.support.timeouts import wait_until
+from tests.support.votes import KEY
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

@@ -16,7 +16,7 @@ from judge.node import SimulatedNode
 from judge.oracle import Oracle
 from judge.signer_cluster import CmkmsCluster, HomesBy
 from judge.signer_process import run_cmkms
-from tests.faults.cluster.replicas import CHAIN, READY, eventually, make_cluster, vote
+from tests.support.replica_processes import CHAIN, READY, eventually, make_cluster, vote
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

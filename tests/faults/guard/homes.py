@@ -5,8 +5,8 @@ from contextlib import closing
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.keys.state_file import parse_state, render_state
 from cmkms.replica.home.guard_recovery import export_state
-from tests.guards import ACTIVATED, kind_of, open_alone, roster_in
-from tests.unit.core.guard.world import CHAIN, CLOCKS, KEY, precommit, request
+from tests.support.guard_homes import ACTIVATED, kind_of, open_alone, roster_in
+from tests.support.guard_records import CHAIN, CLOCKS, KEY, precommit, request
 
 DISK = Disk()
 STORED, OTHER = precommit(50), precommit(50, number=2)

@@ -21,8 +21,8 @@ from cmkms.core.votes.hrs import NEVER
 from cmkms.keys.guard_files import load_released, store_released
 from cmkms.keys.state_file import SignState, StateFileError
 from tests.faults.guard.homes import DISK, OTHER, STORED, accept, ask, started
-from tests.guards import ACTIVATED, UNBORN, kind_of, open_alone, open_offline
-from tests.unit.core.guard.world import (
+from tests.support.guard_homes import ACTIVATED, UNBORN, kind_of, open_alone, open_offline
+from tests.support.guard_records import (
     CHAIN,
     CLOCKS,
     IDENTITY,

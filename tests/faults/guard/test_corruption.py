@@ -14,8 +14,8 @@ from cmkms.core.guard.record_file import BLOCK_BYTES, FILE_BYTES, survey
 from cmkms.core.guard.record_format import RECORD_BYTES, encode_record
 from cmkms.core.guard.roster_id import NO_ROSTER, RosterId
 from tests.faults.guard.homes import DISK, accept, ask
-from tests.guards import ACTIVATED, kind_of, open_offline
-from tests.unit.core.guard.world import CLOCKS, hrs, make_guard_files, precommit, record
+from tests.support.guard_homes import ACTIVATED, kind_of, open_offline
+from tests.support.guard_records import CLOCKS, hrs, make_guard_files, precommit, record
 
 STORED = precommit(52)
 

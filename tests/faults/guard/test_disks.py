@@ -19,8 +19,8 @@ from cmkms.core.guard.decide import Accepted, Conflict, Refused, RefusedBecause
 from cmkms.core.guard.record_file import FILE_BYTES, GuardBusyError, GuardUnopenedError
 from cmkms.replica.doctor.home import untrusted_file_system
 from tests.faults.guard.homes import DISK, OTHER, STORED, accept, ask, started
-from tests.guards import open_offline
-from tests.unit.core.guard.world import CLOCKS, make_guard_files, precommit
+from tests.support.guard_homes import open_offline
+from tests.support.guard_records import CLOCKS, make_guard_files, precommit
 
 HOLDS_A_GUARD = """
 import sys

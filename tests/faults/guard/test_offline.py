@@ -20,8 +20,8 @@ from cmkms.problems import all_of
 from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.home.guard_recovery import allow_height, export_state, import_state, plan_replacement, replace_guard
 from tests.faults.guard.homes import DISK, OTHER, STORED, accept, exported, started, state_file
-from tests.guards import roster_in
-from tests.unit.core.guard.world import (
+from tests.support.guard_homes import roster_in
+from tests.support.guard_records import (
     CHAIN,
     KEY,
     hrs,

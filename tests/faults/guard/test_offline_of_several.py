@@ -24,8 +24,8 @@ from cmkms.replica.home.guard_recovery import (
     restart_activation,
 )
 from tests.faults.guard.homes import DISK, STORED, ask, exported, state_file
-from tests.guards import ACTIVATED, JOINS, UNBORN, all_bound, kind_of, open_alone, open_offline, vote_of
-from tests.unit.core.guard.world import (
+from tests.support.guard_homes import ACTIVATED, JOINS, UNBORN, all_bound, kind_of, open_alone, open_offline, vote_of
+from tests.support.guard_records import (
     CHAIN,
     CLOCKS,
     IDENTITY,

@@ -12,7 +12,7 @@ from itertools import count
 from pathlib import Path
 
 from tests.faults.kills.campaign import campaign
-from tests.provenance import COMMAND, COMMIT
+from tests.support.provenance import COMMAND, COMMIT
 
 RESULT = Path(__file__).parents[3] / "docs" / "proof" / "kills.json"
 

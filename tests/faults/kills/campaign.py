@@ -17,10 +17,10 @@ from dataclasses import dataclass, field
 from judge.node import SimulatedNode, witnesses
 from judge.oracle import Oracle
 from judge.signer_process import SignerProcessError
-from tests.faults.cluster.changes import all_armed, change, lose
-from tests.faults.cluster.replicas import CHAIN
 from tests.faults.kills.load import TIMINGS, Load, Released
-from tests.nursery import NurslingCluster
+from tests.support.fork_server import NurslingCluster
+from tests.support.membership_changes import all_armed, change, lose
+from tests.support.replica_processes import CHAIN
 
 PATIENCE = 180.0
 """Seconds for the chain to continue after everything runs again, with a reserve for a busy machine."""

@@ -7,8 +7,8 @@ import pytest
 
 from judge.node import SimulatedNode
 from judge.oracle import Oracle
-from tests.faults.node.process import CHAIN, KEY, OTHER, SECRET, SEED, Replica
-from tests.unit.nodes.peers import Listener
+from tests.support.node_peers import Listener
+from tests.support.standalone_replica import CHAIN, KEY, OTHER, SECRET, SEED, Replica
 
 ENCODINGS = (
     hexlify,

@@ -11,12 +11,11 @@ from cmkms.keys.state_file import SignState, render_state
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from judge.signer_process import SignerProcessError
-from judge.values import MessageType
-from tests.faults.node.process import CHAIN, KEY, PATIENCE, signs, vote
-from tests.ports import free_port
-from tests.unit.nodes.test_rpc import node as rpc_of_a_node
-from tests.unit.signing import messages
-from tests.web import web
+from tests.support import votes as messages
+from tests.support.node_rpc import node as rpc_of_a_node
+from tests.support.ports import free_port
+from tests.support.standalone_replica import CHAIN, KEY, PATIENCE, precommit, signs, vote
+from tests.support.web_server import web
 
 NEVER_LED = {"height": "0", "round": 0, "step": 0}
 """The state that a node with a remote signer writes for itself, as does every Go CometKMS replica that never led."""
@@ -27,9 +26,6 @@ TMKMS = {
     "block_id": {"hash": "AB" * 32, "parts": {"total": 1, "hash": "CD" * 32}},
 }
 """Step 2 of tmkms is a precommit, and that of CometBFT is a prevote."""
-
-
-precommit = partial(vote, kind=MessageType.PRECOMMIT)
 
 
 async def begin(replica, *words):

@@ -12,8 +12,7 @@ from cmkms.replica.control.requests import (
     GetKeyHistory,
 )
 from judge.node import SimulatedNode
-from tests.faults.node.process import KEY, Replica, signs
-from tests.faults.node.test_beginning import precommit
+from tests.support.standalone_replica import KEY, Replica, precommit, signs
 
 CHAINS = ("alpha-1", "beta-1", "gamma-1")
 

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from tests.faults.node.process import signs, vote
+from tests.support.standalone_replica import signs, vote
 
 PLANTED = """
 import asyncio, json

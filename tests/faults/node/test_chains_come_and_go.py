@@ -15,7 +15,7 @@ from cmkms.replica.control.requests import (
 )
 from judge.signer_process import SignerProcessError
 from judge.values import MessageType
-from tests.faults.node.process import CHAIN, OTHER, PATIENCE, signs, vote
+from tests.support.standalone_replica import CHAIN, OTHER, PATIENCE, signs, vote
 
 
 def notes(replica):

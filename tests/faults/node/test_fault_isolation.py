@@ -20,8 +20,8 @@ from cmkms.replica.control.requests import (
 )
 from judge.node import SimulatedNode
 from judge.signer_process import run_cmkms
-from tests.faults.node.process import CHAIN, OTHER, PATIENCE, SECRET, signs, vote
-from tests.keystores import SOFTHSM, InfisicalStandIn, OpenBao, make_token
+from tests.support.key_stores import SOFTHSM, InfisicalStandIn, OpenBao, make_token
+from tests.support.standalone_replica import CHAIN, OTHER, PATIENCE, SECRET, signs, vote
 
 SECOND_KEY = Ed25519Key(bytes(range(32)))
 

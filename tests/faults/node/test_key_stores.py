@@ -9,8 +9,8 @@ from contextlib import closing
 import pytest
 
 from judge.signer_process import run_cmkms
-from tests.faults.node.process import CHAIN, SECRET, signs, vote
-from tests.keystores import SOFTHSM, OpenBao, make_token
+from tests.support.key_stores import SOFTHSM, OpenBao, make_token
+from tests.support.standalone_replica import CHAIN, SECRET, signs, vote
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import json
 from pathlib import Path
 
 from judge.chain import ChainPlan, run_chain
-from tests.faults.node.process import CHAIN, KEY, SEED
+from tests.support.standalone_replica import CHAIN, KEY, SEED
 
 
 def spellings(secret):

@@ -10,8 +10,8 @@ import pytest
 
 from cmkms.replica.doctor.home import untrusted_file_system
 from judge.wire import PingReply, PingRequest, PubKeyReply, PubKeyRequest, SignVoteRequest
-from tests.faults.node.process import CHAIN, KEY, OTHER, Replica, signs, vote
-from tests.patience import within
+from tests.support.standalone_replica import CHAIN, KEY, OTHER, Replica, signs, vote
+from tests.support.timeouts import within
 
 OPERATOR_ERROR = 2
 """The exit code for errors that the operator must fix."""

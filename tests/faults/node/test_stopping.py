@@ -10,8 +10,8 @@ from judge.chain import block_id
 from judge.errors import RemoteSignerError
 from judge.values import Time
 from judge.wire import SignVoteRequest
-from tests.faults.node.process import CHAIN, UP, signs, vote
-from tests.patience import within
+from tests.support.standalone_replica import CHAIN, UP, signs, vote
+from tests.support.timeouts import within
 
 STOP_SIGNALS = [signal.SIGTERM, signal.SIGINT, signal.SIGHUP]
 """The last one is sent when the terminal of the process closes."""
@@ -31,7 +31,7 @@ async def test_sigterm_ends_it_within_a_second_with_exit_code_0(replica, node, n
 
 @pytest.mark.slow
 async def test_started_by_nohup_it_outlives_its_terminal(replica, node):
-    # So it is no child of the nursery, and ignores the same signals as the tests.
+    # So it is no child of the fork server, and ignores the same signals as the tests.
     replica.environment["PYTHONPATH"] = ""
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:

@@ -7,7 +7,7 @@ import resource
 import pytest
 
 from judge.wire import SignVoteRequest, VoteReply
-from tests.faults.node.process import CHAIN, OTHER, vote
+from tests.support.standalone_replica import CHAIN, OTHER, vote
 
 HALF_A_GUARD_FILE = 8192
 """A limit on the size of files. The second slot of a guard is above it."""

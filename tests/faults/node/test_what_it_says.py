@@ -3,7 +3,7 @@
 import pytest
 
 from judge.errors import RemoteSignerError
-from tests.faults.node.process import CHAIN, vote
+from tests.support.standalone_replica import CHAIN, vote
 
 
 async def test_a_key_starts_there_only_after_an_explicit_answer(replica, listener, monkeypatch):

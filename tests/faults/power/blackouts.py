@@ -22,7 +22,7 @@ from judge.node import SimulatedNode
 from judge.values import HRS, MessageType, Proposal, Time, Vote
 from tests.faults.power.drive import Drive
 from tests.faults.power.witness import Witness, another_block, sign
-from tests.nursery import NurslingCluster
+from tests.support.fork_server import NurslingCluster
 
 CHAIN = "testnet-1"
 TIMINGS = NodeTimings(accept=1.0, read_write=2.0, ping=10.0, retry_pause=0.02)

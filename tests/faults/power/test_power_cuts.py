@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.faults.power.__main__ import NOT_HERE, VIOLATED
-from tests.provenance import COMMAND, COMMIT
+from tests.support.provenance import COMMAND, COMMIT
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

@@ -9,7 +9,7 @@ from functools import partial
 from cmkms.core.votes.hrs import HRS, Step
 from tests.sim.campaign.changes import bring_back, change, renew
 from tests.sim.cluster.operators import CHANGE_SECONDS
-from tests.unit.signing.messages import BLOCK_A, BLOCK_B, wanted_at
+from tests.support.votes import BLOCK_A, BLOCK_B, wanted_at
 
 WELL_SECONDS = 8
 """How long the story waits until all replicas work. Otherwise it is skipped."""

@@ -7,7 +7,7 @@ from functools import partial
 
 from cmkms.core.votes.hrs import HRS, Step
 from tests.sim.cluster.operators import begin_as_told, copy_state
-from tests.unit.signing.messages import CHAIN, prevote
+from tests.support.votes import CHAIN, prevote
 
 ATTEND_SECONDS = 3.0
 _WHAT_TO_DO = "cmkms cluster birth --restart"

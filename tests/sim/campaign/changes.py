@@ -7,7 +7,7 @@ from functools import partial
 
 from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import give_up_guard
-from tests.unit.signing.messages import CHAIN
+from tests.support.votes import CHAIN
 
 _TRIES = 12
 _TRY_SECONDS = 1.5

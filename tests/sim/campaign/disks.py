@@ -10,7 +10,7 @@ from functools import partial
 from cmkms.core.guard.status import GuardPhase
 from judge.guard_files import read_watermark
 from tests.sim.cluster.operators import empty_home
-from tests.unit.signing.messages import CHAIN
+from tests.support.votes import CHAIN
 
 _BLOCK, _SLOT, _RECORD = 4096, 8192, 512
 QUICK_SYNC = (0.00005, 0.0005)

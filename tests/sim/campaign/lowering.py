@@ -8,7 +8,7 @@ from functools import partial
 
 from cmkms.core.votes.hrs import HRS, Step
 from tests.sim.cluster.control import operate
-from tests.unit.signing.messages import CHAIN
+from tests.support.votes import CHAIN
 
 TRY_SECONDS = 0.7
 """Then every operator repeats the command, because a replica may have failed."""

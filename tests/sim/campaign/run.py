@@ -19,7 +19,7 @@ from tests.sim.campaign.watch import BUDGET_SECONDS, Watch
 from tests.sim.campaign.world import World
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.sentries import READ_SECONDS
-from tests.unit.signing.messages import prevote
+from tests.support.votes import prevote
 
 PASSING_SECONDS = LONGEST_SECONDS
 """The longest duration of any fault, which passes after the last one."""

@@ -16,9 +16,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from tests.provenance import COMMIT
 from tests.sim.campaign.plan import replicas_of
 from tests.sim.campaign.run import run_seed
+from tests.support.provenance import COMMIT
 
 _IN_MEMORY = next((str(folder) for folder in (Path("/dev/shm"),) if os.access(folder, os.W_OK)), None)  # noqa: S108
 """In memory if possible, because no simulated disk has to wait for a real one."""

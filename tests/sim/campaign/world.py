@@ -7,7 +7,7 @@ but where the others have seen more.
 from collections import Counter
 
 from cmkms.core.guard.status import GuardPhase
-from tests.unit.signing.messages import CHAIN
+from tests.support.votes import CHAIN
 
 LONGEST_DOWN_SECONDS = 5.0
 """Longer than any fault leaves a replica down by itself."""

@@ -19,7 +19,7 @@ from tests.sim.cluster.sentries import Chain, Sentry
 from tests.sim.cluster.shares import split_among, watch_shares
 from tests.sim.cluster.story import Story
 from tests.sim.guard.disk import Killed
-from tests.unit.signing.messages import CHAIN
+from tests.support.votes import CHAIN
 
 POLL_SECONDS = 0.002
 

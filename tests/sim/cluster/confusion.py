@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cmkms.core.votes.hrs import Step
 from cmkms.privval.messages import SignVoteRequest
-from tests.unit.signing.messages import BLOCK_A, BLOCK_B, NIL, at, precommit, prevote, proposal
+from tests.support.votes import BLOCK_A, BLOCK_B, NIL, at, precommit, prevote, proposal
 
 
 class Place(Struct, frozen=True):

@@ -19,7 +19,7 @@ from judge.observation import Observation
 from judge.oracle import Oracle, Rule
 from judge.values import HRS
 from tests.sim.cluster.reading import described, extension_place, read_request, read_signed, shown
-from tests.unit.signing.messages import CHAIN, KEY
+from tests.support.votes import CHAIN, KEY
 
 _RAW_BYTES = b"COMET::RAW_BYTES::SIGN"
 """Signed bytes for Celestia's nodes begin with this, and are no vote."""

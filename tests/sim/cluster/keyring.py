@@ -10,7 +10,7 @@ from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems import Verbatim
 from cmkms.replica.home.key_loading import LoadedKey
-from tests.unit.signing.messages import CHAIN, KEY
+from tests.support.votes import CHAIN, KEY
 
 _LOAD_SECONDS = 0.01
 

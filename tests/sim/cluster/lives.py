@@ -28,7 +28,7 @@ from tests.sim.cluster.keyring import LedgerKey, SimulatedKeyHome
 from tests.sim.cluster.shares import shares_of
 from tests.sim.cluster.tcp import certificate_of
 from tests.sim.guard.disk import Killed
-from tests.unit.signing.messages import CHAIN, KEY
+from tests.support.votes import CHAIN, KEY
 
 RELEASED_SECONDS = 1.0
 

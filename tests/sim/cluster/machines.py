@@ -7,7 +7,7 @@ from cmkms.keys.identity import Identity
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import empty_home, try_to_change
 from tests.sim.cluster.peer_lists import each_by_its_own_list
-from tests.unit.signing.messages import CHAIN, prevote
+from tests.support.votes import CHAIN, prevote
 
 ANSWER_SECONDS = 30.0
 

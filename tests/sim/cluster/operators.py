@@ -15,7 +15,7 @@ from cmkms.replica.home.guard_recovery import import_state
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.cluster.control import operate
 from tests.sim.guard.disk import Medium
-from tests.unit.signing.messages import BLOCK_A, CHAIN, KEY, precommit
+from tests.support.votes import BLOCK_A, CHAIN, KEY, precommit
 
 CHANGE_SECONDS = 3.0
 """The time for a change until the last connected member is armed."""

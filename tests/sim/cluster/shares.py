@@ -10,7 +10,7 @@ from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosigningGuard
 from cmkms.signing.shares.epoch import split_key
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker, write_key_marker
-from tests.unit.signing.messages import CHAIN, KEY
+from tests.support.votes import CHAIN, KEY
 
 
 def split_among(homes, threshold):

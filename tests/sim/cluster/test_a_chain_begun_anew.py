@@ -10,7 +10,7 @@ from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import change, copy_state, home_alone, lower, renew_guard
-from tests.unit.signing.messages import BLOCK_B, CHAIN, KEY, precommit, prevote
+from tests.support.votes import BLOCK_B, CHAIN, KEY, precommit, prevote
 
 ONE = "node-0"
 _AFTER_THE_RESET = 10**9

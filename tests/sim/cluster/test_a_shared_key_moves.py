@@ -8,7 +8,7 @@ from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import operate
 from tests.sim.cluster.machines import Machines
 from tests.sim.cluster.shares import split_among
-from tests.unit.signing.messages import CHAIN, KEY, prevote
+from tests.support.votes import CHAIN, KEY, prevote
 
 LONGEST_SECONDS = 0.5
 

@@ -4,7 +4,7 @@ import pytest
 
 from tests.sim.campaign.watch import BUDGET_SECONDS
 from tests.sim.cluster.cluster import Cluster
-from tests.unit.signing.messages import precommit
+from tests.support.votes import precommit
 
 SLOW = [(0.25, 0.3), (0.9, 1.0)]
 """Additional seconds in each direction, so that a lease of 400 ms always expires."""

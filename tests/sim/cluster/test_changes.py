@@ -5,7 +5,7 @@ import pytest
 from cmkms.problems.membership import ApprovalsMissing, ClocksDiffer
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import begin_change, change, lower, renew_guard
-from tests.unit.signing.messages import prevote
+from tests.support.votes import prevote
 
 
 @pytest.fixture

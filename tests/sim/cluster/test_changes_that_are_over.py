@@ -5,10 +5,10 @@ import pytest
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.membership.signed_statements import signs
 from cmkms.replica.home.guard_recovery import plan_replacement, replace_guard
-from tests.guards import open_alone
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import change, copy_state, empty_home, home_alone, plan, renew_guard
-from tests.unit.signing.messages import CHAIN, prevote
+from tests.support.guard_homes import open_alone
+from tests.support.votes import CHAIN, prevote
 
 
 class TestOneSignedAloneAndTheOthersComeBack:

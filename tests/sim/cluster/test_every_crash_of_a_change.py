@@ -4,7 +4,7 @@ import pytest
 
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import begin_change, renew_guard
-from tests.unit.signing.messages import prevote
+from tests.support.votes import prevote
 
 WRITES = 36
 """More disk operations than a member needs for a change."""

@@ -4,7 +4,7 @@ import pytest
 
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.disks import HostDisk
-from tests.unit.signing.messages import precommit
+from tests.support.votes import precommit
 
 
 class TestASmallFile:

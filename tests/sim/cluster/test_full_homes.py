@@ -2,7 +2,7 @@
 
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import begin_change, change, renew_guard
-from tests.unit.signing.messages import prevote
+from tests.support.votes import prevote
 
 
 def signing(folder, size):

@@ -4,7 +4,7 @@ import pytest
 
 from tests.sim.cluster.control import operate
 from tests.sim.cluster.machines import Machines
-from tests.unit.signing.messages import CHAIN, prevote
+from tests.support.votes import CHAIN, prevote
 
 LONGEST_SECONDS = 0.15
 """An expired lease costs more."""

@@ -4,7 +4,7 @@ import pytest
 
 from cmkms.signing.answers import Rejected, RejectedBecause
 from tests.sim.cluster.cluster import Cluster
-from tests.unit.signing.messages import NIL, prevote
+from tests.support.votes import NIL, prevote
 
 
 @pytest.mark.parametrize("seed", [2, 3])

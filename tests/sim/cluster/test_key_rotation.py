@@ -17,7 +17,7 @@ from cmkms.signing.answers import Signed
 from cmkms.signing.pending_votes import PendingRequest
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.keyring import Ledger
-from tests.unit.signing.messages import CHAIN, KEY, prevote
+from tests.support.votes import CHAIN, KEY, prevote
 
 NEXT, THIRD = f"{CHAIN}#2", f"{CHAIN}#3"
 PLANTED = Ed25519Key(b"p" * 32)

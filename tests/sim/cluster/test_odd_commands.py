@@ -8,7 +8,7 @@ from msgspec import to_builtins
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import operate
-from tests.unit.signing.messages import CHAIN, prevote
+from tests.support.votes import CHAIN, prevote
 
 COMMANDS = (
     "known", "begin", "progress", "plan", "change", "shares", "renew shares", "set threshold", "share the key", "?",

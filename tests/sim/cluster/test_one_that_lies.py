@@ -14,7 +14,7 @@ from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.state_file import SignState
 from cmkms.replica.status.chain import ChainStatuses
 from tests.sim.cluster.cluster import Cluster
-from tests.unit.signing.messages import CHAIN, KEY, prevote
+from tests.support.votes import CHAIN, KEY, prevote
 
 OTHER_KEY = Ed25519Key(bytes(range(1, 33)))
 OTHER_CHAIN = "nobody-signs-for-this-1"

@@ -11,7 +11,7 @@ from cmkms.replica.commands.approved_lists import list_differences, outdated_lis
 from tests.sim.cluster.control import operate
 from tests.sim.cluster.machines import Machines
 from tests.sim.cluster.operators import give_up_guard
-from tests.unit.signing.messages import CHAIN, prevote
+from tests.support.votes import CHAIN, prevote
 
 THREE = ("node-0", "node-1", "node-2")
 FIVE = (*THREE, "node-3", "node-4")

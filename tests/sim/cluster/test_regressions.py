@@ -13,7 +13,7 @@ from tests.sim.campaign import disks
 from tests.sim.campaign.world import World
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import change
-from tests.unit.signing.messages import CHAIN, prevote
+from tests.support.votes import CHAIN, prevote
 
 
 def test_a_marker_from_the_page_cache_survives_a_power_cut(tmp_path):

@@ -5,7 +5,7 @@ import pytest
 from cmkms.cluster.peers.messages import GiveUpGuard
 from tests.sim.cluster.machines import Machines
 from tests.sim.cluster.operators import renew_guard
-from tests.unit.signing.messages import CHAIN, prevote
+from tests.support.votes import CHAIN, prevote
 
 THREE = ("node-0", "node-1", "node-2")
 

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import GuardRefusedError
 from cmkms.replica.home.guard_recovery import plan_replacement
-from tests.guards import ACTIVATED, kind_of, open_offline
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import change, empty_home, home_alone, renew_guard
-from tests.unit.signing.messages import CHAIN, prevote
+from tests.support.guard_homes import ACTIVATED, kind_of, open_offline
+from tests.support.votes import CHAIN, prevote
 
 
 def test_a_restored_home_never_signs_alone_beside_the_others(tmp_path):

@@ -3,7 +3,7 @@
 from cmkms.core.guard.status import GuardPhase
 from cmkms.replica.chain.rival_cluster import PATIENCE_SECONDS
 from tests.sim.cluster.machines import Machines
-from tests.unit.signing.messages import prevote
+from tests.support.votes import prevote
 
 ONE, OTHER = "node-0", "node-1"
 

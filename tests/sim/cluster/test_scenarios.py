@@ -7,7 +7,7 @@ from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.signbytes import vote_sign_bytes
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import empty_home
-from tests.unit.signing.messages import BLOCK_B, CHAIN, precommit, prevote
+from tests.support.votes import BLOCK_B, CHAIN, precommit, prevote
 
 ONE, TWO = precommit(10), precommit(10, block=BLOCK_B)
 

@@ -6,7 +6,7 @@ from cmkms.privval.messages import SignRawBytesRequest, raw_sign_bytes
 from cmkms.signing.shares.holdings import StoredEpoch
 from cmkms.signing.shares.messages import State
 from tests.sim.cluster.cluster import Cluster
-from tests.unit.signing.messages import CHAIN, is_signature, precommit, prevote
+from tests.support.votes import CHAIN, is_signature, precommit, prevote
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from tests.sim.cluster.operators import (
     plan,
     write_state,
 )
-from tests.unit.signing.messages import BLOCK_B, CHAIN, precommit
+from tests.support.votes import BLOCK_B, CHAIN, precommit
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from cmkms.problems.keys import KeyStoreFails
 from cmkms.signing.shares.store import ShareStore, read_key_marker
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import begin, change, renew_guard
-from tests.unit.signing.messages import CHAIN, prevote
+from tests.support.votes import CHAIN, prevote
 
 SOON = 1.0
 """A second. An election takes half of it."""

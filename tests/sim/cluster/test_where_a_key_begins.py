@@ -8,7 +8,7 @@ from cmkms.problems.signing import NotReady
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import begin, change, copy_state
-from tests.unit.signing.messages import BLOCK_B, CHAIN, precommit
+from tests.support.votes import BLOCK_B, CHAIN, precommit
 
 _BOUND = 19
 """The disk operation after which a guard is bound, without a marker."""

@@ -9,9 +9,9 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from tests.provenance import COMMAND, COMMIT
 from tests.sim.core.mistakes import MISTAKES
 from tests.sim.core.search import hunt, search
+from tests.support.provenance import COMMAND, COMMIT
 
 
 def say(line):

@@ -21,7 +21,7 @@ from cmkms.core.membership.signed_statements import GuardProgress, signs
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.share import GuardedShare
 from cmkms.core.votes.hrs import NEVER
-from tests.unit.core.guard.world import CHAIN, KEY_HASH, make_guard_files
+from tests.support.guard_records import CHAIN, KEY_HASH, make_guard_files
 
 
 class SignedTwiceError(AssertionError):

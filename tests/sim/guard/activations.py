@@ -20,7 +20,7 @@ from cmkms.core.guard.roster_id import NO_ROSTER, activation_digest
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.votes.hrs import NEVER
 from cmkms.replica.membership.activation_rules import Announce, Arm, Bind, next_step
-from tests.unit.core.guard.world import CHAIN, KEY_HASH, hrs, precommit
+from tests.support.guard_records import CHAIN, KEY_HASH, hrs, precommit
 
 LOW = InitialWatermark(WatermarkKind.STATE, hrs(4, 0, 3), precommit(4), 6)
 STATE = InitialWatermark(WatermarkKind.STATE, hrs(5, 0, 3), precommit(5), 7)

@@ -1,7 +1,9 @@
 """One guard in many processes, on a simulated disk, and everything that it ever ACCEPTED."""
 
+import copy
 import errno
 import os
+from itertools import product
 from pathlib import Path
 
 from cmkms.core.errors import DiskError
@@ -11,8 +13,8 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.host import Offline
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.votes.hrs import NEVER
-from tests.sim.guard.disk import Killed, SimulatedDisk
-from tests.unit.core.guard.world import CLOCKS, guard_files_at, record, request
+from tests.sim.guard.disk import SECTOR_BYTES, Killed, SimulatedDisk
+from tests.support.guard_records import CLOCKS, guard_files_at, record, request
 
 FILES = guard_files_at(Path("/simulated"), members=("node-0", "node-1", "node-2"))
 GUARD = FILES.path
@@ -102,3 +104,23 @@ class Lives:
         """Lose the page cache."""
         self.guard = None
         self.disk.cut_power()
+
+
+def ends(disk):
+    """Every possible disk after the process ends now."""
+    killed = copy.deepcopy(disk)
+    killed.kill()
+    yield killed
+    # The rest of a slot is always zeros, so only changed sectors make a difference.
+    medium = disk.media[GUARD]
+    changed = [path for path in sorted(medium.dirty) if differs(disk, path)]
+    for kept in product((False, True), repeat=len(changed)):
+        cut = copy.deepcopy(disk)
+        cut.media[GUARD].flush([sector for sector, keep in zip(changed, kept, strict=True) if keep])
+        cut.cut_power()
+        yield cut
+
+
+def differs(disk, sector):
+    span = slice(sector * SECTOR_BYTES, (sector + 1) * SECTOR_BYTES)
+    return disk.media[GUARD].cache[span] != disk.media[GUARD].platter[span]

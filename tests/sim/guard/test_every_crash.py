@@ -5,38 +5,16 @@ fails. So the guard must never accept two votes, and must always start again.
 """
 
 import copy
-from itertools import product
 
 import pytest
 
 from cmkms.core.guard.decide import Accepted
-from tests.sim.guard.disk import SECTOR_BYTES
-from tests.sim.guard.lives import GUARD, Lives
-from tests.unit.core.guard.world import hrs, precommit, prevote
+from tests.sim.guard.lives import GUARD, Lives, ends
+from tests.support.guard_records import hrs, precommit, prevote
 
 ONE, TWO = precommit(5, number=1), precommit(5, number=2)
 STEPS_OF_ONE_WRITE = 5
 STEPS_OF_ONE_START = 12
-
-
-def ends(disk):
-    """Every possible disk after the process ends now."""
-    killed = copy.deepcopy(disk)
-    killed.kill()
-    yield killed
-    # The rest of a slot is always zeros, so only changed sectors make a difference.
-    medium = disk.media[GUARD]
-    changed = [path for path in sorted(medium.dirty) if differs(disk, path)]
-    for kept in product((False, True), repeat=len(changed)):
-        cut = copy.deepcopy(disk)
-        cut.media[GUARD].flush([sector for sector, keep in zip(changed, kept, strict=True) if keep])
-        cut.cut_power()
-        yield cut
-
-
-def differs(disk, sector):
-    span = slice(sector * SECTOR_BYTES, (sector + 1) * SECTOR_BYTES)
-    return disk.media[GUARD].cache[span] != disk.media[GUARD].platter[span]
 
 
 def lives_on(before, disk):

@@ -17,11 +17,10 @@ from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, first_roster
 from cmkms.core.votes.hrs import NEVER
-from tests.guards import all_bound
 from tests.sim.guard.disk import Killed, SimulatedDisk
-from tests.sim.guard.lives import FILES, FUSE, GUARD
-from tests.sim.guard.test_every_crash import ends
-from tests.unit.core.guard.world import CHAIN, CLOCKS, IDENTITY, KEY_HASH, NONCE, NOW, hrs, precommit, request
+from tests.sim.guard.lives import FILES, FUSE, GUARD, ends
+from tests.support.guard_homes import all_bound
+from tests.support.guard_records import CHAIN, CLOCKS, IDENTITY, KEY_HASH, NONCE, NOW, hrs, precommit, request
 
 MARKER = FILES.marker_file
 STORED = precommit(50)

@@ -10,7 +10,7 @@ import pytest
 from cmkms.core.guard.decide import Accepted, Conflict, Refused
 from cmkms.core.guard.record_file import BLOCK_BYTES, FILE_BYTES, GuardFile
 from tests.sim.guard.lives import GUARD, Lives, disk_error
-from tests.unit.core.guard.world import hrs, precommit, prevote
+from tests.support.guard_records import hrs, precommit, prevote
 
 ONE = precommit(5, number=1)
 TWO = precommit(5, number=2)

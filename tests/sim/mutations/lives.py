@@ -14,12 +14,12 @@ from msgspec.structs import replace
 from cmkms.core.guard.decide import Accepted, AcceptRequest
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import GuardRefusedError
-from tests.guards import open_alone
 from tests.sim.campaign import Outcome
 from tests.sim.campaign.sweep import run_alone
 from tests.sim.roster.states import CASES, Search
 from tests.sim.siege import replicas, shares
-from tests.unit.core.guard.world import CHAIN, make_guard_files, prevote
+from tests.support.guard_homes import open_alone
+from tests.support.guard_records import CHAIN, make_guard_files, prevote
 
 SECONDS = 15.0
 

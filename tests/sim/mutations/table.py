@@ -2,8 +2,8 @@
 
 from statistics import median
 
-from tests.provenance import COMMAND, COMMIT
 from tests.sim.mutations.hunt import BUDGET
+from tests.support.provenance import COMMAND, COMMIT
 
 _HEAD = """# The oracle is tested by mutation
 

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from cmkms.nodes.relay.dispatch import HEDGE_SECONDS
-from tests.provenance import COMMAND, COMMIT
 from tests.sim.relay.loop import on
 from tests.sim.relay.world import LIES, LISTEN, Replica, hold, run, sign
+from tests.support.provenance import COMMAND, COMMIT
 
 PROMPT = HEDGE_SECONDS + 0.05
 """The limit for a signature while one replica has a fault (s)."""

@@ -7,8 +7,8 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from tests.provenance import COMMAND, COMMIT
 from tests.sim.roster import beginnings, elections, lives, mistakes, states, turns
+from tests.support.provenance import COMMAND, COMMIT
 
 MOST = 300_000
 """The states of one case take a minute and half a gigabyte at most."""

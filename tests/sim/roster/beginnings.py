@@ -6,7 +6,7 @@ from cmkms.core.guard.roster import Watermark
 from cmkms.core.membership import rules
 from cmkms.core.membership.rules import FAR, RosterError
 from cmkms.core.votes.hrs import NEVER, end_of
-from tests.unit.core.guard.world import hrs
+from tests.support.guard_records import hrs
 
 PLACES = (hrs(1, 0, 2), hrs(1, 0, 3), hrs(1, 1, 1))
 """The next round follows a precommit. Just below its proposal is a step at which nothing is signed."""

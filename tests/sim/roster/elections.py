@@ -15,8 +15,8 @@ from cmkms.core.membership.signed_statements import Agreement, LastVote
 from cmkms.core.votes.hrs import NEVER
 from tests.sim.roster.guards import moved_to, propose, said
 from tests.sim.roster.states import BrokenError, Case, Search
-from tests.unit.core.guard.world import hrs
-from tests.unit.core.membership.voters import closes, first, member, members
+from tests.support.guard_records import hrs
+from tests.support.voters import closes, first, member, members
 
 SIZES = ((3, 3, 1, 2), (3, 3, 1, 3), (5, 4, 2, 2), (5, 4, 1, 2), (5, 3, 1, 2), (3, 2, 1, 2), (3, 2, 1, 3))
 """Members, how many sign together, liars, and ballots. The plans replace a liar. If one liar could split the others,

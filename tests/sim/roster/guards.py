@@ -21,8 +21,8 @@ from cmkms.core.membership.signed_statements import (
     PromiseRecord,
 )
 from cmkms.core.votes.hrs import NEVER
-from tests.unit.core.guard.world import CHAIN, KEY_HASH, NOW, request
-from tests.unit.core.membership.voters import sign
+from tests.support.guard_records import CHAIN, KEY_HASH, NOW, request
+from tests.support.voters import sign
 
 
 class Guard(NamedTuple):

@@ -13,8 +13,8 @@ from cmkms.core.membership.rules import MOST_BALLOTS_AT_ONCE, OLD_BALLOT, Choice
 from cmkms.core.membership.signed_statements import Agreement, Approval, ApprovedPlan, LastVote, Machine, check_approved
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from tests.sim.roster.guards import Guard, each_step_taken_once, go_on, proof, propose, said
-from tests.unit.core.guard.world import NOW, precommit, prevote, proposal
-from tests.unit.core.membership.voters import closes, first, joins, member, sign
+from tests.support.guard_records import NOW, precommit, prevote, proposal
+from tests.support.voters import closes, first, joins, member, sign
 
 SIZES = ((3, 2, 0), (3, 3, 0), (3, 3, 1), (5, 3, 0), (5, 4, 0), (5, 4, 1), (5, 5, 1))
 """Members, how many sign together, and how many of them lie."""

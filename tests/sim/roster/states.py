@@ -18,8 +18,8 @@ from cmkms.core.membership.rules import OLD_BALLOT, RosterError, plan_of
 from cmkms.core.membership.signed_statements import Agreement
 from cmkms.core.votes.hrs import NEVER
 from tests.sim.roster.guards import Guard, each_step_taken_once, go_on, moved_to, proof, propose, said
-from tests.unit.core.guard.world import precommit, prevote
-from tests.unit.core.membership.voters import first, member, members
+from tests.support.guard_records import precommit, prevote
+from tests.support.voters import first, member, members
 
 LOST = "c"
 """The guard whose file is lost, if the case has that. The new one has the next number."""

@@ -6,7 +6,7 @@ from itertools import combinations
 from cmkms.core.membership.rules import MOST_BALLOTS_AT_ONCE, OLD_BALLOT, RosterError
 from cmkms.core.membership.signed_statements import PromiseRecord
 from cmkms.replica.membership import ballot_leader
-from tests.unit.core.membership.voters import first
+from tests.support.voters import first
 
 SIZES = ((1, 1), (3, 2), (3, 3), (5, 3), (5, 4), (5, 5))
 APART = ((0, 0, 0), (0, 7, 1), (3, MOST_BALLOTS_AT_ONCE + 200, 2), (0, 2 * MOST_BALLOTS_AT_ONCE + 500, 0))

@@ -16,8 +16,8 @@ from cmkms.signing.shares.dealing_session import plan_next
 from cmkms.signing.shares.holdings import StoredEpoch
 from cmkms.signing.shares.messages import Asked
 from cmkms.signing.shares.recipients import MOST_EPOCHS_AT_ONCE
-from tests.sim.sharing.cluster import START, SharingCluster
-from tests.unit.signing.shares.test_sessions import run
+from tests.support.dealing import run
+from tests.support.sharing_cluster import START, SharingCluster
 
 
 def sharing(folder, ids, members, **options):

@@ -11,8 +11,8 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 
-from tests.provenance import COMMAND, COMMIT
 from tests.sim.siege import replicas, shares
+from tests.support.provenance import COMMAND, COMMIT
 
 KINDS = (shares, replicas)
 """In turns: only the making of shares, for minutes, and whole replicas, for seconds."""

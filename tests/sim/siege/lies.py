@@ -18,7 +18,7 @@ from cmkms.cluster.peers.messages import (
 )
 from cmkms.common.reports import NodeSeen, SignEvent
 from cmkms.core.votes.hrs import HRS, NEVER, Step
-from tests.unit.signing.messages import CHAIN
+from tests.support.votes import CHAIN
 
 FAR = HRS(2**62, 0, Step.PRECOMMIT)
 

@@ -55,7 +55,7 @@ from tests.sim.cluster.effects import kinds_of
 from tests.sim.distortion import distorted
 from tests.sim.sharing.hostile import Hostile, Seen
 from tests.sim.siege.lies import can_be_written, lies, places, put, samples
-from tests.unit.signing.messages import CHAIN, prevote
+from tests.support.votes import CHAIN, prevote
 
 HEARD = 200
 """Received messages that it may repeat with changes."""

@@ -12,7 +12,7 @@ from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.docs.markdown import repository
+from tests.support.markdown import repository
 
 RELEASED = "3aa9721"
 """The last commit whose replicas dealt to anybody."""

@@ -10,7 +10,7 @@ from random import Random
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import try_to_change
 from tests.sim.siege.mouth import FAR, Mouth
-from tests.unit.signing.messages import prevote
+from tests.support.votes import prevote
 
 SIZES = ((3, 0), (5, 0), (3, 2), (3, 2), (3, 3), (5, 4), (5, 4))
 """Replicas, and how many sign together; 0: each has the whole key."""

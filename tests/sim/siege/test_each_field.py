@@ -6,7 +6,7 @@ import pytest
 
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.siege.lies import can_be_written, lies, places, put, samples
-from tests.unit.signing.messages import precommit, prevote
+from tests.support.votes import precommit, prevote
 
 LIAR, HONEST = "node-2", ("node-0", "node-1")
 LIE_SECONDS = 0.5

@@ -3,7 +3,7 @@
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.effects import TABLE, all_messages
 from tests.sim.cluster.operators import change, renew_guard
-from tests.unit.signing.messages import prevote
+from tests.support.votes import prevote
 
 
 def test_each_message_has_a_row():

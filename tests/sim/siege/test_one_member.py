@@ -13,7 +13,7 @@ from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import CHANGE_SECONDS, begin_change, change, lower, try_to_change
 from tests.sim.siege.__main__ import live
-from tests.unit.signing.messages import CHAIN, prevote
+from tests.support.votes import CHAIN, prevote
 
 LIAR = "node-2"
 HONEST = ("node-0", "node-1")

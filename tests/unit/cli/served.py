@@ -18,8 +18,8 @@ from cmkms.replica.control.requests import (
     GetStatus,
 )
 from cmkms.replica.control.server import ControlServer
-from tests.statuses import STATUS
-from tests.web import loop_in_a_thread
+from tests.support.statuses import STATUS
+from tests.support.web_server import loop_in_a_thread
 
 
 class Served:

@@ -9,7 +9,7 @@ from cmkms.keys.file import write_key_file
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.hosts import key_of
 from tests.sim.cluster.operators import change, renew_guard
-from tests.unit.signing.messages import KEY
+from tests.support.votes import KEY
 
 MEMBERS = ("node-0", "node-1", "node-2")
 

@@ -11,9 +11,9 @@ from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.keys.identity import load_identity
 from cmkms.keys.state_file import render_state
 from cmkms.replica.doctor.home import check_own_pin
-from tests.unit.cli.conftest import CHAIN, config_of
-from tests.unit.cli.test_init import tree
-from tests.unit.core.guard.world import OTHER_KEY, precommit, signed
+from tests.support.guard_records import OTHER_KEY, precommit, signed
+from tests.support.operator import CHAIN, config_of
+from tests.unit.cli.samples import tree
 
 NODES = ("--node", "a=10.0.0.10:9430", "--node", "b=10.0.0.11:9430", "--node", "c=10.0.0.12:9430")
 SETTINGS = ("--chain-id", CHAIN, "--validator-addr", "tcp://10.0.0.20:26659")

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.monitoring.status import PeerGuardStatus
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
-from tests.statuses import CHAIN, STATUS, peer
-from tests.unit.cli.conftest import replace_in
-from tests.unit.signing.messages import KEY, precommit
+from tests.support.operator import replace_in
+from tests.support.statuses import CHAIN, STATUS, peer
+from tests.support.votes import KEY, precommit
 
 UNABLE = replace(STATUS, chains=(replace(CHAIN, can_sign=False, waiting_for="c (never seen)"),))
 

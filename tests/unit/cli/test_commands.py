@@ -9,16 +9,8 @@ import sys
 
 import pytest
 
-from tests.unit.cli.conftest import CHAIN
-
-
-def environment(**more):
-    return {name: value for name, value in os.environ.items() if not name.startswith(("CMKMS_", "COMETKMS_"))} | more
-
-
-def process(*words, **more):
-    command = [sys.executable, "-m", "cmkms", *words]
-    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False, env=environment(**more))
+from tests.support.operator import CHAIN
+from tests.unit.cli.processes import environment, process
 
 
 def test_a_misspelt_signer_is_not_a_file_name_for_the_export(ready):

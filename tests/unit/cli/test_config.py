@@ -6,7 +6,7 @@ from shlex import quote
 import pytest
 
 from cmkms.keys.identity import load_identity
-from tests.unit.cli.conftest import CHAIN
+from tests.support.operator import CHAIN
 
 
 def test_a_good_configuration_is_reported(ready):

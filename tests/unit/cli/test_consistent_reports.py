@@ -1,7 +1,6 @@
 """All commands and pages report the same troubles of a cluster."""
 
 import re
-from http.client import HTTPConnection
 
 import pytest
 from msgspec.structs import replace
@@ -10,7 +9,8 @@ from cmkms import alive
 from cmkms.monitoring.can_sign import Code
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems.signing import NoValidator
-from tests.statuses import CHAIN, STATUS
+from tests.support.statuses import CHAIN, STATUS
+from tests.unit.cli.displays import page
 from tests.unit.cli.served import Served
 
 OTHER_SIGNER, TOO_FEW = "another signer uses this key", "2 of 3 replicas must sign together"
@@ -39,13 +39,6 @@ COMMANDS = {
     "wait": ("cluster", "wait", "--timeout", "0"),
     "doctor": ("doctor", "--allow-unsafe-disk"),
 }
-
-
-def page(served, path):
-    connection = HTTPConnection(served.address.host, served.address.port, timeout=30)
-    connection.request("GET", path)
-    answer = connection.getresponse()
-    return answer.status, answer.read().decode()
 
 
 @pytest.mark.parametrize(("changed", "codes"), TROUBLES.values(), ids=TROUBLES)

@@ -11,12 +11,12 @@ from cmkms.config.home import Home
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.monitoring.can_sign import ReplicaHealth
 from cmkms.monitoring.status import ConnectionStatus, FuseStatus
-from tests.guards import open_alone
-from tests.ports import free_port
-from tests.statuses import STATUS, peer
-from tests.unit.cli.conftest import CHAIN
+from tests.support.guard_homes import open_alone
+from tests.support.node_rpc import node as rpc_of_a_node
+from tests.support.operator import CHAIN
+from tests.support.ports import free_port
+from tests.support.statuses import STATUS, peer
 from tests.unit.cli.served import Served
-from tests.unit.nodes.test_rpc import node as rpc_of_a_node
 
 
 def findings(operator, *words):

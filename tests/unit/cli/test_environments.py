@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.unit.cli.test_commands import environment, process
+from tests.unit.cli.processes import environment, process
 
 CMKMS = f"{sys.executable} -m cmkms"
 

@@ -8,8 +8,8 @@ import pytest
 from cmkms.config.home import Home
 from cmkms.config.home_detection import Kind, classify_folder
 from cmkms.secrets.server.key_server import Options, entry
-from tests.unit.cli.test_other_users import SERVICE, as_service
-from tests.unit.core.guard.world import SIGNERS
+from tests.support.guard_records import SIGNERS
+from tests.unit.cli.processes import SERVICE, as_service
 
 PIN = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a"
 RELAY = ("--node", "unix:///n.sock", "--listen", "127.0.0.1:1", "--replica", PIN)

@@ -12,14 +12,11 @@ import pytest
 from cmkms.cli.migration.states import read_last_signature
 from cmkms.core.errors import OperatorError
 from cmkms.keys.file import load_key_file
-from tests.unit.cli.conftest import config_of, replace_in
-from tests.unit.cli.test_init import tree
-from tests.unit.cli.test_other_users import as_service
-from tests.unit.core.guard.world import GOLDEN_CHAIN, GOLDEN_PUB_KEY, SIGNERS
-from tests.unit.keys.test_types import GOLDEN as KEYS
-
-ADDRESS = "4905C02ED60034A6497FEFE7883C047EC1154640"
-NODES = ("--node", "a=10.0.0.10:9430", "--node", "b=10.0.0.11:9430", "--node", "c=10.0.0.12:9430")
+from tests.support.guard_records import GOLDEN_CHAIN, GOLDEN_PUB_KEY, SIGNERS
+from tests.support.key_files import GOLDEN as KEYS
+from tests.support.operator import config_of, replace_in
+from tests.unit.cli.processes import as_service
+from tests.unit.cli.samples import ADDRESS, NODES, tree
 
 
 @pytest.mark.parametrize(

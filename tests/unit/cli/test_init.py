@@ -7,16 +7,9 @@ import pytest
 from cmkms.config.home import Home
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.signing.shares.store import read_key_marker
-from tests.unit.cli.conftest import CHAIN
-from tests.unit.signing.messages import KEY
-
-
-def tree(directory):
-    """Every path below a directory, with the content of files."""
-    return {
-        str(path.relative_to(directory)): path.read_bytes() if path.is_file() else None
-        for path in sorted(directory.rglob("*"))
-    }
+from tests.support.operator import CHAIN
+from tests.support.votes import KEY
+from tests.unit.cli.samples import tree
 
 
 def test_a_new_home_has_no_key_and_only_its_owner_can_read_it(operator):

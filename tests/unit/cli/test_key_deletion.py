@@ -11,9 +11,9 @@ from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.replica.doctor.home import diagnose_home
 from cmkms.replica.rotation.files import store_key
 from cmkms.signing.shares.store import KeyMarker, write_key_marker
-from tests.docs.messages import sources
-from tests.statuses import STATUS
-from tests.unit.cli.conftest import CHAIN
+from tests.support.operator import CHAIN
+from tests.support.sources import sources
+from tests.support.statuses import STATUS
 from tests.unit.cli.served import Served
 
 CONSUMER = "consumer-1"

@@ -8,8 +8,8 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.expected_guard import GuardRefusedError
 from cmkms.keys.file import generate_key, load_key_file
 from cmkms.replica.rotation.files import store_key
-from tests.guards import open_offline
-from tests.unit.cli.conftest import CHAIN
+from tests.support.guard_homes import open_offline
+from tests.support.operator import CHAIN
 
 NEXT = f"{CHAIN}#2"
 

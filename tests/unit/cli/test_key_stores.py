@@ -27,11 +27,11 @@ from cmkms.keys.types import signed_by
 from cmkms.monitoring.logs import Log
 from cmkms.replica.daemon.startup import load_keys
 from cmkms.replica.home.key_loading import open_shares
-from tests.keystores import SOFTHSM, InfisicalStandIn, OpenBao, make_token
-from tests.ports import free_port
-from tests.unit.cli.conftest import Operator
-from tests.unit.cli.test_import import NODES
-from tests.unit.core.guard.world import SIGNERS
+from tests.support.guard_records import SIGNERS
+from tests.support.key_stores import SOFTHSM, InfisicalStandIn, OpenBao, make_token
+from tests.support.operator import Operator
+from tests.support.ports import free_port
+from tests.unit.cli.samples import NODES
 
 REAL = os.environ.get("CMKMS_TEST_KEY_STORE", "")
 """A store of yours, such as `vault:secret/test`, and a file with its table."""

@@ -1,19 +1,17 @@
 """One cluster for many chains: an operator finds the one in trouble at once, and a program asks for one by name."""
 
 import io
-import re
 from contextlib import redirect_stdout
 
 import pytest
 from msgspec.structs import replace
 
 from cmkms.cli.commands.status import print_status
-from cmkms.cli.terminal import CommandPrefix
 from cmkms.monitoring.can_sign import Code
 from cmkms.monitoring.headline import headline, table
 from cmkms.problems.signing import NoValidator
-from tests.statuses import CHAIN, STATUS, peer
-from tests.unit.cli.test_consistent_reports import page
+from tests.support.statuses import CHAIN, STATUS, peer
+from tests.unit.cli.displays import page, terminal
 
 GOOD = replace(CHAIN, served=1)
 TROUBLE = {
@@ -35,18 +33,6 @@ def chains(trouble):
 def served(served):
     served.status = chains(TROUBLE)
     return served
-
-
-def terminal(monkeypatch, status, height):
-    """What `cmkms status` prints on a terminal of 80 columns."""
-    monkeypatch.setenv("COLUMNS", "80")
-    monkeypatch.setenv("LINES", str(height))
-    monkeypatch.setattr(CommandPrefix, "after", "")
-    shown = io.StringIO()
-    shown.isatty = lambda: True
-    with redirect_stdout(shown):
-        print_status(status)
-    return re.sub(r"\x1b\[\d+m", "", shown.getvalue()).splitlines()
 
 
 def test_troubles_come_first_and_each_chain_has_a_line(monkeypatch):

@@ -9,7 +9,7 @@ from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.core.guard.expected_guard import ExpectedGuard, render_expected_guard
 from cmkms.core.guard.roster_id import NONCE_BYTES, Member, RosterId
 from cmkms.replica.doctor.home import check_home
-from tests.unit.cli.conftest import CHAIN
+from tests.support.operator import CHAIN
 
 KEYS = {"b": bytes([1]) * 32, "c": bytes([2]) * 32}
 

@@ -1,24 +1,13 @@
 """A home with files of another user, or of root: no restart fixes that, so the exit code is 2."""
 
 import os
-from contextlib import contextmanager
 
 import pytest
 
-from tests.unit.cli.conftest import CHAIN
-from tests.unit.cli.test_commands import process
+from tests.support.operator import CHAIN
+from tests.unit.cli.processes import SERVICE, as_service, process
 
-SERVICE = 65534
 COMMAND = ("chain", "allow-height", CHAIN, "500")
-
-
-@contextmanager
-def as_service():
-    os.seteuid(SERVICE)
-    try:
-        yield
-    finally:
-        os.seteuid(0)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")

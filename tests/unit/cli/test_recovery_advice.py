@@ -20,9 +20,19 @@ from cmkms.core.membership.files import keep_closed
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.replica.home.guard_opening import new_record, recovery_hint
-from tests.guards import ACTIVATED, JOINS, UNBORN, all_bound, have_voted, kind_of, open_alone, open_offline, vote_of
-from tests.unit.cli.conftest import CHAIN
-from tests.unit.nodes.test_rpc import node as rpc_of_a_node
+from tests.support.guard_homes import (
+    ACTIVATED,
+    JOINS,
+    UNBORN,
+    all_bound,
+    have_voted,
+    kind_of,
+    open_alone,
+    open_offline,
+    vote_of,
+)
+from tests.support.node_rpc import node as rpc_of_a_node
+from tests.support.operator import CHAIN
 
 DISK = Disk()
 ALONE, TOGETHER = ("node-0",), ("node-0", "node-1", "node-2")

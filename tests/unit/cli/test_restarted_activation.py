@@ -4,8 +4,8 @@ import pytest
 
 from cmkms.config.home import Home
 from cmkms.core.guard.disk_operations import Disk
-from tests.guards import UNBORN, kind_of, open_offline
-from tests.unit.cli.conftest import CHAIN
+from tests.support.guard_homes import UNBORN, kind_of, open_offline
+from tests.support.operator import CHAIN
 
 
 @pytest.fixture

@@ -17,10 +17,10 @@ from cmkms.replica.home.key_loading import load_key
 from cmkms.signing.shares.epoch import split_key
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
-from tests.guards import open_alone
-from tests.unit.cli.conftest import CHAIN, config_of, replace_in
-from tests.unit.cli.test_import import NODES
-from tests.unit.signing.messages import prevote
+from tests.support.guard_homes import open_alone
+from tests.support.operator import CHAIN, config_of, replace_in
+from tests.support.votes import prevote
+from tests.unit.cli.samples import NODES
 
 NEXT = f"{CHAIN}#2"
 

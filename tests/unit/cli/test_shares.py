@@ -36,12 +36,11 @@ from cmkms.signing.shares.sharing import Sharing, SharingPorts
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import handle
-from tests.sim.sharing.cluster import SharingCluster
-from tests.unit.cli.conftest import replace_in
+from tests.support.guard_records import GOLDEN_PUB_KEY, SIGNERS
+from tests.support.operator import replace_in
+from tests.support.sharing_cluster import SharingCluster
+from tests.unit.cli.samples import ADDRESS, NODES, tree
 from tests.unit.cli.served import Served
-from tests.unit.cli.test_import import ADDRESS, NODES
-from tests.unit.cli.test_init import tree
-from tests.unit.core.guard.world import GOLDEN_PUB_KEY, SIGNERS
 from tests.unit.replica.control.golden import golden_reply
 
 

@@ -12,7 +12,7 @@ from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWat
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
 from cmkms.problems.commands import NodeNotStarted, NodeRequestsNothing
 from cmkms.replica.control.replies import KeyHistory
-from tests.unit.core.guard.world import GOLDEN_CHAIN, GOLDEN_PUB_KEY, SIGNERS
+from tests.support.guard_records import GOLDEN_CHAIN, GOLDEN_PUB_KEY, SIGNERS
 
 TMKMS = SIGNERS / "tmkms"
 """Its state says height 31, and has no signature."""

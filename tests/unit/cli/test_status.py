@@ -12,9 +12,9 @@ from cmkms.cli.replica_client import read_status
 from cmkms.monitoring.can_sign import Code, ReplicaHealth, Verdict
 from cmkms.monitoring.headline import Headline, headline, table
 from cmkms.monitoring.status import ConnectionStatus, FuseStatus, status_json
-from tests.statuses import CHAIN, STATUS, peer
+from tests.support.statuses import CHAIN, STATUS, peer
+from tests.unit.cli.displays import terminal
 from tests.unit.cli.served import Served
-from tests.unit.cli.test_many_chains import terminal
 
 
 def ask(operator, served, *words):

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from cmkms.config.home import Home
 from cmkms.monitoring.can_sign import Code
 from cmkms.monitoring.headline import headline
-from tests.patience import wait_until
-from tests.ports import free_port
-from tests.statuses import CHAIN, STATUS
+from tests.support.ports import free_port
+from tests.support.statuses import CHAIN, STATUS
+from tests.support.timeouts import wait_until
 
 AT = "127.0.0.1"
 NOT_HERE = "192.0.2.1"

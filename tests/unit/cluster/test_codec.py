@@ -5,37 +5,14 @@ import pytest
 from cmkms.cluster.codec import (
     MAX_INDEX,
     Acknowledge,
-    AnswerPreVote,
     AppendEntries,
     Entry,
-    GrantVote,
     InstallView,
-    LogEnd,
-    NewerTerm,
-    RequestPreVote,
-    RequestVote,
-    ShareView,
-    TimeoutNow,
     decode,
     encode,
 )
 from cmkms.core.errors import PeerError
-
-NO_OP = Entry(4, b"\x01")
-DELTA = Entry(4, b"\x00delta")
-MESSAGES = (
-    RequestVote(5, LogEnd(4, 17), transfer=True),
-    GrantVote(5),
-    AppendEntries(5, 123.5, 16, 17, 4, (NO_OP, DELTA, Entry(5, b"\x00"))),
-    AppendEntries(5, 123.5, 16, 17, 4, ()),
-    InstallView(5, 123.5, 17, 16, NO_OP, DELTA, b"view"),
-    Acknowledge(5, 123.5, 18, reset=False, success=True),
-    TimeoutNow(5),
-    RequestPreVote(6, LogEnd(4, 17), "node-0"),
-    AnswerPreVote(6, granted=True, own_term=5),
-    NewerTerm(7),
-    ShareView(b"view"),
-)
+from tests.support.raft_messages import DELTA, MESSAGES, NO_OP
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)

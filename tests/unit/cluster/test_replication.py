@@ -6,7 +6,7 @@ import pytest
 
 from cmkms.cluster import raft
 from tests.sim.cluster.cluster import Cluster
-from tests.unit.signing.messages import CHAIN, prevote
+from tests.support.votes import CHAIN, prevote
 
 
 def heights(cluster):

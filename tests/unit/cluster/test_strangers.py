@@ -5,8 +5,8 @@ import pytest
 from cmkms.cluster import raft
 from cmkms.cluster.codec import Acknowledge, AppendEntries, Entry, GrantVote, LogEnd, RequestVote, encode
 from cmkms.core.errors import PeerError
+from tests.support.votes import CHAIN, prevote
 from tests.unit.cluster.alone import NAMES, Alone
-from tests.unit.signing.messages import CHAIN, prevote
 
 
 def leadership(cluster, name):

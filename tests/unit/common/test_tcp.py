@@ -8,7 +8,7 @@ import pytest
 from cmkms.common.tcp import Host, listen, loopback_problem
 from cmkms.config.model import HostPort
 from cmkms.core.errors import UnavailableError
-from tests.patience import within
+from tests.support.timeouts import within
 
 ANY_IPV4 = "0.0.0.0"  # noqa: S104 - bound to for a moment, on a port of the kernel's choice
 

@@ -22,32 +22,7 @@ from cmkms.config.model import (
 )
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError
-
-GOOD = """
-id = "node-0"
-raft_addr = "10.0.0.10:9430"
-peer = ["node-0=10.0.0.10:9430"]
-chain_id = "testnet-1"
-validator_addr = "tcp://10.0.0.20:26659"
-"""
-
-TWO_CHAINS = """
-id = "node-0"
-peer = ["node-0=10.0.0.10:9430"]
-
-[[chain]]
-id = "one"
-validator_addr = ["tcp://10.0.0.20:26659", "unix:///run/one.sock"]
-key = "priv/one/key.json"
-
-[[chain]]
-id = "two"
-validator_addr = "tcp://10.0.0.30:26659"
-key = "/etc/keys/two.json"
-state = "priv/two.json"
-on_outage = "refuse"
-max_block_rate = 0.5
-"""
+from tests.support.config_samples import GOOD, TWO_CHAINS
 
 
 def load(home, content, environ=None, **flags):

@@ -12,7 +12,7 @@ from cmkms.keys.stores import deferred
 from cmkms.keys.stores.deferred import DeferredKey
 from cmkms.keys.stores.store import SILENT, InputRejectedError
 from cmkms.problems.keys import KeyStoreFails, KeyTimesOut
-from tests.patience import eventually
+from tests.support.timeouts import eventually
 
 KEY = Ed25519Key(bytes(range(32)))
 

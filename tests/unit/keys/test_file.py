@@ -9,6 +9,7 @@ import pytest
 from cmkms.core.errors import OperatorError, SecretFileError
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import load_key_file, parse_key, write_key_file
+from tests.support.key_files import b64, put, with_priv_key
 
 # privval/msgs_test.go, TestPrivvalVectors: the key the Go tests use.
 SEED = bytes.fromhex("9d834d3fcac4ee25536b70e15376febb697861ab573405d8b89290417fd16070")
@@ -27,21 +28,6 @@ GO_FILE = """{
     "value": "nYNNP8rE7iVTa3DhU3b+u2l4YatXNAXYuJKQQX/RYHBVakNvEhjTCULv55hCD1Hcm2oxG5KcV4JXRX0FxfzyMA=="
   }
 }"""
-
-
-def b64(value):
-    return base64.b64encode(value).decode()
-
-
-def put(directory, content):
-    path = directory / "key.json"
-    path.write_bytes(content if isinstance(content, bytes) else content.encode())
-    path.chmod(0o600)
-    return path
-
-
-def with_priv_key(type_name, value):
-    return json.dumps({"priv_key": {"type": type_name, "value": value}})
 
 
 def refusal(directory, content):

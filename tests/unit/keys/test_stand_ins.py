@@ -6,7 +6,7 @@ import pytest
 from infisical_sdk import InfisicalSDKClient
 from infisical_sdk.infisical_requests import APIError
 
-from tests.keystores import InfisicalStandIn
+from tests.support.key_stores import InfisicalStandIn
 
 
 def test_infisicals_own_client_works_with_the_stand_in():

@@ -10,7 +10,7 @@ from cmkms.core.votes.hrs import MAX_HEIGHT, MAX_ROUND, NEVER
 from cmkms.core.votes.signbytes import extension_sign_bytes
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, SignState, StateFileError, parse_state, render_state
 from cmkms.keys.types import signed_by
-from tests.unit.core.guard.world import (
+from tests.support.guard_records import (
     CHAIN,
     GOLDEN_CHAIN,
     GOLDEN_PUB_KEY,

@@ -2,16 +2,14 @@
 
 import json
 import pickle
-from pathlib import Path
 
 import pytest
 
 from cmkms.core.errors import SecretFileError
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.keys.types import KEY_TYPES, signed_by
-from tests.unit.keys.test_file import b64, put, with_priv_key
+from tests.support.key_files import GOLDEN, b64, put, with_priv_key
 
-GOLDEN = Path(__file__).parents[2] / "data" / "key-types"
 SECP256K1_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
 
 

@@ -15,9 +15,9 @@ from cmkms.problems import Verbatim
 from cmkms.problems.guards import PeerGuardDisabled
 from cmkms.problems.machine import ConfigUnreadable, RestartNeeded, SettingsNotApplied
 from cmkms.problems.membership import NotActivated
-from tests.docs.test_commands import complaint
-from tests.matrix.commands import named_in
-from tests.statuses import CHAIN, STATUS
+from tests.support.command_lines import named_in
+from tests.support.command_tree import complaint
+from tests.support.statuses import CHAIN, STATUS
 
 PARTS = {
     "offline": (ReplicaHealth("c", guard="not connected", away=True), "`sudo systemctl start cmkms` on c"),

@@ -8,7 +8,7 @@ from cmkms.monitoring.history import MAX_FILE_BYTES, History, read_history
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_requests import RecentRequests, Request
 from cmkms.monitoring.status import LeaseStatus
-from tests.statuses import CHAIN, STATUS, peer
+from tests.support.statuses import CHAIN, STATUS, peer
 
 
 def kept(path):

@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from cmkms.monitoring.logs import ChainsLog, Log, configure_logging
-from tests.patience import within
+from tests.support.timeouts import within
 
 HIDDEN = "value-of-a-" + "local-variable"
 

@@ -10,8 +10,8 @@ from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import NodeStatus
-from tests.statuses import CHAIN, peer
-from tests.statuses import STATUS as HEALTHY
+from tests.support.statuses import CHAIN, peer
+from tests.support.statuses import STATUS as HEALTHY
 
 ADDRESS = "tcp://10.0.0.1:26659"
 DOCUMENT = Path(__file__).parents[3] / "docs" / "REFERENCE.md"

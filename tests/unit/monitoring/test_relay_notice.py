@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from cmkms.cli.commands.key_rotation import _check_relays
 from cmkms.core.errors import OperatorError
-from tests.statuses import CHAIN
+from tests.support.statuses import CHAIN
 
 
 def behind_relay(quorum):

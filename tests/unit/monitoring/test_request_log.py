@@ -7,7 +7,7 @@ from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_requests import Request
 from cmkms.monitoring.request_log import Journal
-from tests.statuses import STATUS
+from tests.support.statuses import STATUS
 
 ADDRESS = "tcp://10.0.0.1:26659"
 

@@ -3,7 +3,7 @@
 import pytest
 import uvloop
 
-from tests.unit.nodes.peers import Listener
+from tests.support.node_peers import Listener
 from tests.unit.nodes.seat import Seat
 
 

@@ -8,10 +8,12 @@ from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext, SigningCon
 from cmkms.nodes.voting_key import KeyStanding
 from cmkms.signing.keys import UnsharedKey
 from cmkms.signing.raw_bytes import RawBytes
-from tests.patience import eventually
+from judge.chain import block_id
+from judge.values import MessageType, Time, Vote
+from tests.support.timeouts import eventually
+from tests.support.votes import CHAIN, KEY
 from tests.unit.replica.lone import Log
 from tests.unit.signing.delayed_quorum import Bench
-from tests.unit.signing.messages import CHAIN, KEY
 
 IDENTITY_SEED = b"i" * 32
 
@@ -95,3 +97,11 @@ class Seat(Bench):
         """Wait until a sign request has ended."""
         await eventually(lambda: self.signs)
         return self.signs[0]
+
+
+NOW = Time(1_700_000_000, 5)
+
+
+def vote(kind=MessageType.PREVOTE, height=10, block=None, extension=b""):
+    block = block_id(height, 0) if block is None else block
+    return Vote(kind, height, 0, block, NOW, bytes(20), extension=extension)

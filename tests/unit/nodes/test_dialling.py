@@ -11,10 +11,10 @@ from cmkms.nodes.connection_errors import TroubleKind
 from judge import sockets
 from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode
-from tests.patience import eventually, within
-from tests.ports import free_port
-from tests.unit.nodes.peers import Listener, address_of
-from tests.unit.signing.messages import CHAIN, KEY
+from tests.support.node_peers import Listener, address_of
+from tests.support.ports import free_port
+from tests.support.timeouts import eventually, within
+from tests.support.votes import CHAIN, KEY
 
 
 async def test_a_name_that_does_not_resolve_is_reported(seat):

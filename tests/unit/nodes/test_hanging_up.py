@@ -10,9 +10,9 @@ from cmkms.nodes.connection_errors import TroubleKind
 from judge.chain import block_id
 from judge.values import MessageType, Time, Vote
 from judge.wire import PingReply, PingRequest, PubKeyRequest, SignVoteRequest, VoteReply
-from tests.patience import eventually
-from tests.unit.nodes.peers import Listener, PeerGoneError
-from tests.unit.signing.messages import CHAIN
+from tests.support.node_peers import Listener, PeerGoneError
+from tests.support.timeouts import eventually
+from tests.support.votes import CHAIN
 
 VOTE = SignVoteRequest(CHAIN, Vote(MessageType.PREVOTE, 10, 0, block_id(10, 0), Time(1_700_000_000), bytes(20)))
 

@@ -11,8 +11,8 @@ from cmkms.core.votes.hrs import HRS, Step
 from cmkms.nodes.backends import SAMPLES
 from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.witness import Witness
-from tests.unit.nodes.test_witness import OURS, doctor, rpc
-from tests.web import web
+from tests.support.web_server import web
+from tests.unit.nodes.vote_rpc import OURS, doctor, rpc
 
 VOTED = HRS(100, 0, Step.PRECOMMIT)
 NODES = {

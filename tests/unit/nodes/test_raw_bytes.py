@@ -13,17 +13,23 @@ from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.keys.file import load_key_file
 from cmkms.keys.stores.deferred import DeferredKey
 from cmkms.keys.stores.store import SILENT, InputRejectedError
-from cmkms.privval.messages import SignRawBytesRequest, decode_request, encode_signed_raw_bytes_response, raw_sign_bytes
+from cmkms.privval.messages import (
+    SignRawBytesRequest,
+    SignVoteRequest,
+    decode_request,
+    encode_signed_raw_bytes_response,
+    raw_sign_bytes,
+)
 from cmkms.signing.keys import UnsharedKey
 from cmkms.signing.raw_bytes import MAX_RAW_BYTES, RawBytes, RawBytesRefusedError
 from judge.protobuf import delimited
 from judge.wire import VoteReply
-from tests.patience import eventually
-from tests.unit.keys.test_file import put
-from tests.unit.keys.test_types import GOLDEN
-from tests.unit.nodes.peers import Listener
-from tests.unit.nodes.test_requests import SignVoteRequest, vote
-from tests.unit.signing.messages import CHAIN, KEY, is_signature
+from tests.support.key_files import GOLDEN, put
+from tests.support.node_peers import Listener
+from tests.support.raw_bytes import message
+from tests.support.timeouts import eventually
+from tests.support.votes import CHAIN, KEY, is_signature
+from tests.unit.nodes.seat import vote
 
 RECORDED = json.loads((GOLDEN / "raw-bytes.json").read_text())
 CELESTIA = parse_raw_bytes("celestia")
@@ -36,13 +42,6 @@ async def node_of(seat, tmp_path):
     with Listener.unix(tmp_path / "node.sock") as listener:
         async with seat.dialling(listener.address):
             yield await listener.accept()
-
-
-def message(chain=CHAIN, content=b"a compact block", unique_id="compactBlock"):
-    """Encode a request as a node does, with an independent encoder."""
-    fields = [(1, chain.encode()), (2, content), (3, unique_id.encode())]
-    body = b"".join(bytes([number << 3 | 2]) + delimited(value) for number, value in fields if value)
-    return delimited(b"\x4a" + delimited(body))
 
 
 @pytest.mark.parametrize("name", RECORDED["messages"])

@@ -28,11 +28,11 @@ from judge.wire import (
     SignVoteRequest,
     VoteReply,
 )
-from tests.patience import eventually
-from tests.unit.nodes.peers import address_of
-from tests.unit.signing.messages import CHAIN, KEY
+from tests.support.node_peers import address_of
+from tests.support.timeouts import eventually
+from tests.support.votes import CHAIN, KEY
+from tests.unit.nodes.seat import NOW, vote
 
-NOW = Time(1_700_000_000, 5)
 ANSWER_LIMIT = 300
 
 
@@ -49,11 +49,6 @@ async def served(seat, where, oracle=None):
     async with seat.dialling(address_of(node.address)):
         yield node
     await node.stop()
-
-
-def vote(kind=MessageType.PREVOTE, height=10, block=None, extension=b""):
-    block = block_id(height, 0) if block is None else block
-    return Vote(kind, height, 0, block, NOW, bytes(20), extension=extension)
 
 
 async def test_a_chain_is_signed_without_a_conflict(seat, where):

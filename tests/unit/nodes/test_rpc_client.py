@@ -22,8 +22,8 @@ from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.replies import without_transactions
 from cmkms.nodes.witness import Witness
-from tests.certificates import certify
-from tests.web import web
+from tests.support.certificates import certify
+from tests.support.web_server import web
 
 STATUS = {"node_info": {"network": "c-1"}, "sync_info": {"latest_block_height": "7"}}
 GOOD = (200, json.dumps({"jsonrpc": "2.0", "id": -1, "result": STATUS}).encode())

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.nodes.voting_key import KeyStanding
 from judge.wire import PubKeyReply, PubKeyRequest, SignVoteRequest
-from tests.unit.nodes.test_requests import vote
-from tests.unit.signing.messages import CHAIN, KEY
-from tests.web import web
+from tests.support.votes import CHAIN, KEY
+from tests.support.web_server import web
+from tests.unit.nodes.seat import vote
 
 NEW = Ed25519Key(b"n" * 32)
 CHANGED = 12

@@ -12,7 +12,7 @@ from cmkms.privval.messages import (
     encode_signed_vote_response,
 )
 from cmkms.privval.pb import privval_pb2 as pb
-from tests.unit.privval.vectors import BLOCK, MESSAGES, PUBLIC_KEY, TIME
+from tests.support.privval_vectors import BLOCK, MESSAGES, PUBLIC_KEY, TIME
 
 MAX_ANSWER_BYTES = 300
 RESPONSES = {

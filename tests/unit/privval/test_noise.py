@@ -1,31 +1,12 @@
 """The encryption of `noise://`: a recorded connection with a real node, and invalid peers."""
 
-import json
 from hashlib import sha256
-from pathlib import Path
 
 import pytest
 
 from cmkms.privval.errors import CipherError, HandshakeError, WrongNodeError
-from cmkms.privval.noise import NoiseConnection, parse_peer_id, peer_id
-
-DATA = Path(__file__).parents[2] / "data" / "key-types"
-RECORDED = json.loads((DATA / "noise.json").read_text())
-MESSAGE_2 = bytes.fromhex(RECORDED["message2"])
-FROM_NODE = b"".join(bytes.fromhex(frame["frame"]) for frame in RECORDED["frames"] if frame["from"] == "node")
-NODE = RECORDED["node_id"]
-
-
-def signer(node_id=NODE):
-    names = ("signer_identity_seed", "signer_static", "signer_ephemeral")
-    identity, static, ephemeral = (bytes.fromhex(RECORDED[name]) for name in names)
-    return NoiseConnection(identity, node_id, static_seed=static, ephemeral_seed=ephemeral)
-
-
-def started(node_id=NODE):
-    connection = signer(node_id)
-    connection.start()
-    return connection
+from cmkms.privval.noise import parse_peer_id, peer_id
+from tests.support.noise_vectors import MESSAGE_2, NODE, RECORDED, signer, started
 
 
 @pytest.mark.parametrize("piece", [1, 10_000], ids=["byte by byte", "whole"])

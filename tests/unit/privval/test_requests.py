@@ -8,7 +8,7 @@ from cmkms.privval.framing import MAX_REQUEST_BYTES
 from cmkms.privval.messages import SignVoteRequest, decode_request, encode_request
 from cmkms.privval.pb import privval_pb2 as pb
 from cmkms.privval.pb import types_pb2
-from tests.unit.privval.vectors import BLOCK, MESSAGES, TIME
+from tests.support.privval_vectors import BLOCK, MESSAGES, TIME
 
 
 def vote_request(change=lambda _: None):

@@ -18,7 +18,7 @@ from cmkms.privval.secret_connection import (
     SecretConnection,
     derive_session_keys,
 )
-from tests.unit.privval.vectors import HANDSHAKE, HKDF, NODE_SEED, SIGNER_SEED
+from tests.support.privval_vectors import HANDSHAKE, HKDF, NODE_SEED, SIGNER_SEED
 
 KEY = bytes(range(32))
 NODE_KEY = Ed25519PrivateKey.from_private_bytes(NODE_SEED)

@@ -18,7 +18,7 @@ from cmkms.core.votes.values import (
     Timestamp,
     Vote,
 )
-from tests.unit.privval.vectors import BLOCK, CHAIN_ID, SIGN_BYTES, SIGNATURE, TIME
+from tests.support.privval_vectors import BLOCK, CHAIN_ID, SIGN_BYTES, SIGNATURE, TIME
 
 EPOCH = Timestamp(0, 0)
 PRECOMMIT = Vote(SignedMsgType.PRECOMMIT, 3, 2, BLOCK, TIME)

@@ -14,7 +14,7 @@ from cmkms.problems.guards import GuardIsNew, Offline
 from cmkms.problems.manual import outline, problem_types, search
 from cmkms.problems.membership import ReadyToBegin
 from cmkms.problems.signing import AtReplica, NodeTooHigh, TooFew
-from tests.docs.test_commands import complaint
+from tests.support.command_tree import complaint
 
 HOSTILE = "a b;$(c) {d}"
 SAMPLES = {

@@ -4,9 +4,9 @@ from msgspec.structs import replace
 
 from cmkms.core.guard.rpc import Peeked
 from cmkms.signing.shares.cosigning import Cosigned
-from tests.unit.core.guard.world import hrs
+from tests.support.guard_records import hrs
+from tests.support.votes import CHAIN
 from tests.unit.replica.homes import activated_home
-from tests.unit.signing.messages import CHAIN
 
 
 def test_a_rollback_in_an_answer_for_another_chain_is_found(tmp_path):

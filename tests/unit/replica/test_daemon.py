@@ -4,9 +4,6 @@ import os
 import subprocess
 import sys
 
-from cmkms.config.home import Home
-from cmkms.config.model import HostPort, LogFormat, LogLevel, NodeConfig, Peer
-
 HARDENED = """
 import ctypes, os, resource, sys
 from cmkms.common.hardening import harden_process
@@ -21,29 +18,13 @@ RUN = """
 import sys
 from cmkms.core.errors import OperatorError
 from cmkms.replica.daemon.process import run
-from tests.unit.replica.test_daemon import config
+from tests.unit.replica.homes import config_without_chains as config
 from pathlib import Path
 try:
     print(run(config(Path(sys.argv[1])), frozenset(sys.argv[2:]), lambda: config(Path(sys.argv[1]))))
 except OperatorError as error:
     print("refused:", error)
 """
-
-
-def config(folder):
-    """A configuration without a single chain."""
-    return NodeConfig(
-        home=Home(folder),
-        id="node-0",
-        raft_addr=HostPort("127.0.0.1", 9430),
-        http_addr=HostPort("127.0.0.1", 0),
-        default_ttl_seconds=0.4,
-        peers=(Peer("node-0", HostPort("127.0.0.1", 9430)),),
-        chains=(),
-        log_level=LogLevel.DEBUG,
-        log_format=LogFormat.JSON,
-        allow_unsafe_disk=True,
-    )
 
 
 def python(code, *arguments):

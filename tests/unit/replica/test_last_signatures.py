@@ -11,7 +11,7 @@ from cmkms.core.votes.hrs import HRS, Step
 from cmkms.keys.state_file import SignState
 from cmkms.replica.peers.signature_exchange import SignatureExchange
 from cmkms.signing.released_signatures import Signatures
-from tests.unit.core.guard.world import CHAIN, KEY, KEY_HASH, hrs, precommit
+from tests.support.guard_records import CHAIN, KEY, KEY_HASH, hrs, precommit
 
 PLACE = HRS(5, 0, Step.PREVOTE)
 

@@ -15,9 +15,9 @@ from cmkms.core.guard.expected_guard import GuardRefusedError
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.replica.daemon.reload_plan import Running, plan_reload
 from cmkms.replica.home.guard_index import GuardIndex
-from tests.calls import count_calls
-from tests.guards import open_offline
-from tests.unit.signing.messages import KEY
+from tests.support.call_counts import count_calls
+from tests.support.guard_homes import open_offline
+from tests.support.votes import KEY
 
 ALONE = ["a=127.0.0.1:1"]
 CLUSTER = [*ALONE, "b=127.0.0.1:2", "c=127.0.0.1:3"]

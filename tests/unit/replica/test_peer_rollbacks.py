@@ -9,7 +9,7 @@ from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.replica.peers.peer_rollbacks import CROSSED_SECONDS, MOST_FILES, Rollback, RollbackWatch, SeenWatermark
-from tests.unit.core.guard.world import CHAIN, hrs
+from tests.support.guard_records import CHAIN, hrs
 
 NONCE = b"n" * 16
 FIRST = RosterId(1, bytes(32))

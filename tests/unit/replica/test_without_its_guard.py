@@ -12,9 +12,9 @@ from cmkms.keys.file import write_key_file
 from cmkms.keys.identity import create_identity
 from cmkms.signing.messages import Forward
 from cmkms.signing.pending_votes import PendingRequest
+from tests.support.votes import CHAIN, prevote
 from tests.unit.replica.homes import activated_home, marker_of
 from tests.unit.replica.lone import IDS
-from tests.unit.signing.messages import CHAIN, prevote
 
 OTHER_KEY = Ed25519Key(bytes(range(1, 33)))
 

@@ -14,7 +14,7 @@ from cmkms.core.guard.service import MAX_TERM, GuardService
 from cmkms.core.votes.hrs import end_of, place_of
 from cmkms.signing.pending_votes import PendingVote
 from cmkms.signing.quorum import MajorityQuorum
-from tests.unit.core.guard.world import CHAIN, KEY_HASH, NOW, request
+from tests.support.guard_records import CHAIN, KEY_HASH, NOW, request
 from tests.unit.signing.delayed_quorum import StillClock
 
 __all__ = [

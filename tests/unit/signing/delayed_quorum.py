@@ -20,7 +20,7 @@ from cmkms.signing.pending_votes import PendingRequest
 from cmkms.signing.released_signatures import Signatures
 from cmkms.signing.routing import LocalLeader, Routing
 from cmkms.signing.signer import Signer
-from tests.unit.signing.messages import CHAIN, KEY, at
+from tests.support.votes import CHAIN, KEY, at
 
 _ONLY = Member("node-0", bytes(32), bytes(16))
 _ROSTER = Roster(CHAIN, key_hash(KEY.type_name, KEY.pub_key), 1, NO_ROSTER.hash, (_ONLY,), 1)

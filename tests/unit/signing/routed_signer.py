@@ -14,8 +14,8 @@ from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from cmkms.signing.released_signatures import Signatures
 from cmkms.signing.routing import LocalLeader, NoLeader, Route, Routing, ViaPeer
 from cmkms.signing.signer import Signer
+from tests.support.votes import CHAIN, KEY, is_signature
 from tests.unit.signing.delayed_quorum import CountingKey, DelayedQuorum, StillClock, ask
-from tests.unit.signing.messages import CHAIN, KEY, is_signature
 
 __all__ = ["CUT_OFF", "ELECTION", "FAR", "THIRD", "RoutedSigner", "answer_to", "forward_of", "request_in"]
 

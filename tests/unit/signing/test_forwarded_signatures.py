@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.signing.answers import Signed
-from tests.unit.signing.messages import prevote
+from tests.support.votes import prevote
 from tests.unit.signing.routed_signer import FAR, RoutedSigner, answer_to
 
 

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from cmkms.core.guard.decide import Accepted, Refused, RefusedBecause
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.guard.rpc import digest_of
-from tests.unit.core.guard.world import hrs, precommit
+from tests.support.guard_records import hrs, precommit
 from tests.unit.signing.board import ACCEPTED, ME, Board, granted
 
 ASKED = precommit(5)

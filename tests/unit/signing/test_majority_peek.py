@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from cmkms.core.guard.decide import Conflict
 from cmkms.core.guard.rpc import Peeked
-from tests.unit.core.guard.world import hrs, precommit
+from tests.support.guard_records import hrs, precommit
 from tests.unit.signing.board import ME, Board, granted
 
 OURS = precommit(5, at=9)

@@ -9,7 +9,7 @@ import pytest
 from cmkms.cli.migration.states import read_last_signature
 from cmkms.core.errors import OperatorError
 from cmkms.keys.ed25519 import Ed25519Key
-from tests.unit.cli.conftest import config_of
+from tests.support.operator import config_of
 
 FIRST, SECOND = Ed25519Key(b"1" * 32), Ed25519Key(b"2" * 32)
 NODES = [f"--node=kms-{number}=127.0.0.1:{9430 + number}" for number in range(3)]

@@ -9,7 +9,7 @@ from cmkms.cli.migration.export import Signer, render_for
 from cmkms.core.votes.hrs import MAX_ROUND, NEVER
 from cmkms.keys.state_file import SignState, parse_state
 from cmkms.keys.types import signed_by
-from tests.unit.core.guard.world import GOLDEN_CHAIN, GOLDEN_PUB_KEY, golden, hrs
+from tests.support.guard_records import GOLDEN_CHAIN, GOLDEN_PUB_KEY, golden, hrs
 
 LAST = parse_state(golden("cosmos-kms"), "state", GOLDEN_CHAIN, partial(signed_by, GOLDEN_PUB_KEY))
 

@@ -9,7 +9,7 @@ from cmkms.cli.migration.states import read_last_signature
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.hrs import NEVER
 from cmkms.keys.state_file import SignState
-from tests.unit.core.guard.world import GOLDEN_CHAIN, GOLDEN_PUB_KEY, OTHER_KEY, SIGNERS, hrs
+from tests.support.guard_records import GOLDEN_CHAIN, GOLDEN_PUB_KEY, OTHER_KEY, SIGNERS, hrs
 
 
 def last(*paths, pub_key=GOLDEN_PUB_KEY):

@@ -12,7 +12,7 @@ from cmkms.cluster.peers.frames import FrameReader, with_length
 from cmkms.cluster.peers.messages import MAX_FRAME_BYTES, Hello, decode, encode
 from cmkms.cluster.peers.tls import Credentials
 from cmkms.keys.certificate import make_leaf
-from tests.unit.cluster.peers.replica import PATIENCE
+from tests.support.peer_replica import PATIENCE
 
 
 class GoneError(Exception):

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 from cmkms.cluster.peers.link_status import PeerJournal
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.rpc import Peek
-from tests.patience import eventually
-from tests.unit.cluster.peers.replica import cluster, meshed
+from tests.support.peer_replica import cluster, meshed
+from tests.support.timeouts import eventually
 
 BAD, GOOD = Peek(1, 1, "testnet-1"), Peek(2, 1, "testnet-1")
 

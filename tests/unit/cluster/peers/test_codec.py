@@ -1,7 +1,5 @@
 """The bytes of protocol 1, which released replicas speak, and the size limits."""
 
-from pathlib import Path
-
 import pytest
 from msgspec.structs import replace
 
@@ -54,10 +52,8 @@ from cmkms.signing.answers import Rejected, RejectedBecause, Signed
 from cmkms.signing.messages import Forward, Forwarded, NotLeader
 from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosignRawBytes, SignedPrecommit
 from cmkms.signing.shares.frost import Commitment, Signatory
-from tests.unit.cluster.test_codec import MESSAGES as RAFT_MESSAGES
-
-FRAMES = (Path(__file__).parents[3] / "data" / "protocol-1.txt").read_text().split()
-"""One for each of `MESSAGES`, in hex, as the first release wrote it. A new message adds one; none ever changes."""
+from tests.support.peer_frames import FRAMES
+from tests.support.raft_messages import MESSAGES as RAFT_MESSAGES
 
 CHAIN = "testnet-1"
 KEY_HASH, DIGEST, NONCE, SIGN_BYTES = b"k" * 32, b"d" * 32, b"n" * 16, b"sign-bytes"

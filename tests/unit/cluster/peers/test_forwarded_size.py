@@ -7,9 +7,9 @@ from cmkms.privval.framing import MAX_REQUEST_BYTES
 from cmkms.privval.messages import SignProposalRequest, SignVoteRequest, decode_request, encode_request
 from cmkms.privval.pb import privval_pb2, types_pb2
 from cmkms.signing.messages import Forward
-from tests.patience import eventually
-from tests.unit.cluster.peers.replica import cluster, meshed
-from tests.unit.signing.messages import CHAIN
+from tests.support.peer_replica import cluster, meshed
+from tests.support.timeouts import eventually
+from tests.support.votes import CHAIN
 
 LONGEST_CHAIN_ID = "c" * 50
 

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import serialization
 from cmkms.cluster.peers.tls import Credentials, proven_key
 from cmkms.core.errors import PeerError
 from cmkms.keys.certificate import anchor_for, issuer_of, make_leaf
-from tests.unit.cluster.peers.replica import identity
+from tests.support.peer_replica import identity
 
 
 def certificate_of(pem):

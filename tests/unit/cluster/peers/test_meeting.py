@@ -11,8 +11,8 @@ from cmkms.cluster.peers import network
 from cmkms.cluster.peers.link_status import LinkState
 from cmkms.cluster.peers.messages import Goodbye, RaftMessage
 from cmkms.core.errors import PeerError
-from tests.patience import eventually, within
-from tests.unit.cluster.peers.replica import cluster, meshed, running
+from tests.support.peer_replica import cluster, meshed, running
+from tests.support.timeouts import eventually, within
 
 
 async def test_three_members_are_fully_meshed():

@@ -7,9 +7,9 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.core.guard.status import GuardPhase, GuardStatus
-from tests.patience import eventually
+from tests.support.peer_replica import cluster, identity, running, with_pin
+from tests.support.timeouts import eventually
 from tests.unit.cluster.peers.caller import Caller
-from tests.unit.cluster.peers.replica import cluster, identity, running, with_pin
 
 ARMED = GuardStatus("testnet-1", bytes(32), GuardPhase.ARMED)
 _RECOGNISED_SECONDS = 0.1

@@ -6,10 +6,10 @@ from msgspec.structs import replace
 from cmkms.cluster.peers.link_status import LinkState
 from cmkms.cluster.peers.messages import Declined
 from cmkms.common.binary import quoted
-from tests.patience import eventually
-from tests.ports import free_port
+from tests.support.peer_replica import cluster, meshed, running
+from tests.support.ports import free_port
+from tests.support.timeouts import eventually
 from tests.unit.cluster.peers.caller import Caller
-from tests.unit.cluster.peers.replica import cluster, meshed, running
 
 DIFFERENCES = {
     "ttl_ms": (

@@ -13,9 +13,9 @@ from cmkms.cluster.peers import session
 from cmkms.cluster.peers.frames import with_length
 from cmkms.cluster.peers.messages import MAX_FRAME_BYTES, Goodbye, RaftMessage, encode
 from cmkms.keys.identity import Identity
-from tests.patience import eventually
+from tests.support.peer_replica import cluster, identity, running
+from tests.support.timeouts import eventually
 from tests.unit.cluster.peers.caller import Caller, GoneError, issued_by_a_leaf, without_certificate
-from tests.unit.cluster.peers.replica import cluster, identity, running
 
 NO_CERTIFICATE = ("127.0.0.1", "it has no certificate, so it is no replica")
 NO_MEMBER = (

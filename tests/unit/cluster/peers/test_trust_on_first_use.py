@@ -11,8 +11,8 @@ from cmkms.core.errors import OperatorError, PeerError
 from cmkms.keys.derived_identities import authority_of
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
-from tests.patience import eventually
-from tests.unit.cluster.peers.replica import cluster, identity, meshed, running, with_pin
+from tests.support.peer_replica import cluster, identity, meshed, running, with_pin
+from tests.support.timeouts import eventually
 
 OTHER_KEY = "another consensus key, or none: compare `cmkms key show`"
 

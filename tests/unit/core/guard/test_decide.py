@@ -22,8 +22,8 @@ from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.votes.errors import SignBytesError
 from cmkms.core.votes.hrs import MAX_HEIGHT, NEVER, end_of
 from cmkms.core.votes.signbytes import extension_sign_bytes
+from tests.support.guard_records import CHAIN, KEY_HASH, ROSTER, hrs, precommit, prevote, proposal, record, request
 from tests.unit.core.guard.oracle import Asked, Oracle
-from tests.unit.core.guard.world import CHAIN, KEY_HASH, ROSTER, hrs, precommit, prevote, proposal, record, request
 
 HELD_BYTES = precommit(5, 1)
 AT = hrs(5, 1, 3)

@@ -8,7 +8,7 @@ from cmkms.core.guard.doubt_rules import PATIENCE_SECONDS, ChainObservation, Dou
 from cmkms.core.guard.doubts import Doubts, GuardClocks
 from cmkms.core.guard.host import Offline
 from cmkms.core.votes.hrs import HRS, NEVER, Step
-from tests.unit.core.guard.world import prevote, record, request
+from tests.support.guard_records import prevote, record, request
 
 SINCE, DAY = 1000.0, 86400.0
 GAP, LAST, ASKED = HRS(5, 0, Step.PRECOMMIT), HRS(7, 0, Step.PRECOMMIT), HRS(8, 1, Step.PREVOTE)

@@ -8,7 +8,7 @@ from cmkms.core.guard.decide import Refused, RefusedBecause
 from cmkms.core.guard.roster_id import NO_ROSTER
 from cmkms.core.guard.status import GuardPhase
 from tests.sim.guard.lives import GUARD, Lives, disk_error
-from tests.unit.core.guard.world import hrs, precommit
+from tests.support.guard_records import hrs, precommit
 
 
 class TestTheFuse:

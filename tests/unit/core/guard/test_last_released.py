@@ -6,7 +6,7 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.votes.hrs import NEVER
 from cmkms.keys.guard_files import load_released, store_released
 from cmkms.keys.state_file import SignState, render_state
-from tests.unit.core.guard.world import CHAIN, OTHER_KEY, make_guard_files, precommit, signed
+from tests.support.guard_records import CHAIN, OTHER_KEY, make_guard_files, precommit, signed
 
 
 def test_it_is_read_back(tmp_path):

@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.core.guard.liveness import LivenessMarker
-from tests.unit.core.guard.world import NONCE
+from tests.support.guard_records import NONCE
 
 
 def vouches(folder, sequence):

@@ -15,7 +15,7 @@ from cmkms.core.guard.expected_guard import (
 )
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, RosterId, next_roster
 from cmkms.core.votes.hrs import NEVER
-from tests.unit.core.guard.world import CHAIN, IDENTITY, KEY_HASH, NONCE, record
+from tests.support.guard_records import CHAIN, IDENTITY, KEY_HASH, NONCE, record
 
 MEMBER = Member("node-0", IDENTITY, NONCE)
 ACTIVATED = next_roster(CHAIN, KEY_HASH, NO_ROSTER, (MEMBER,))

@@ -21,7 +21,7 @@ from cmkms.core.guard.record_format import (
 )
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.votes.hrs import MAX_HEIGHT, MAX_ROUND, NEVER
-from tests.unit.core.guard.world import hrs, precommit, record
+from tests.support.guard_records import hrs, precommit, record
 
 PLAIN = record(hrs(5, 1, 3), precommit(5, 1))
 ENCODED = encode_record(PLAIN)

@@ -10,7 +10,7 @@ from cmkms.core.guard.roster_id import (
     key_hash,
     roster_hash,
 )
-from tests.unit.core.guard.world import hrs
+from tests.support.guard_records import hrs
 
 KEY = key_hash("ed25519", bytes(32))
 ONE = Member("node-0", b"i" * 32, b"n" * 16)

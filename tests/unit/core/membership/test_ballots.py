@@ -37,8 +37,8 @@ from cmkms.core.membership.signed_statements import (
     statements,
 )
 from cmkms.core.votes.hrs import NEVER
-from tests.unit.core.guard.world import NOW, hrs, precommit
-from tests.unit.core.membership.voters import agrees, closes, first, joins, machines, member, members, sign, votes
+from tests.support.guard_records import NOW, hrs, precommit
+from tests.support.voters import agrees, closes, first, joins, machines, member, members, sign, votes
 
 ABC = first("abc", 2)
 AT = Watermark(hrs(5, 0, 3), precommit(5))

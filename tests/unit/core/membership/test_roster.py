@@ -17,8 +17,8 @@ from cmkms.core.membership.rules import (
 )
 from cmkms.core.votes.hrs import NEVER
 from cmkms.replica.membership.ballot_leader import leader
-from tests.unit.core.guard.world import CHAIN, KEY_HASH, hrs
-from tests.unit.core.membership.voters import first, member, members
+from tests.support.guard_records import CHAIN, KEY_HASH, hrs
+from tests.support.voters import first, member, members
 
 ABC = first("abc", 2)
 ABD = Plan(members("abd"), 2)

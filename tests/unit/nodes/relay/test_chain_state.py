@@ -8,10 +8,10 @@ from cmkms.keys.identity import Identity
 from cmkms.nodes.relay.config import load_relay_config
 from cmkms.nodes.relay.relay import Relay
 from cmkms.nodes.witness import unpack
-from tests.patience import eventually, within
 from tests.sim.cluster.hosts import key_of
-from tests.unit.nodes.test_witness import node
-from tests.unit.signing.messages import KEY, prevote
+from tests.support.timeouts import eventually, within
+from tests.support.votes import KEY, prevote
+from tests.unit.nodes.vote_rpc import node
 
 
 async def test_a_relay_asks_its_node_about_the_height_of_a_slow_vote(tmp_path):

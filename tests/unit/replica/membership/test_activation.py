@@ -18,7 +18,7 @@ from cmkms.problems.membership import (
     OtherStart,
 )
 from cmkms.replica.membership.activation_rules import Blocked, Wait, next_step
-from tests.unit.core.guard.world import CHAIN, KEY_HASH, NOW, hrs, precommit
+from tests.support.guard_records import CHAIN, KEY_HASH, NOW, hrs, precommit
 
 NAMES = ("node-0", "node-1", "node-2")
 HIGH = InitialWatermark(WatermarkKind.STATE, hrs(50, 0, 3), precommit(50), NOW)

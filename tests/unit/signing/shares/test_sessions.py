@@ -1,7 +1,6 @@
 """Sessions of several replicas in memory: their shares, and who is blamed for an error."""
 
 import itertools
-from collections import deque
 from random import Random
 
 import pytest
@@ -15,26 +14,10 @@ from cmkms.signing.shares.epoch import decode_epoch, encode_epoch, share_of_anot
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import interpolate
 from tests.sim.distortion import distorted_file
+from tests.support.dealing import run
 
 CONTEXT = bytes(32)
 OLD = split_key(ED25519, ED25519.random_scalar(), 2, ["a", "b", "c"])
-
-
-def run(plan, epochs=None, tamper=lambda _sender, _to, data: data):
-    """Deliver all messages of a session; return the outcomes by id."""
-    ids = {party.id for party in (*plan.members, *plan.dealers)}
-    sessions = {name: DealingSession(ED25519, plan, name, (epochs or {}).get(name)) for name in sorted(ids)}
-    said = dict.fromkeys(itertools.permutations(ids, 2), 0)
-    wire = deque([None])
-    while wire:
-        wire.clear()
-        for sender, to in said:
-            for data in sessions[sender].outbox.get(to, [])[said[sender, to] :]:
-                said[sender, to] += 1
-                wire.append(data)
-                for _ in range(2):  # a message may come again
-                    sessions[to].receive(sender, tamper(sender, to, data))
-    return {name: session.outcome for name, session in sessions.items()}
 
 
 def epochs_of(outcomes):

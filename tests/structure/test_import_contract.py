@@ -1,0 +1,35 @@
+"""What test code may import: shared code lives in `tests/support/`, and the simulator in `tests/sim/`."""
+
+import re
+from functools import cache
+
+from tests.support.markdown import repository
+
+_IMPORT = re.compile(r"(?m)^ *from (tests[\w.]*) import \(?\s*(\w+)")
+
+
+@cache
+def imports():
+    """Return each module of the tests and benchmarks with each test module that it imports, as tuples of names."""
+    root = repository()
+    return [
+        (
+            path.relative_to(root).with_suffix("").parts,
+            (*module.split("."), *[name] * (root / module.replace(".", "/")).is_dir()),
+        )
+        for path in (*root.glob("tests/**/*.py"), *root.glob("benchmarks/*.py"))
+        for module, name in _IMPORT.findall(path.read_text())
+    ]
+
+
+def test_no_module_imports_a_test_or_a_conftest():
+    assert [pair for pair in imports() if pair[1][-1].startswith(("test_", "conftest"))] == []
+
+
+def test_support_imports_no_suite():
+    assert [pair for pair in imports() if pair[0][1] == "support" and pair[1][1] != "support"] == []
+
+
+def test_suites_share_only_support_and_the_simulator():
+    assert len(imports()) > 500
+    assert [(user, used) for user, used in imports() if used[1] not in {user[1], "support", "sim"}] == []

@@ -1,0 +1,193 @@
+"""Builds the pinned versions of CometBFT's programs once, into a cache, and finds the other programs there.
+
+Those take minutes to build, so no test does that: `make chains` builds the Cosmos SDK and gno.land nodes.
+
+A version is identified by its tag alone, since v0.40.0 reports 0.39.0. If Go or its registry is missing, this raises
+`Unavailable` with a reason. Any other failure of a build is an error.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import os
+import shutil
+import subprocess
+import tempfile
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+# The cache: one folder per program and tag. The variable names another folder with the same layout.
+_CACHE_VARIABLE = "CMKMS_TEST_CACHE"
+_DEFAULT_CACHE = Path(__file__).resolve().parents[2] / ".cache" / "go-bin"
+
+# Seconds. A build of v0.40.0 without a cache downloads and compiles for about two minutes on two cores.
+# The Cosmos SDK takes five.
+_BUILD_SECONDS = 1200
+_MINID_SOURCE = Path(__file__).parents[1] / "realnode" / "minid"
+
+# Messages of the go command when the toolchain or the network is at fault, and not the build.
+_ENVIRONMENT_AT_FAULT = (
+    "connection refused",
+    "connection reset",
+    "dial tcp",
+    "go.mod requires go >=",
+    "i/o timeout",
+    "module lookup disabled",
+    "no such host",
+    "requires go >=",
+    "tls:",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Program:
+    """A main package of CometBFT at one tag."""
+
+    name: str
+    tag: str
+
+    def __str__(self):
+        return f"{self.name}@{self.tag}"
+
+    @property
+    def install(self):
+        """The command that installs it. Always by tag: v1.0.1 is retracted, yet sorts above every v0."""
+        return f"go install github.com/cometbft/cometbft/cmd/{self}"
+
+    def build(self, target):
+        """Put the executable into the directory `target`."""
+        _go(self, *self.install.split()[1:], target=target)
+
+
+@dataclass(frozen=True, slots=True)
+class Chain(Program):
+    """The node of a whole chain, which only `make chains` builds."""
+
+    install = "make chains"
+
+
+@dataclass(frozen=True, slots=True)
+class Minid(Chain):
+    """Our minimal Cosmos SDK chain. Its tag is a hash of its source."""
+
+    def build(self, target):
+        _go(self, "install", "-C", _MINID_SOURCE, "-ldflags=-s -w", ".", target=target)
+
+
+@dataclass(frozen=True, slots=True)
+class Gnoland(Chain):
+    """gno.land's node. It loads the standard library from its source tree, so `root` beside it has a copy."""
+
+    def build(self, target):
+        module = "github.com/gnolang/gno"
+        _go(self, "install", f"{module}/gno.land/cmd/{self}", target=target)
+        source = Path(_go(self, "list", "-m", "-f", "{{.Dir}}", f"{module}@{self.tag}", target=target).strip())
+        (target / "root" / "examples").mkdir(parents=True)
+        shutil.copytree(source / "gnovm" / "stdlibs", target / "root" / "gnovm" / "stdlibs")
+        subprocess.run(["chmod", "-R", "u+w", target], check=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Crate(Program):
+    """A program from crates.io, with the feature for keys in a file. The tests never build it."""
+
+    @property
+    def install(self):
+        """The command that installs it where the tests expect it; takes a quarter of an hour."""
+        root = _cache() / str(self)
+        return f"cargo install {self.name} --version {self.tag} --features softsign --locked --root {root}"
+
+
+COMETBFT_0_38 = Program("cometbft", "v0.38.27")
+COMETBFT_0_40 = Program("cometbft", "v0.40.1")
+COMETBFT_1 = Program("cometbft", "v1.0.1")
+NODES = (COMETBFT_0_38, COMETBFT_0_40)
+REFERENCE_SIGNER = Program("priv_val_server", "v0.38.27")
+TMKMS = Crate("tmkms", "0.15.0")
+_MINID_FILES = b"".join((_MINID_SOURCE / name).read_bytes() for name in ("go.mod", "go.sum", "main.go"))
+MINID = Minid("minid", hashlib.sha256(_MINID_FILES).hexdigest()[:12])
+GNOLAND = Gnoland("gnoland", "v1.7.1")
+
+
+class Unavailable(Exception):  # noqa: N818 - a state of this machine, not a fault
+    """This machine cannot provide the program; the text contains the reason."""
+
+
+def binary(program):
+    """Return the path of the executable; build it if necessary. Raises `Unavailable`, or RuntimeError if it fails."""
+    if built(program):
+        return _path(program)
+    if isinstance(program, Crate | Chain):
+        raise Unavailable(f"{program} is not here: run `{program.install}`")
+    return build(program)
+
+
+def build(program):
+    """Build the program unless it is in the cache, and return the path of its executable."""
+    with _only_one_builder(program):
+        if not built(program):  # Another test run may have built it in the meantime.
+            _build(program)
+    return _path(program)
+
+
+def built(program):
+    """Return whether the executable exists."""
+    return os.access(_path(program), os.X_OK)
+
+
+def _cache():
+    named = os.environ.get(_CACHE_VARIABLE)
+    return Path(named) if named else _DEFAULT_CACHE
+
+
+def _path(program):
+    return _cache() / str(program) / ("bin" if isinstance(program, Crate) else "") / program.name
+
+
+@contextmanager
+def _only_one_builder(program):
+    """Lock the build, so that a second test run on this checkout waits for it."""
+    cache = _cache()
+    cache.mkdir(parents=True, exist_ok=True)
+    with (cache / f"{program}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def _build(program):
+    with tempfile.TemporaryDirectory(dir=_cache(), prefix=f"{program}.") as scratch:
+        (target := Path(scratch) / "built").mkdir()
+        program.build(target)
+        # The rename is atomic, so nobody finds half an executable.
+        target.replace(_path(program).parent)
+
+
+def _go(program, *arguments, target):
+    if (go := shutil.which("go")) is None:
+        raise Unavailable(f"{program} cannot be built: no `go` on PATH")
+    # GOFLAGS, GOPROXY and GOTOOLCHAIN come from the environment.
+    environment = {**os.environ, "CGO_ENABLED": "0", "GOBIN": str(target)}
+    try:
+        done = subprocess.run(
+            [go, *arguments], env=environment, capture_output=True, text=True, timeout=_BUILD_SECONDS, check=False
+        )
+    except subprocess.TimeoutExpired as error:
+        raise Unavailable(f"{program} was not built within {_BUILD_SECONDS} s") from error
+    if done.returncode != 0:
+        raise _failure(program, done.stderr)
+    return done.stdout
+
+
+def _failure(program, stderr):
+    said = stderr.strip()
+    last_line = said.splitlines()[-1] if said else "nothing"
+    if any(phrase in said for phrase in _ENVIRONMENT_AT_FAULT):
+        return Unavailable(f"{program} cannot be built here: {last_line}")
+    return RuntimeError(f"{program} could not be built:\n{said}")
+
+
+if __name__ == "__main__":
+    for chain in (MINID, GNOLAND):
+        print(build(chain))  # noqa: T201

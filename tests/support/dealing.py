@@ -1,0 +1,24 @@
+"""Run a dealing session between replicas in memory."""
+
+import itertools
+from collections import deque
+
+from cmkms.signing.shares.dealing_session import DealingSession
+from cmkms.signing.shares.group import ED25519
+
+
+def run(plan, epochs=None, tamper=lambda _sender, _to, data: data):
+    """Deliver all messages of a session; return the outcomes by id."""
+    ids = {party.id for party in (*plan.members, *plan.dealers)}
+    sessions = {name: DealingSession(ED25519, plan, name, (epochs or {}).get(name)) for name in sorted(ids)}
+    said = dict.fromkeys(itertools.permutations(ids, 2), 0)
+    wire = deque([None])
+    while wire:
+        wire.clear()
+        for sender, to in said:
+            for data in sessions[sender].outbox.get(to, [])[said[sender, to] :]:
+                said[sender, to] += 1
+                wire.append(data)
+                for _ in range(2):  # a message may come again
+                    sessions[to].receive(sender, tamper(sender, to, data))
+    return {name: session.outcome for name, session in sessions.items()}

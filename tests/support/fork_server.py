@@ -1,0 +1,256 @@
+"""Starts `cmkms` by fork from a process that has loaded its modules, which saves a second of imports.
+
+The whole command line of cmkms runs, in its own process. It may be told to die at a certain disk operation, or to lose
+its writes. As a program, this file is the process that forks; as a module, it is the client that asks it through a
+socket, and `launch` replaces the one of `judge.signer_process`.
+"""
+
+import atexit
+import gc
+import json
+import os
+import pkgutil
+import select
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from contextlib import suppress
+from functools import cache
+from importlib import import_module
+from itertools import count
+from pathlib import Path
+from types import MappingProxyType
+
+from judge.signer_cluster import CmkmsCluster
+from judge.signer_process import CMKMS, CmkmsProcess, environment
+from judge.signer_process import launch as _launch_anew
+
+_LATE = (
+    "anyio._backends._asyncio",
+    "cmkms.replica.control.client",
+    "cryptography.hazmat.backends.openssl.backend",
+    "encodings.idna",
+    "rich.table",
+)
+"""Modules that a replica or a command loads later."""
+_REQUEST_BYTES = 1 << 17
+_status = []
+"""In a forked process: the status with which its command has ended."""
+_skips_teardown = [False]
+"""In a forked process: whether `_exit_without_teardown` applies."""
+_REPOSITORY = Path(__file__).resolve().parents[2]
+
+
+def launch(
+    program,
+    arguments,
+    out,
+    errors,
+    more=MappingProxyType({}),
+    **harm,
+):
+    """See `judge.signer_process.launch`. Other programs, and interpreters with options, are started normally."""
+    if program != CMKMS or any(name.startswith("PYTHON") for name in more):
+        return _launch_anew(program, arguments, out, errors, more)
+    return _server().start(arguments, out, errors, environment() | more, Path.cwd(), harm)
+
+
+class ForkServer:
+    """The client of the process that forks. `source` is a directory with another version of the package to run."""
+
+    def __init__(self, source=None):
+        self._lock = threading.Lock()
+        self._socket, far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with far:
+            command = [
+                sys.executable,
+                "-m",
+                "tests.support.fork_server",
+                str(far.fileno()),
+                *([source] if source else []),
+            ]
+            process = subprocess.Popen(command, pass_fds=[far.fileno()], process_group=0, cwd=_REPOSITORY)
+        atexit.register(process.wait)
+        atexit.register(self._socket.close)
+
+    def start(self, arguments, out, errors, variables, directory, harm=MappingProxyType({})):
+        """Run `cmkms` with these arguments and environment variables, and return its process."""
+        request = {"start": arguments, "environment": variables, "directory": str(directory), "harm": dict(harm)}
+        return _Child(self, self.ask(request, out.fileno(), errors.fileno()))
+
+    def ask(self, request, *descriptors):
+        with self._lock:
+            socket.send_fds(self._socket, [json.dumps(request).encode()], descriptors)
+            return int(self._socket.recv(_REQUEST_BYTES))
+
+
+_one_server = threading.Lock()
+
+
+def _server():
+    """Return the only client: the processes have one parent, and only that can wait for them."""
+    with _one_server:
+        return _begin()
+
+
+_begin = cache(ForkServer)
+
+
+class _Child:
+    """A forked process, with the interface of `subprocess.Popen`. Its pid is not reused before somebody waits for
+    it.
+    """
+
+    def __init__(self, server, pid):
+        self._server = server
+        self.pid = pid
+        self._ended = os.pidfd_open(pid)
+        self._code = None
+        self._lock = threading.Lock()
+
+    def poll(self):
+        with self._lock:
+            if self._code is None and select.select([self._ended], [], [], 0)[0]:
+                self._code = os.waitstatus_to_exitcode(self._server.ask({"wait": self.pid}))
+                os.close(self._ended)
+            return self._code
+
+    def wait(self):
+        while (code := self.poll()) is None:
+            select.select([self._ended], [], [])
+        return code
+
+    def send_signal(self, sig, /):
+        if self.poll() is None:
+            os.kill(self.pid, sig)
+
+    def kill(self):
+        self.send_signal(9)
+
+
+class Nursling(CmkmsProcess):
+    """A replica that can be given faults from its first line on."""
+
+    dies_at = 0
+    """The disk operation at which its next process kills itself: before or after a write, a sync or a rename. 0:
+    none.
+    """
+    forgets_after = 0
+    """A broken disk: this many writes to existing files are kept, and all later ones are lost. 0: no fault."""
+
+    def _launch(self, arguments, log):
+        harm = {"dies_at": self.dies_at, "forgets_after": self.forgets_after}
+        return launch(self.program, arguments, log, log, **harm)
+
+
+class NurslingCluster(CmkmsCluster):
+    """A cluster of such replicas."""
+
+    replica_type = Nursling
+
+
+def _serve(asked):
+    while True:
+        data, descriptors, _, _ = socket.recv_fds(asked, _REQUEST_BYTES, 2)
+        if not data:
+            return
+        request = json.loads(data)
+        if "wait" in request:
+            _, answer = os.waitpid(request["wait"], 0)
+        else:
+            answer = os.fork()
+            if answer == 0:
+                asked.close()
+                _become(request, descriptors)
+            for descriptor in descriptors:
+                os.close(descriptor)
+        asked.send(str(answer).encode())
+
+
+def _become(request, descriptors):
+    """Become `cmkms` with these arguments, in its own process group, as under a service manager."""
+    os.setpgid(0, 0)
+    os.chdir(request["directory"])
+    os.environ.clear()
+    os.environ.update(request["environment"])
+    for number, descriptor in enumerate((os.open(os.devnull, os.O_RDONLY), *descriptors)):
+        os.dup2(descriptor, number)
+        os.close(descriptor)
+    _shorten_life(request["harm"].get("dies_at", 0))
+    _lose_writes(request["harm"].get("forgets_after", 0))
+    _skips_teardown[0] |= request["harm"].get("skips_teardown", False)
+    sys.argv[:] = ["cmkms", *request["start"]]
+    from cmkms.__main__ import main  # noqa: PLC0415 - only the fork server has use for it
+
+    try:
+        main()
+    except SystemExit as end:
+        _status.append(end.code)
+        raise
+    raise SystemExit(0)
+
+
+def _exit_without_teardown():
+    """Skip the teardown of the modules, which would copy every page that this process shares with its parent.
+
+    That is two thirds of a short command's time. Most tests keep the teardown, to see the warnings that it prints.
+    """
+    if _skips_teardown[0] and _status and isinstance(_status[0], int | None):
+        with suppress(OSError, ValueError):
+            sys.stdout.flush()
+            sys.stderr.flush()
+            os._exit(_status[0] or 0)
+
+
+def _shorten_life(moment):
+    """End by SIGKILL at this moment, counted before and after each disk operation."""
+    moments = count(1)
+
+    def pass_one():
+        if next(moments) == moment:
+            os.kill(os.getpid(), signal.SIGKILL)
+
+    def mortal(operation):
+        def run(*args, **kwargs):
+            pass_one()
+            result = operation(*args, **kwargs)
+            pass_one()
+            return result
+
+        return run
+
+    for name in ("pwrite", "fdatasync", "fsync", "replace", "rename", "unlink") if moment else ():
+        setattr(os, name, mortal(getattr(os, name)))
+
+
+def _lose_writes(kept):
+    write, writes = os.pwrite, count(1)
+    if kept:
+        os.pwrite = lambda fd, data, at: write(fd, data, at) if next(writes) <= kept else len(data)
+
+
+if __name__ == "__main__":
+    if source := sys.argv[2:]:
+        sys.path[:0] = source
+        _skips_teardown[0] = True
+    atexit.register(_exit_without_teardown)  # Registered first, so it runs after all other handlers.
+    from cmkms import cli
+
+    commands = (module.name for module in pkgutil.walk_packages(cli.__path__, "cmkms.cli."))
+    for name in (
+        "cmkms.__main__",
+        "cmkms.monitoring.http.app",
+        "cmkms.monitoring.http.server",
+        "cmkms.replica.daemon.process",
+        *commands,
+        *_LATE,
+    ):
+        with suppress(ModuleNotFoundError):  # Another version may lay its modules out differently.
+            import_module(name)
+    with suppress(ImportError, AttributeError):
+        page = import_module("cmkms.monitoring.http.page")
+        page.load_template(Path(page.__file__).with_name("page.html"))  # Saves each replica from compiling it.
+    gc.freeze()
+    _serve(socket.socket(fileno=int(sys.argv[1])))

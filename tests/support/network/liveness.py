@@ -1,0 +1,232 @@
+"""`python -m tests.support.network.liveness`: how long a sole validator gets no signature during each kind of fault.
+
+One node with a real node's timers uses three replicas on separate hosts. benchmarks/README.md has the results. `--show`
+also prints the logs and the status of the replicas.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import sys
+import time
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import asdict, dataclass, field
+from itertools import groupby, pairwise
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+
+from judge.chain import ChainPlan, run_chain
+from tests.support.network.dials import Dials
+from tests.support.network.liveness_cases import CASES, Case
+from tests.support.network.namespaces import again_inside, is_inside
+from tests.support.network.stage import READY_SECONDS, Stage, open_stage
+from tests.support.provenance import COMMAND, COMMIT
+
+_BLOCK_SECONDS = 0.06
+"""The shortest time of a height, with three signatures. Shorter pauses do not count."""
+_RUN_UP_SECONDS = (0.5, 1.0)
+_AT_ONCE_SECONDS = (0.0, 0.1)
+"""The same if the node is not connected to the leader. The leadership follows it within half a second."""
+_PATIENCE_SECONDS = 60.0
+_SETTLED_SECONDS = 0.5
+"""How long to measure after the repair, so that its own cost is included."""
+_POLL_SECONDS = 0.02
+_WORTH_READING = {"warning", "error", "critical"}
+
+
+@dataclass(frozen=True, slots=True)
+class Blow:
+    """One fault: the longest pause that it caused, and the longest one after its repair (s)."""
+
+    silence: float
+    afterwards: float
+
+
+@dataclass(slots=True)
+class Drill:
+    """A cluster, a node that sends requests all the time, and the times of its answers."""
+
+    stage: Stage
+    dials: dict[str, Dials]
+    moments: list[float] = field(default_factory=list)
+    height: int = 0
+    _asking: asyncio.Task[None] | None = None
+
+    def begin(self):
+        """Run a chain from the height above the last one."""
+        self._asking = asyncio.create_task(self._ask_on_and_on(ChainPlan(self.height + 1, None, _BLOCK_SECONDS)))
+
+    async def end(self):
+        """End the chain. Raises ChainHaltedError if it had ended by itself, because a real one would stay halted."""
+        asking, self._asking = self._asking, None
+        if asking is None:
+            return
+        if asking.done():
+            asking.result()
+        asking.cancel()
+        await asyncio.gather(asking, return_exceptions=True)
+
+    async def _ask_on_and_on(self, plan):
+        async with aclosing(run_chain(self.stage.node, plan)) as chain:
+            async for step in chain:
+                self.moments.append(step.answered_at)
+                self.height = step.hrs.height
+
+    async def arrange(self, *, holder, at_node):
+        """Move the node's connection as a case needs it. Returns the replica that gets the fault."""
+        for _ in range(100):
+            leading = await asyncio.to_thread(self.stage.cluster.holder)
+            serving = await asyncio.to_thread(self.stage.cluster.connected_to, self.stage.node.address)
+            if leading and serving:
+                if holder and (leading == serving) is at_node:
+                    return leading
+                if not holder and leading != serving:
+                    return serving if at_node else self.stage.cluster.others(leading, serving)[0]
+                await self.stage.node.endpoint.hang_up()
+            await asyncio.sleep(0.1)
+        raise SystemExit(f"did not come about\n{self.stage.cluster.logs()}")
+
+    async def strike(self, case, shown):
+        """Cause a fault, let it last, repair it, and measure."""
+        victim = await self.arrange(holder=case.holder, at_node=case.at_node)
+        run_up = _RUN_UP_SECONDS if case.holder and case.at_node else _AT_ONCE_SECONDS
+        await asyncio.sleep(self.stage.rng.uniform(*run_up))
+        logs = {member: len(_log(self.stage, member)) for member in self.stage.cluster.members}
+        begun = time.monotonic()
+        await case.harm(self, victim)
+        await asyncio.sleep(max(0.0, begun + case.seconds - time.monotonic()))
+        if shown is not None:
+            shown += await asyncio.to_thread(self._said, victim, logs)
+        undone = time.monotonic()
+        await case.undo(self, victim)
+        await self._until(lambda: self.moments[-1] > undone)
+        await asyncio.sleep(_SETTLED_SECONDS)
+        blow = Blow(self._longest(begun, undone), self._longest(undone, time.monotonic()))
+        if not case.final:
+            await asyncio.to_thread(self.stage.cluster.wait_ready, READY_SECONDS)
+        return blow
+
+    def _longest(self, begun, ended):
+        """The longest pause that began between the two times, or was running at the first."""
+        moments = [*self.moments, time.monotonic()]
+        spans = [(max(begun, one), other) for one, other in pairwise(moments) if other > begun and one < ended]
+        return max((other - one for one, other in spans), default=0.0)
+
+    async def _until(self, holds):
+        async with asyncio.timeout(_PATIENCE_SECONDS):
+            while not holds():  # noqa: ASYNC110 - the chain goes on elsewhere
+                await asyncio.sleep(_POLL_SECONDS)
+
+    def _said(self, victim, logs):
+        """The logs of the replicas since then, and their present status."""
+        said = []
+        for member in self.stage.cluster.members:
+            name = f"{member}{' (struck)' if member == victim else ''}"
+            lines = _log(self.stage, member)[logs[member] :]
+            for line in lines:
+                event = json.loads(line)
+                if event["level"] in _WORTH_READING or "lease" in event["event"]:
+                    said.append(f"{name}: {line}")
+            status = self.stage.cluster.replica(member).status()
+            if status is None:
+                said.append(f"{name}: no status")
+            else:
+                links = [f"{peer.id} {peer.connected} {peer.detail}" for peer in status.peers]
+                waits = status.waiting_for
+                said.append(f"{name}: can sign: {status.can_sign}, holder {status.holder}, waits: {waits}; {links}")
+        return said
+
+
+def _log(stage, member):
+    file = stage.cluster.replica(member).log_file
+    return file.read_text(errors="replace").splitlines() if file.exists() else []
+
+
+@asynccontextmanager
+async def open_drill(directory, seed, disk_bytes=0):
+    """Start a stage with controlled disks and clocks, and run a chain. `disk_bytes`: as in `Case`."""
+    dials = {f"node-{number}": Dials(directory / f"dials-{number}") for number in range(3)}
+    programs = {
+        member: (sys.executable, "-m", "tests.support.network.dials", f"{directory}/dials-{number}")
+        for number, member in enumerate(dials)
+    }
+    async with open_stage(directory, seed, programs, disk_bytes) as stage:
+        drill = Drill(stage, dials)
+        drill.begin()
+        yield drill
+        await drill.end()
+
+
+@dataclass(slots=True)
+class Measured:
+    """The results of a case, and the reports of the replicas during the first fault, if wanted."""
+
+    case: Case
+    shown: list[str] | None
+    blows: list[Blow] = field(default_factory=list)
+
+    async def by(self, drill, times):
+        """Cause so many faults in all; only one if it ends this cluster."""
+        while len(self.blows) < times:
+            self.blows.append(await drill.strike(self.case, None if self.blows else self.shown))
+            if self.case.final:
+                return
+
+    def __str__(self):
+        silences, after = [blow.silence for blow in self.blows], [blow.afterwards for blow in self.blows]
+        line = (
+            f"{self.case.name:34} n {len(self.blows)}  silence {median(silences):6.2f} / {max(silences):6.2f} s"
+            f"  afterwards {median(after):6.2f} / {max(after):6.2f} s"
+        )
+        return "\n    ".join((line, *(self.shown or ())))
+
+
+async def measure(cases, times, seed, done):
+    """Measure cases with equal disks on one cluster, and a final one on a new cluster each time."""
+    while True:
+        with TemporaryDirectory(prefix="cmkms-hosts-") as directory:
+            async with open_drill(Path(directory), seed, cases[0].case.disk_bytes) as drill:
+                for case in cases:
+                    await case.by(drill, times)
+                    if len(case.blows) == times:
+                        done(case)
+        if len(cases[-1].blows) == times:
+            return
+        seed += 1
+
+
+def main(argv):
+    """Measure and print. Returns the exit code."""
+    parser = argparse.ArgumentParser(prog="python -m tests.support.network.liveness", description=__doc__)
+    parser.add_argument("--case", action="append", choices=[case.name for case in CASES], help="only this; repeat")
+    parser.add_argument("--times", type=int, default=5, help="how often each case is struck (5)")
+    parser.add_argument("--seed", type=int, default=0, help="draws the moments of the blows (0)")
+    parser.add_argument("--show", action="store_true", help="what the replicas say at the first blow")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="write every blow to this file as well")
+    wanted = parser.parse_args(argv)
+    if not is_inside():
+        return again_inside("tests.support.network.liveness", argv)
+    results = {}
+
+    def done(result):
+        print(result, flush=True)  # noqa: T201 - a command speaks
+        results[result.case.name] = [asdict(blow) for blow in result.blows]
+        if wanted.json:
+            report = {"command": COMMAND, "commit": COMMIT, "cases": results}
+            wanted.json.write_text(json.dumps(report, indent=2) + "\n")
+
+    measured = [
+        Measured(case, [] if wanted.show else None) for case in CASES if not wanted.case or case.name in wanted.case
+    ]
+    for _, group in groupby(
+        measured, lambda result: result.case.name if result.case.final or result.case.disk_bytes else ""
+    ):
+        asyncio.run(measure(list(group), wanted.times, wanted.seed, done))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

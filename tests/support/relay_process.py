@@ -1,0 +1,75 @@
+"""A relay as its operator runs it: `cmkms relay`, between a node and its replicas."""
+
+import base64
+import json
+import re
+import sys
+
+import httpx
+
+from judge.signer_process import environment, run_cmkms
+from tests.support.logged_process import Child
+from tests.support.ports import free_port
+from tests.support.timeouts import wait_until
+
+
+class Relay:
+    """A relay for the node that waits for its signer at `node`. `host`: this machine's address for the replicas."""
+
+    def __init__(self, directory, node, *, host="127.0.0.1"):
+        self._node = node
+        self._home = str(directory / "home")
+        self._listen = f"{host}:{free_port()}"
+        self._http = f"127.0.0.1:{free_port()}"
+        self._child = Child(
+            [sys.executable, "-m", "cmkms", "relay", "--home", self._home], directory / "relay.log", environment()
+        )
+        self.address = f"tcp://{self._listen}"
+        """The address for the replicas, with the relay's id once it has one."""
+        self.noise_id = None
+        """The id by which a node at noise:// knows it, once it has one."""
+
+    def initialise(self, homes):
+        """Create its home for the replicas with these homes, by id."""
+        replicas = [part for name, home in homes.items() for part in ("--replica", f"{name}#{_pin(home)}")]
+        key = json.loads((next(iter(homes.values())) / "priv" / "priv_validator_key.json").read_text())
+        said = run_cmkms(
+            *("relay", "--save", "--home", self._home, "--node", self._node, "--listen", self._listen),
+            *("--pub-key", key["pub_key"]["value"], "--http-addr", self._http, *replicas),
+        )
+        self.address = re.search(r'^validator_addr = "(.+)"$', said, re.MULTILINE)[1]
+        if at_noise := re.search(r'^priv_validator_laddr = "noise://(\w+)@', said, re.MULTILINE):
+            self.noise_id = at_noise[1]
+
+    def start(self):
+        self._child.start()
+
+    def ready(self):
+        """Return whether it is connected to the node and a replica."""
+        try:
+            return httpx.get(f"http://{self._http}/readyz").status_code == 200
+        except httpx.TransportError:
+            return False
+
+    def first(self):
+        """Return the replica that answers the node."""
+        replicas = httpx.get(f"http://{self._http}/status").json()["replicas"]
+        return next((replica["id"] for replica in replicas if replica["answers"]), None)
+
+    def wait_ready(self, seconds):
+        wait_until(self.ready, seconds, "the relay is ready", self.logs)
+
+    def kill_9(self):
+        self._child.kill_9()
+
+    def stop(self):
+        self._child.stop()
+
+    def logs(self):
+        return self._child.tail()
+
+
+def _pin(home):
+    """Return what `cmkms identity show` prints behind the #."""
+    identity = json.loads((home / "priv" / "identity_key.json").read_text())
+    return base64.b64decode(identity["priv_key"]["value"])[32:].hex()

@@ -1,0 +1,199 @@
+"""`python -m cmkms start` as a process of the tests: its home, log, signals and end."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import signal
+import time
+import urllib.request
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from subprocess import PIPE
+
+from typer.testing import CliRunner
+
+from cmkms.cli import app
+from cmkms.core.files import make_private_dir
+from cmkms.keys.ed25519 import Ed25519Key
+from cmkms.keys.file import write_key_file
+from cmkms.keys.identity import create_identity
+from judge import signer_process
+from judge.chain import block_id
+from judge.errors import RemoteSignerError
+from judge.signer_process import CMKMS, RunningProgram, run_cmkms
+from judge.values import MessageType, Time, Vote
+from tests.support.ports import free_port
+from tests.support.timeouts import within
+
+SEED = bytes(range(100, 132))
+"""The seed of the consensus key in every home, so that tests can search logs for it."""
+SECRET = "a-s3cret-of-a-store"
+"""The passphrase for every store and key file."""
+KEY = Ed25519Key(SEED)
+CHAIN, OTHER = "testnet-1", "other-1"
+
+UP = "cmkms is up"
+PATIENCE = within(10.0)
+"""The time limit for a process (s)."""
+
+
+def vote(height, kind=MessageType.PREVOTE):
+    return Vote(kind, height, 0, block_id(height, 0), Time(1_700_000_000), bytes(20))
+
+
+async def signs(node, asked):
+    try:
+        return bool((await node.sign_vote(asked)).reply.vote.signature)
+    except RemoteSignerError:
+        return False
+
+
+@dataclass(slots=True)
+class Replica:
+    """One home, and the processes that run on it one after the other. `chains`: addresses by chain id."""
+
+    folder: Path
+    chains: dict[str, list[str]]
+    log_level: str = "debug"
+    raft_addr: str = field(default_factory=lambda: f"127.0.0.1:{free_port()}")
+    process: RunningProgram | None = None
+    environment: dict[str, str] = field(default_factory=dict)
+    _read_from: int = 0
+
+    @property
+    def home(self):
+        return self.folder / "home"
+
+    @property
+    def log_file(self):
+        return self.folder / "log"
+
+    def key_file(self, chain):
+        return self.home / "priv" / chain / "priv_validator_key.json"
+
+    def make(self):
+        """Make the home: a key for each chain, and a configuration with all of them."""
+        for directory in (self.home, self.home / "data", self.home / "priv"):
+            make_private_dir(directory)
+        create_identity(self.home / "priv" / "identity_key.json")
+        for chain in self.chains:
+            self.make_key(chain)
+        self.configure()
+
+    def add_chain(self, chain, *addresses):
+        """Configure another chain."""
+        self.chains = self.chains | {chain: list(addresses)}
+        self.make_key(chain)
+        self.configure()
+
+    def make_key(self, chain):
+        """Write the key of a chain."""
+        make_private_dir(self.key_file(chain).parent)
+        write_key_file(self.key_file(chain), KEY)
+
+    def configure(self):
+        """Write the configuration again."""
+        lines = ['id = "node-0"', f'raft_addr = "{self.raft_addr}"', f'peer = ["node-0={self.raft_addr}"]']
+        lines += ['http_addr = "127.0.0.1:0"', 'log_format = "json"', f'log_level = "{self.log_level}"']
+        for chain, addresses in self.chains.items():
+            lines += ["[[chain]]", f'id = "{chain}"', f"validator_addr = {json.dumps(addresses)}"]
+            lines += [f'key = "priv/{chain}/priv_validator_key.json"']
+        (self.home / "config.toml").write_text("\n".join(lines) + "\n", encoding="utf-8")
+
+    def spawn(self, *flags, never_signed=False):
+        """Start a process without waiting for it."""
+        statements = [part for chain in self.chains if never_signed for part in ("--never-signed", chain)]
+        self._read_from = self.log_file.stat().st_size if self.log_file.exists() else 0
+        arguments = ("start", "--home", str(self.home), *statements, *flags)
+        with self.log_file.open("ab") as log:
+            self.process = signer_process.launch(CMKMS, arguments, log, log, self.environment)
+
+    async def start(self, *flags, never_signed=False):
+        """Start a process, and wait until it logs that it is up."""
+        self.spawn(*flags, never_signed=never_signed)
+        await self.logged(UP)
+
+    async def ended(self, seconds=PATIENCE):
+        """Wait for the process to end; returns its exit code. Raises TimeoutError."""
+        async with asyncio.timeout(seconds):
+            while (code := self.process.poll()) is None:  # noqa: ASYNC110 - a process sets no event
+                await asyncio.sleep(0.005)
+        return code
+
+    async def stop(self, number=signal.SIGTERM):
+        self.process.send_signal(number)
+        return await self.ended()
+
+    def close(self):
+        """End the process if it is running."""
+        if self.process is not None and self.process.poll() is None:
+            self.process.kill()
+            self.process.wait()
+
+    # --------------------------------------------------------------------------------------------------------- commands
+
+    async def cmkms(self, *words):
+        """Run a command as a process, and return its output. Raises SignerProcessError."""
+        return await asyncio.to_thread(run_cmkms, *words, "--home", str(self.home))
+
+    async def invoke(self, *words):
+        """Run a command in this process, and return its result."""
+        return await asyncio.to_thread(CliRunner().invoke, app, [*words, "--home", str(self.home)])
+
+    @asynccontextmanager
+    async def begin_at_its_prompt(self, *words):
+        """Run `cmkms cluster begin` until it asks its operator, and yield the process."""
+        words = ("cluster", "begin", "--home", str(self.home), *words)
+        command = await asyncio.create_subprocess_exec(*CMKMS, *words, stdin=PIPE, stdout=PIPE, stderr=PIPE)
+        try:
+            async with asyncio.timeout(PATIENCE):
+                await command.stderr.readuntil(b"none start again?")
+                yield command
+        finally:
+            if command.returncode is None:
+                command.kill()
+                await command.wait()
+
+    # --------------------------------------------------------------------------------------------------- log and status
+
+    @property
+    def log(self):
+        """The log of the last process."""
+        with self.log_file.open(encoding="utf-8") as file:
+            file.seek(self._read_from)
+            return file.read()
+
+    async def logged(self, text, seconds=PATIENCE):
+        """Wait until the log contains this text. Raises TimeoutError with the log."""
+        deadline = time.monotonic() + seconds
+        while text not in self.log:
+            if time.monotonic() > deadline or self.process.poll() is not None:
+                raise TimeoutError(f"no {text!r} in the log (exit code {self.process.poll()}):\n{self.log}")
+            await asyncio.sleep(0.005)
+
+    def events(self, event):
+        """The log lines of this event."""
+        lines = (json.loads(line) for line in self.log.splitlines() if line.startswith("{"))
+        return [line for line in lines if line["event"] == event]
+
+    async def status(self):
+        (line,) = self.events(UP)
+        return json.loads(await asyncio.to_thread(_get, f"http://{line['http']}/status"))
+
+    async def chain_status(self, chain=CHAIN):
+        (found,) = [entry for entry in (await self.status())["chains"] if entry["chain_id"] == chain]
+        return found
+
+    async def guard_state(self, chain=CHAIN):
+        return (await self.chain_status(chain))["guard"]["state"]
+
+
+def _get(url):
+    with urllib.request.urlopen(url, timeout=PATIENCE) as answer:  # noqa: S310 - http, on the loopback
+        return answer.read()
+
+
+precommit = partial(vote, kind=MessageType.PRECOMMIT)
