@@ -1,6 +1,6 @@
 """Three replicas on separate hosts are frozen, cut off and slowed: they never sign twice, and always sign again.
 
-A sample of the long measurement `python -m tests.support.network.liveness`.
+A sample of the long measurement `python -m tests.faults.partitions.liveness`.
 """
 
 import subprocess
@@ -24,7 +24,7 @@ def test_a_fault_causes_no_double_signature_and_no_standstill():
     if lacking := why_not(sys.executable):
         pytest.skip(lacking)
     cases = [part for case in CASES for part in ("--case", case)]
-    command = [sys.executable, "-m", "tests.support.network.liveness", "--times", "1", *cases]
+    command = [sys.executable, "-m", "tests.faults.partitions.liveness", "--times", "1", *cases]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.count("silence") == len(CASES)

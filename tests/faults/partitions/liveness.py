@@ -1,4 +1,4 @@
-"""`python -m tests.support.network.liveness`: how long a sole validator gets no signature during each kind of fault.
+"""`python -m tests.faults.partitions.liveness`: how long a sole validator gets no signature during each kind of fault.
 
 One node with a real node's timers uses three replicas on separate hosts. benchmarks/README.md has the results. `--show`
 also prints the logs and the status of the replicas.
@@ -200,7 +200,7 @@ async def measure(cases, times, seed, done):
 
 def main(argv):
     """Measure and print. Returns the exit code."""
-    parser = argparse.ArgumentParser(prog="python -m tests.support.network.liveness", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.faults.partitions.liveness", description=__doc__)
     parser.add_argument("--case", action="append", choices=[case.name for case in CASES], help="only this; repeat")
     parser.add_argument("--times", type=int, default=5, help="how often each case is struck (5)")
     parser.add_argument("--seed", type=int, default=0, help="draws the moments of the blows (0)")
@@ -208,7 +208,7 @@ def main(argv):
     parser.add_argument("--json", type=Path, metavar="FILE", help="write every blow to this file as well")
     wanted = parser.parse_args(argv)
     if not is_inside():
-        return again_inside("tests.support.network.liveness", argv)
+        return again_inside("tests.faults.partitions.liveness", argv)
     results = {}
 
     def done(result):
