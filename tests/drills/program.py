@@ -7,20 +7,20 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
-from tests.support.fork_server import Nursery
+from tests.support.fork_server import ForkServer
 
 _POLL_SECONDS = 0.01
 
 
 class Program:
     def __init__(self, source):
-        self._nursery = Nursery(str(source))
+        self._server = ForkServer(str(source))
         self._help = {}
 
     def launch(self, words, out, errors, directory):
         """Start a process. Its environment is minimal, so it finds no settings, proxy or key store of this machine."""
         variables = {"PATH": os.environ["PATH"], "HOME": str(directory), "LANG": "C.UTF-8", "NO_COLOR": "1"}
-        return self._nursery.start([str(word) for word in words], out, errors, variables, directory)
+        return self._server.start([str(word) for word in words], out, errors, variables, directory)
 
     def options(self, command):
         """Return the options that `--help` lists for a command; none if this version lacks the command."""

@@ -27,7 +27,8 @@ def test_the_wheel_carries_the_package_and_nothing_else(wheel):
 
 
 def test_the_wheel_carries_no_bytecode_and_no_secret(wheel):
-    assert not [name for name in content(wheel) if name.endswith((".pyc", ".json", ".toml", ".key", ".pem"))]
+    found = [name for name in content(wheel) if name.endswith((".pyc", ".json", ".toml", ".key", ".pem"))]
+    assert found == ["cmkms/problems/manual.toml"]
 
 
 def test_the_wheel_asks_for_nothing_that_only_developers_need(wheel):

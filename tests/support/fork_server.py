@@ -252,5 +252,6 @@ if __name__ == "__main__":
     with suppress(ImportError, AttributeError):
         page = import_module("cmkms.monitoring.http.page")
         page.load_template(Path(page.__file__).with_name("page.html"))  # Saves each replica from compiling it.
+        import_module("cmkms.problems.manual").sections()
     gc.freeze()
     _serve(socket.socket(fileno=int(sys.argv[1])))

@@ -15,7 +15,6 @@ from cmkms.keys.stores.deferred import DeferredKey
 from cmkms.keys.stores.store import SILENT, InputRejectedError
 from cmkms.privval.messages import (
     SignRawBytesRequest,
-    SignVoteRequest,
     decode_request,
     encode_signed_raw_bytes_response,
     raw_sign_bytes,
@@ -23,7 +22,7 @@ from cmkms.privval.messages import (
 from cmkms.signing.keys import UnsharedKey
 from cmkms.signing.raw_bytes import MAX_RAW_BYTES, RawBytes, RawBytesRefusedError
 from judge.protobuf import delimited
-from judge.wire import VoteReply
+from judge.wire import SignVoteRequest, VoteReply
 from tests.support.key_files import GOLDEN, put
 from tests.support.node_peers import Listener
 from tests.support.raw_bytes import message
