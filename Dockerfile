@@ -24,8 +24,6 @@ RUN /opt/build/bin/python -m pip wheel --require-hashes --only-binary :all: --no
     --wheel-dir /dist -r requirements/runtime.txt
 COPY pyproject.toml README.md LICENSE ./
 COPY cmkms cmkms
-COPY docs/TROUBLESHOOTING.md docs/
-COPY docs/secrets/TROUBLESHOOTING.md docs/secrets/
 RUN /opt/build/bin/python -m hatchling build --target wheel --directory /dist
 RUN python3 -m venv /opt/cmkms
 RUN /opt/cmkms/bin/python -m pip install --no-compile --no-index --find-links /dist 'cmkms[pkcs11,secrets]'
