@@ -34,6 +34,14 @@ DIAL_SECONDS: Final = 3.0
 _SEEN: Final[Mapping[str, NodeState]] = {"dialling": "away", "refused": "away", "connected": "served"}
 
 
+def redial_delay(now: float, fraction: float) -> float:
+    """Return the time until one of the ticks within `REDIAL_SECONDS`. `fraction`, in [0, 1), selects the tick."""
+    shortest, longest = REDIAL_SECONDS
+    first = shortest + -(now + shortest) % REDIAL_TICK_SECONDS
+    delay = first + fraction * (longest - shortest) // REDIAL_TICK_SECONDS * REDIAL_TICK_SECONDS
+    return min(delay, longest)
+
+
 class Link:
     """The connection to one address of a node."""
 
@@ -55,26 +63,25 @@ class Link:
         self._random = random.Random()  # noqa: S311
 
     async def run(self) -> None:
+        loop = asyncio.get_running_loop()
+        event: ConnectionEvent | None = None
         try:
             while True:
-                trouble = self._trouble = await self._connect_once()
-                event = ConnectionEvent(
-                    self._caller.chain_id, self._name, "dialling", trouble.kind.value, trouble.detail
-                )
+                trouble = await self._connect_once()
+                if event is None or trouble is not self._trouble:
+                    self._trouble = trouble
+                    event = ConnectionEvent(
+                        self._caller.chain_id, self._name, "dialling", trouble.kind.value, trouble.detail
+                    )
                 self._caller.observer.connection(event)
-                await asyncio.sleep(self._redial_delay())
+                await asyncio.sleep(redial_delay(loop.time(), self._random.random()))
         finally:
             if self._connection is not None:
                 self._connection.hang_up()
 
-    def _redial_delay(self) -> float:
-        (shortest, longest), now = REDIAL_SECONDS, asyncio.get_running_loop().time()
-        tick = round((now + self._random.uniform(shortest, longest)) / REDIAL_TICK_SECONDS)
-        return min(max(tick * REDIAL_TICK_SECONDS - now, shortest), longest)
-
     @property
     def is_served(self) -> bool:
-        return self._state == "connected"
+        return self._connection is not None and self._state == "connected"
 
     @property
     def seen(self) -> NodeSeen:

@@ -43,7 +43,12 @@ class KeyHandover:
     @property
     def is_served(self) -> bool:
         """Whether a node of this chain is connected to any replica."""
-        return self._is_served_here or bool(self._others.serving(self._guards.chain_id))
+        return self._is_served_here or self.is_served_elsewhere
+
+    @property
+    def is_served_elsewhere(self) -> bool:
+        """Whether a node of this chain is connected to another replica."""
+        return bool(self._others.serving(self._guards.chain_id))
 
     @property
     def served(self) -> str:

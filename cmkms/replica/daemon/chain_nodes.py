@@ -145,8 +145,13 @@ class ChainNodes:
     def connection(self, event: ConnectionEvent) -> None:
         """See `ConnectionObserver.connection`. A node that was away for a moment may have used another signer."""
         self._services.journal.connection(event)
-        for served in self.served if event.state == "dialling" else ():
-            served.guard.check_for_doubt(is_served=served.key_handover.is_served)
+        if event.state != "dialling":
+            return
+        # The check cannot be deferred until a dial succeeds: the node may connect to another replica first, whose
+        # requests reach this guard.
+        is_served_here = any(link.is_served for link in self.links)
+        for served in self.served:
+            served.guard.check_for_doubt(is_served=is_served_here or served.key_handover.is_served_elsewhere)
 
     @property
     def why_former(self) -> Problem | None:

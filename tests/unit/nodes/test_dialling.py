@@ -38,7 +38,7 @@ async def test_a_node_is_found_immediately_after_a_hundred_failures(seat, monkey
 
 
 @pytest.mark.parametrize("scheme", [Scheme.TCP, Scheme.UNIX])
-async def test_failed_dial_creates_no_task_and_reuses_its_explanation(seat, monkeypatch, tmp_path, scheme):
+async def test_failed_dial_creates_no_task_and_reuses_its_event(seat, monkeypatch, tmp_path, scheme):
     monkeypatch.setattr(reconnect, "REDIAL_SECONDS", (0.001, 0.002))
     loop, tasks = asyncio.get_running_loop(), []
 
@@ -51,7 +51,7 @@ async def test_failed_dial_creates_no_task_and_reuses_its_explanation(seat, monk
         await eventually(lambda: len(seat.troubles) >= 20)
         loop.set_task_factory(None)
     assert not tasks
-    assert all(event.detail is seat.changes[0].detail for event in seat.changes)
+    assert all(event is seat.changes[0] for event in seat.changes)
 
 
 async def test_dial_error_is_explained_again_when_it_changes(seat, tmp_path):
@@ -60,6 +60,15 @@ async def test_dial_error_is_explained_again_when_it_changes(seat, tmp_path):
         await seat.trouble(TroubleKind.ABSENT)
         path.touch()
         await seat.trouble(TroubleKind.REFUSED)
+
+
+@pytest.mark.parametrize("now", [0.0, 0.013, 0.049, 86_400.031])
+def test_redials_are_spread_over_the_shared_ticks_within_the_interval(now):
+    delays = {reconnect.redial_delay(now, step / 100) for step in range(100)}
+    ticks = [(now + delay) / reconnect.REDIAL_TICK_SECONDS for delay in delays]
+    assert len(delays) == 6
+    assert 0.1 <= min(delays) <= max(delays) <= 0.4
+    assert all(abs(tick - round(tick)) < 1e-6 for tick in ticks)
 
 
 async def test_dials_are_never_closer_together_than_a_tenth_of_a_second(seat):

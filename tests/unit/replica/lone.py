@@ -68,7 +68,7 @@ class Lone:
         else:
             keys, _ = load_keys(config, (), self.log, {})
         network = SimpleNamespace(send=self._send, set_signers=lambda _identities: None)
-        ports = Ports(
+        self.ports = ports = Ports(
             environment=Environment(
                 lambda: clock.now, lambda: clock.now, clock.later, partial(clock.later, 0.0), self.log
             ),
