@@ -174,8 +174,15 @@ class History:
         window = self.maintenance
         return rfc3339(window.until) if window.until > max(window.said, self._clock()) else ""
 
-    def record_changes(self, status: NodeStatus, disks: Mapping[str, float]) -> None:
-        """Compare a status with the last one. `disks`: the time of a write at each replica (s)."""
+    @property
+    def is_steady(self) -> bool:
+        """Whether every chain of the last status can sign, and either has a node or an entry that says it has none."""
+        return self._before is not None and all(
+            chain.can_sign and not 0 < self._no_node[chain.chain_id] < _NO_NODE_CHECKS for chain in self._before.chains
+        )
+
+    def check_disks(self, disks: Mapping[str, float]) -> None:
+        """Add an entry when a disk becomes slow or recovers. `disks`: the time of a write at each replica (s)."""
         for member, seconds in disks.items():
             if seconds >= SLOW_SYNC_SECONDS and member not in self._slow:
                 self._slow.add(member)
@@ -183,6 +190,10 @@ class History:
             elif seconds < SLOW_SYNC_SECONDS / 2 and member in self._slow:
                 self._slow.remove(member)
                 self.note("good", f"The disk of {member} is fast again: a write takes {short_duration(seconds)}")
+
+    def record_changes(self, status: NodeStatus, disks: Mapping[str, float]) -> None:
+        """Compare a status with the last one. `disks`: as for `check_disks`."""
+        self.check_disks(disks)
         before, self._before = self._before, status
         if before is not None:
             for kind, text in _changes(before, status):

@@ -17,8 +17,8 @@ from cmkms.replica.replica import Replica
 
 HISTORY_SECONDS: Final = 2.0
 """How often the history compares the status with the one before."""
-CALM_HISTORY_SECONDS: Final = 10.0
-"""The same while every chain is signed and nothing happens. The status of 100 chains delays votes by 30 ms."""
+STEADY_HISTORY_SECONDS: Final = 10.0
+"""The same while the history is steady and nothing happens. The status of 100 chains delays votes by 30 ms."""
 
 
 class HistoryKeeper:
@@ -31,6 +31,8 @@ class HistoryKeeper:
         self._recent = ports.recent
         self._log = ports.environment.log
         self._is_loaded = False
+        self._recorded: object = None
+        self._steady_until = 0.0
 
     async def run(self) -> None:
         """Write what changes into the history. A disk that hangs delays nothing else."""
@@ -39,18 +41,8 @@ class HistoryKeeper:
             self._is_loaded = True  # After a failure, this job restarts without loading the file again.
             await asyncio.to_thread(history.load)
             history.note("note", f"{self._replica.others.me} was started (cmkms {__version__})")
-        replica, calm_until = self._replica, 0.0
-        recorded: object = None
         while True:
-            for other in replica.others:
-                if other.node_info is not None:
-                    history.maintain(other.node_info.maintenance)
-            changes = replica.changes, [chain.on_chain.penalties for chain in replica.chains.values()]
-            if changes != recorded or not history.is_written or time.monotonic() >= calm_until:
-                status, recorded = self._status(), changes
-                history.record_changes(status, self._recent.sync_seconds)
-                is_calm = all(chain.can_sign and status.served(chain) for chain in status.chains)
-                calm_until = time.monotonic() + CALM_HISTORY_SECONDS if is_calm else 0.0
+            self.sample(time.monotonic())
             try:
                 if not history.is_written:
                     await asyncio.to_thread(history.write)
@@ -58,6 +50,21 @@ class HistoryKeeper:
                 if reported.should_log(str(error), time.monotonic()):
                     self._log.warning("the history could not be written", reason=str(error))
             await asyncio.sleep(HISTORY_SECONDS)
+
+    def sample(self, now: float) -> None:
+        """Pass the status to the history. It is expensive, so a steady one is rebuilt only if something changes."""
+        history, replica = self._history, self._replica
+        for other in replica.others:
+            if other.node_info is not None:
+                history.maintain(other.node_info.maintenance)
+        chains = [(chain.on_chain.penalties, chain.key_handover.is_served) for chain in replica.chains.values()]
+        changes = replica.changes, chains
+        if changes != self._recorded or not history.is_written or now >= self._steady_until:
+            status, self._recorded = self._status(), changes
+            history.record_changes(status, self._recent.sync_seconds)
+            self._steady_until = now + STEADY_HISTORY_SECONDS if history.is_steady else now
+        elif not all(is_served for _, is_served in chains):
+            history.check_disks(self._recent.sync_seconds)
 
     def finish(self) -> None:
         self._history.note("note", f"{self._replica.others.me} has stopped")
