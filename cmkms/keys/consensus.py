@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Protocol, runtime_checkable
+from typing import Protocol, TypeGuard, runtime_checkable
 
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.key import OnSignature
@@ -57,15 +57,19 @@ class AsyncKey(ConsensusKey, Protocol):
         """Sign as soon as possible, then call `done` with the signature or with the store's rejection."""
 
 
+def is_async(key: ConsensusKey) -> TypeGuard[AsyncKey]:
+    """Return whether a key is an `AsyncKey`, without the `isinstance` of a Protocol, which is slower than signing."""
+    return hasattr(key, "sign_soon")
+
+
 def trouble_of(key: ConsensusKey) -> Problem | None:
     """Return why a key cannot sign now. A key in memory always can."""
-    # This runs at every heartbeat, and `isinstance` of a Protocol takes longer than a signature.
     return getattr(key, "trouble", None)
 
 
 def signs_of(key: ConsensusKey) -> Callable[[bytes, OnSignature], None]:
     """Return a function that signs with a key, at once or later, and passes the signature on."""
-    return key.sign_soon if isinstance(key, AsyncKey) else lambda sign_bytes, done: done(key.sign(sign_bytes))
+    return key.sign_soon if is_async(key) else lambda sign_bytes, done: done(key.sign(sign_bytes))
 
 
 @dataclass(frozen=True, slots=True)

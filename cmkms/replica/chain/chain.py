@@ -5,6 +5,7 @@ The signer only asks the guards of one member list: the one of the own armed gua
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -31,7 +32,7 @@ from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import Sign
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.core.votes.names import KeyId
-from cmkms.keys.consensus import AsyncKey, trouble_of
+from cmkms.keys.consensus import is_async, trouble_of
 from cmkms.keys.guard_files import home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
 from cmkms.monitoring.can_sign import ChainView, evaluate
@@ -242,13 +243,13 @@ class Chain:
     @property
     def key_notice(self) -> Problem | None:
         """The problem with the consensus key, which may be able to sign all the same."""
-        rejection = self.key.rejection if isinstance(self.key, AsyncKey) else None
+        rejection = self.key.rejection if is_async(self.key) else None
         return trouble_of(self.key) or rejection or (Verbatim(self.loaded.notice) if self.loaded.notice else None)
 
     @property
     def key_silent_since(self) -> float | None:
         """Since when the consensus key cannot sign here (Unix time); None if it can."""
-        return self.key.trouble_since if isinstance(self.key, AsyncKey) and self.key.trouble else None
+        return self.key.trouble_since if is_async(self.key) and self.key.trouble else None
 
     @property
     def activation_progress(self) -> ActivationProgress | None:
@@ -421,7 +422,7 @@ class Chain:
             or not self.is_active
             or (self.guard.record, self.signatures.last) != self._checked
             or self.guard.doubts.waits_at > 0
-            or self.files.state_file.exists()
+            or os.access(self.files.state_file, os.F_OK)  # `Path.exists` raises and catches an exception.
             or self.guard.closed is not None
             or bool(self.roster_change.why)
         )

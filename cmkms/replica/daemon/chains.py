@@ -13,7 +13,7 @@ from typing import Final
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import ChainId, KeyId, number_of
-from cmkms.keys.consensus import AsyncKey, ConsensusKey, KeyInShares, trouble_of
+from cmkms.keys.consensus import ConsensusKey, KeyInShares, is_async, trouble_of
 from cmkms.monitoring.refresh import TICK_SECONDS
 from cmkms.monitoring.unhandled import end_jobs
 from cmkms.replica.assembly import Assembly, build_sharing
@@ -70,7 +70,7 @@ class ServedChains:
         """Connect an open chain to its nodes. If this raises, the chain is closed."""
         chain_id, rotation = chain.chain_id, self._replica.key_rotation
         try:
-            if isinstance(chain.key, AsyncKey):
+            if is_async(chain.key):
                 chain.key.begin()
             if chain_id not in self._nodes:
                 self._watches[chain_id] = ChainWatch(self._services.recent.votes[chain_id], rotation.retirement)
@@ -90,7 +90,7 @@ class ServedChains:
                 await end_jobs(nodes.disconnect())
             nodes.use(others)
         self._replica.remove_chain(chain.key_id)
-        if isinstance(chain.key, AsyncKey) and chain.key is not next_key:
+        if is_async(chain.key) and chain.key is not next_key:
             chain.key.end()
 
     async def disconnect(self) -> None:
