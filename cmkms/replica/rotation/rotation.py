@@ -21,7 +21,7 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
 from cmkms.core.guard.record_format import MAX_CHAIN_ID_BYTES
 from cmkms.core.votes.hrs import place_of
-from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, keys_of, number_of
+from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, number_of
 from cmkms.keys.file import generate_key
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.monitoring.can_sign import evaluate
@@ -62,17 +62,19 @@ class KeyRotation:
     def __init__(
         self,
         chains: Mapping[KeyId, Chain],
+        keys_of: Callable[[ChainId], list[Chain]],
         sharings: Mapping[KeyId, Sharing],
         home: KeyHome,
         others: OtherReplicas,
         send: Send,
         on_eligibility: Callable[[], None],
     ) -> None:
-        """`on_eligibility` is called when `ineligible` changes."""
+        """`keys_of` returns a chain's keys, the oldest first. `on_eligibility` is called when `ineligible` changes."""
         self._on_eligibility = on_eligibility
         self.ineligible: Final = set[ChainId]()
         """The chains whose nodes this replica must not serve, because it lacks a key or is no member for it."""
         self._chains = chains
+        self._keys_of = keys_of
         self._sharings = sharings
         self.home: Final = home
         self._others = others
@@ -83,7 +85,7 @@ class KeyRotation:
 
     def keys(self, chain: ChainId) -> ValidatorKeys | None:
         """Return the keys of a chain, or None if none is served."""
-        served = [self._chains[key_id] for key_id in keys_of(chain, self._chains)]
+        served = self._keys_of(chain)
         return ValidatorKeys(served, self.home.stored) if served else None
 
     def run_periodic(self) -> None:

@@ -17,7 +17,8 @@ from cmkms.replica.daemon.reload_plan import Running, plan_reload
 from cmkms.replica.home.guard_index import GuardIndex
 from tests.support.call_counts import count_calls
 from tests.support.guard_homes import open_offline
-from tests.support.votes import KEY
+from tests.support.votes import CHAIN, KEY
+from tests.unit.replica.homes import activated_home
 
 ALONE = ["a=127.0.0.1:1"]
 CLUSTER = [*ALONE, "b=127.0.0.1:2", "c=127.0.0.1:3"]
@@ -120,3 +121,12 @@ def test_standalone_replica_may_exceed_the_limit_but_cannot_get_peers(tmp_path):
     with pytest.raises(ConfigError, match="at most 256 keys"):
         save_peer_list(config, CLUSTER)
     assert not config.home.saved_peers_file.exists()
+
+
+def test_keys_of_a_chain_follow_its_removal_and_return(tmp_path):
+    replica = activated_home(tmp_path).start().replica
+    (chain,) = replica.keys_of(CHAIN)
+    replica.remove_chain(CHAIN)
+    assert replica.keys_of(CHAIN) == []
+    added = replica.add_chain(chain.loaded)
+    assert replica.keys_of(CHAIN) == [added]
