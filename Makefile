@@ -24,6 +24,8 @@ PYTEST := $(BIN)/python -m pytest $(PYTEST_ARGS)
 JOBS ?= $(shell expr 2 \* $$(nproc))
 # In the order of the tree, whose last files are the quick ones: no processor is left with a long one in the end.
 AT_ONCE := -n $(JOBS) --maxprocesses 4 --dist loadfile --no-loadscope-reorder
+# These start, break and restart real processes, which takes a third of the time of all tests.
+FAULT_SUITES := tests/faults tests/matrix
 
 # What `make sim` is given, as options: SEED SEEDS REPLICAS SECONDS WITHOUT OUT; SIM_ARGS takes others, as --shrink.
 SIM_GIVEN = $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) $(if $(REPLICAS),--replicas $(REPLICAS)) \
@@ -53,8 +55,12 @@ demo-secrets: $(DEV) ## operators share one key, an application opens its secret
 venv: $(DEV) ## install everything from the lock into $(VENV)
 
 .PHONY: test
-test: $(DEV) ## the test suite: minutes, needs nothing but this machine
-	$(PYTEST) $(AT_ONCE)
+test: $(DEV) ## run the unit, simulation and acceptance tests (up to 3 minutes on two cores)
+	$(PYTEST) $(AT_ONCE) $(addprefix --ignore=,$(FAULT_SUITES))
+
+.PHONY: test-faults
+test-faults: $(DEV) ## inject faults into real processes, and run the commands on homes in unusual states
+	$(PYTEST) $(AT_ONCE) $(FAULT_SUITES)
 
 .PHONY: test-install
 test-install: $(DEV) ## run a cluster from the wheel with the newest and the lowest allowed dependencies (needs the package index)

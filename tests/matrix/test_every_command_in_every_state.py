@@ -23,7 +23,7 @@ from tests.support.fork_server import launch
 from tests.support.ports import free_port
 
 QUICK = {"never_started"}
-"""These are tried in `make test`."""
+"""These are tried in `make test-faults`."""
 
 SERVES_SECONDS, WAITS_SECONDS, HANGS_SECONDS = 1.5, 5, 30
 """A command that a message names may wait for what it needs: it says so by then."""
