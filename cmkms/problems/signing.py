@@ -157,6 +157,7 @@ class NotListed(Problem, frozen=True):
         "identity show` prints here"
     )
     command = "cmkms cluster add LINE"
+    run_on = "a replica that signs"
 
     peers: tuple[str, ...]
 

@@ -47,11 +47,10 @@ FOREIGN_TEXT = {
     "cmkms/secrets/toml_tables.py",
 }
 """Modules that have to recognise the messages of a library, or of an earlier release."""
-FIXED_SYNTAX = {
-    "cmkms/cli/terminal.py",
-    "cmkms/keys/sealed.py",
-}
-"""Modules that match several words which are not a message: the names of commands, and the header of a file."""
+FIXED_SYNTAX = {"cmkms/keys/sealed.py"}
+"""Modules that match several words which are not a message, such as the header of a file."""
+DISPLAY = {"cmkms/cli/terminal.py"}
+"""The terminal adds `--home` to the commands in a message, unless the next words point to another machine."""
 OPTIONAL_STRATEGIES = {
     "cmkms/cli/commands/secrets/options.py: attest",
     "cmkms/common/binary.py: check",
@@ -158,7 +157,7 @@ def test_no_function_signals_failure_with_a_string():
 
 
 def test_no_logic_inspects_the_text_of_a_message():
-    assert {found.split(":")[0] for found in find(text_inspections)} == FOREIGN_TEXT | FIXED_SYNTAX
+    assert {found.split(":")[0] for found in find(text_inspections)} == FOREIGN_TEXT | FIXED_SYNTAX | DISPLAY
 
 
 def test_no_untyped_value_crosses_the_control_socket():

@@ -6,6 +6,7 @@ from typing import get_args, get_origin, get_type_hints
 
 import pytest
 
+from cmkms.cli.terminal import CommandPrefix, printable
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.roster_id import NO_ROSTER, RosterId
 from cmkms.core.votes.hrs import HRS, end_of
@@ -13,6 +14,8 @@ from cmkms.problems import Problem, Remedy, Verbatim, all_of, problem_of
 from cmkms.problems.guards import GuardIsNew, Offline
 from cmkms.problems.manual import outline, problem_types, search
 from cmkms.problems.membership import ReadyToBegin
+from cmkms.problems.problem import ANY_REPLICA, EVERY_REPLICA
+from cmkms.problems.shares import SplitNotOrdered, TooManyUnconfirmed
 from cmkms.problems.signing import AtReplica, NodeTooHigh, TooFew
 from tests.support.command_tree import complaint
 
@@ -49,6 +52,16 @@ def test_each_command_exists_and_survives_the_shell():
         assert len(remedy.command) == len(kind.command.split())
         assert tuple(shlex.split(Remedy(remedy.command).render().strip("`"))) == remedy.command
         assert remedy.command[0] != "cmkms" or not complaint(list(remedy.command[1:])), kind
+
+
+def test_terminal_adds_the_local_home_only_if_the_remedy_runs_locally(monkeypatch):
+    monkeypatch.setattr(CommandPrefix, "after", " --home /here")
+    objections = {SplitNotOrdered, TooManyUnconfirmed}  # Raised on one replica and shown on another.
+    kinds = [kind for kind in problem_types() if kind.command.startswith("cmkms") and "{run}" in kind.message]
+    kinds = [kind for kind in kinds if "--home" not in kind.command and kind not in objections]
+    completed = {kind for kind in kinds if sample(kind).run not in printable(sample(kind))}
+    assert completed == {kind for kind in kinds if kind.run_on in {"", ANY_REPLICA, EVERY_REPLICA}}
+    assert 0 < len(completed) < len(kinds)
 
 
 def test_message_contains_the_quoted_command():
