@@ -55,7 +55,7 @@ demo-secrets: $(DEV) ## operators share one key, an application opens its secret
 venv: $(DEV) ## install everything from the lock into $(VENV)
 
 .PHONY: test
-test: $(DEV) ## run the unit, simulation and acceptance tests (about 3 minutes on two cores)
+test: $(DEV) ## run the unit, simulation and acceptance tests (3 to 4 minutes on two cores)
 	$(PYTEST) $(AT_ONCE) $(addprefix --ignore=,$(FAULT_SUITES))
 
 .PHONY: test-faults
