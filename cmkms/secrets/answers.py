@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from enum import StrEnum
 from functools import cache
 from typing import Annotated, Final, Protocol, TypeVar
 
@@ -89,6 +90,14 @@ class Part(Struct, frozen=True):
         """Return this part with the server's report about the master key."""
         key, threshold, holders = answer.master_public_key, answer.threshold, answer.holders
         return replace(self, master_public_key=key, threshold=threshold, holders=holders)
+
+
+class ShareState(StrEnum):
+    """The values of `holders` in `GET /status`. Programs compare them, so they must not change."""
+
+    PRESENT = "has a share"
+    MISSING = "has no share"
+    OFFLINE = "away"
 
 
 class ServerStatus(Struct, frozen=True):

@@ -64,7 +64,7 @@ OPTIONAL_STRATEGIES = {
 """Callable parameters whose absence selects another behaviour, as opposed to losing an event."""
 
 _DIAGNOSIS = re.compile(r"(^|_)(why|troubles?|objections?|problem|refusal|mismatch|unusable|unfit|fault)(_|$)")
-_SENTENCE = re.compile(r"[A-Za-z]{2,} [a-z]{2,}")
+_SENTENCE = re.compile(r"[A-Za-z] [a-z]")
 _TEXT_TESTS = {"startswith", "endswith", "find", "index", "count", "partition", "removeprefix", "removesuffix"}
 _CORE_OBJECTS = {"guard", "local", "doubts", "_doubts", "record", "disabled_state"}
 
@@ -189,6 +189,7 @@ def test_only_the_core_assigns_to_the_state_of_a_guard():
         (text_inspections, 'if "restart this replica" in trouble: pass'),
         (text_inspections, 'OLD: Final = "is not known"\nwhy.endswith(OLD)'),
         (text_inspections, 're.search("is the leader", text)'),
+        (text_inspections, 'states.count("has a share")'),
         (optional_callbacks, "self.on_roster: Callable[[], None] = lambda: None"),
         (optional_callbacks, "def f(*, tell: Callable[[str], None] | None = None): pass"),
         (core_assignments, "chain.guard.doubts.nodes[name] = shown"),

@@ -31,6 +31,7 @@ from cmkms.monitoring.http.page import load_template
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.times import duration
+from cmkms.secrets.answers import ShareState
 from cmkms.secrets.config import TRIAL_CHAIN
 from cmkms.secrets.encoding import SIGNATURE_HEADER, from_base64, signed_reply, to_base64
 from cmkms.secrets.publications import MAX_PUBLICATION_BYTES, Publication
@@ -369,7 +370,7 @@ def _address(request: Request) -> str:
 
 def _page(status: Mapping[str, Any]) -> dict[str, Any]:
     """Return what the page shows of the answer of `/status`. It names no application, because everybody can read it."""
-    having = [*status["holders"].values()].count("has a share")
+    having = [*status["holders"].values()].count(ShareState.PRESENT)
     spare = having - status["needed"]
     is_good = bool(status["epoch"]) and spare >= 0 and not status["loss"]
     title = "Applications get their secrets" if is_good else "Applications get no secrets"
@@ -381,7 +382,7 @@ def _page(status: Mapping[str, Any]) -> dict[str, Any]:
         lines.append(
             f"The shares (set {status['epoch']}) are {age} old, and renewed every {status['renew_seconds']} s."
         )
-    return {**status, "title": title, "is_good": is_good, "lines": [*filter(None, lines)]}
+    return {**status, "title": title, "is_good": is_good, "lines": [*filter(None, lines)], "ShareState": ShareState}
 
 
 # ------------------------------------------------------------------------------------------------------------- requests

@@ -28,7 +28,7 @@ from cmkms.problems.key_server import (
     TooFewVouch,
 )
 from cmkms.problems.shares import KeyExistsElsewhere
-from cmkms.secrets.answers import needed_answers
+from cmkms.secrets.answers import ShareState, needed_answers
 from cmkms.secrets.config import Operator
 from cmkms.secrets.curve import G2, key_part
 from cmkms.signing.shares.dealing_session import DealingPlan
@@ -181,9 +181,9 @@ class MasterKey(Sharing):
 
     def status(self) -> MasterKeyStatus:
         having = () if self.current is None else self._held.having(self.current)
-        states = {
-            server: "has a share" if server in having else "has no share" if server in self._held.connected else "away"
-            for server in sorted({*self.listed.members, *self.others})
+        known = dict.fromkeys(self._held.connected, ShareState.MISSING) | dict.fromkeys(having, ShareState.PRESENT)
+        states: dict[str, str] = {
+            server: known.get(server, ShareState.OFFLINE) for server in sorted({*self.listed.members, *self.others})
         }
         without = sum(server in self._held.connected and server not in having for server in self.listed.members)
         answers = needed_answers(len(self.listed.members), without)

@@ -13,6 +13,7 @@ from prometheus_client import CollectorRegistry, Counter, Metric, disable_create
 from prometheus_client.registry import Collector
 
 from cmkms.problems import Problem
+from cmkms.secrets.answers import ShareState
 from cmkms.secrets.server.master_key import MasterKey
 
 _PATHS: Final = ("/secrets", "/app/sign")
@@ -73,7 +74,7 @@ class Metrics(Collector):
             "cmkms_kms_shares_needed": ("Key servers with a share that an application needs.", status.needed),
             "cmkms_kms_shares_connected": (
                 "Key servers with such a share that this one reaches, itself among them.",
-                [*status.holders.values()].count("has a share"),
+                [*status.holders.values()].count(ShareState.PRESENT),
             ),
         }
         for name, (meaning, value) in gauges.items():

@@ -24,7 +24,7 @@ from cmkms.keys.identity import load_identity
 from cmkms.monitoring.times import duration
 from cmkms.replica.doctor import Finding
 from cmkms.secrets import KMSClient
-from cmkms.secrets.answers import ServerStatus
+from cmkms.secrets.answers import ServerStatus, ShareState
 from cmkms.secrets.config import http_address, read_service
 from cmkms.secrets.encoding import to_base64
 from cmkms.secrets.publications import Developers
@@ -175,9 +175,9 @@ def _summary(server: ServerStatus | str) -> str:
     age = duration(max(0, time.time() - server.since))
     needed = f"{server.threshold} of {len(server.holders)} open a key"
     others = "".join(
-        f"; {other} {'is offline' if state == 'away' else state}"
+        f"; {other} {'is offline' if state == ShareState.OFFLINE else state}"
         for other, state in server.holders.items()
-        if state != "has a share"
+        if state != ShareState.PRESENT
     )
     return f"key server {server.operator}: share {server.epoch}, {age} old; {needed}{others}{why}"
 
