@@ -312,8 +312,8 @@ def explained_by(verdict: _V, worst: Problem) -> _V:
 
 
 def _rendered(part: Participant) -> ReplicaHealth:
-    problem, texts = part.trouble or part.node, map(text_of, (part.guard, part.key, part.node))
-    guard, key, node = texts
+    problem = part.trouble or part.node
+    guard, key, node = map(text_of, (part.guard, part.key, part.node))
     return ReplicaHealth(
         part.replica, guard, key, node, part.left, part.away, None if problem is None else problem.remedy
     )

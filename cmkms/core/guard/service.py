@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Protocol
+from typing import Protocol
 
 from cmkms.core.guard.decide import AcceptRequest, Decision, Refused, RefusedBecause
 from cmkms.core.guard.record_format import GuardRecord
@@ -17,8 +17,6 @@ from cmkms.core.guard.rpc import Accept, Answered, Outranked, Peek, Peeked, dige
 from cmkms.core.guard.status import NO_NONCE
 from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import KeyId
-
-MAX_TERM: Final = 2**63 - 1
 
 
 class ServiceGuard(Protocol):

@@ -56,7 +56,7 @@ class DeferredKey:
         self.pub_key: Final = pub_key
         self.address: Final = address_of(pub_key)
         self.trouble: Problem | None = None if sign is not None else KeyNotRead()
-        """Why the key cannot sign now; empty if no reason is known."""
+        """Why the key cannot sign now; None if no reason is known."""
         self.trouble_since = time.time()
         """Unix time when trouble began or ended."""
         self._connect = connect

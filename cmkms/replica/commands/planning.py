@@ -69,7 +69,7 @@ def plan_change(replica: Replica, chain: Chain, request: Plan) -> PlannedChange:
         unlisted = " ".join(member for member in away if member not in replica.listed)
         hint = f". Editing `peer` removes no member: run `cmkms cluster remove {unlisted}`" if unlisted else ""
         raise OperatorError(f"these replicas sign for chain {chain.chain_id} already: nothing to change{gone}{hint}")
-    highest = max(guard.claim.hrs for guard in chain.guards.all.values())
+    highest = chain.guards.highest_vote
     if lowers_to is not None and away:
         raise OperatorError(
             f"{', '.join(away)}: not there, and all guards are lowered at once. Start it, and run this again"

@@ -113,7 +113,7 @@ class StatusReporter:
             verdict = self._statuses.evaluate(chain, chain.on_chain.newest_report)
             if why := verdict.waiting_for:
                 log.warning("still waiting", chain=chain.chain_id, code=verdict.code, waiting_for=why)
-        if why := str(self._network.trouble or ""):
+        if why := text_of(self._network.trouble):
             log.warning("the other replicas cannot connect to this one", reason=why)
         for key_id, error in self._errors.refused.items():
             log.warning("still waiting", chain=self._shown_name(key_id), waiting_for=str(error))

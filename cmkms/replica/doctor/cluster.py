@@ -26,7 +26,7 @@ from cmkms.problems.machine import (
     RpcOfOtherChain,
     SentriesUnusable,
 )
-from cmkms.problems.problem import Several
+from cmkms.problems.problem import Several, text_of
 from cmkms.replica.doctor import Finding
 from cmkms.replica.home.guard_opening import inspect_guard, recovery_hint
 from cmkms.replica.home.guard_recovery import may_have_answered
@@ -110,7 +110,7 @@ def diagnose_witnesses(chain: LoadedKey) -> Iterator[Finding]:
                 break
         match [*witness.show(MAX_HEIGHT)]:
             case []:
-                problems.append(str(witness.problem or ""))
+                problems.append(text_of(witness.problem))
             case [observed, *_] if not signs_for(chain.config.id, observed.chain_id):
                 problems.append(f"{node.name} is a node of {node.endpoint.quote(observed.chain_id)}")
             case [*_, observed] if observed.is_own:

@@ -31,6 +31,7 @@ from cmkms.monitoring.http.page import load_template
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.rate_limit import RepeatFilter
 from cmkms.monitoring.times import duration
+from cmkms.problems import text_of
 from cmkms.secrets.answers import ShareState
 from cmkms.secrets.config import TRIAL_CHAIN
 from cmkms.secrets.encoding import SIGNATURE_HEADER, from_base64, signed_reply, to_base64
@@ -304,9 +305,9 @@ class _Routes:
             "release": __version__,
         }
         status |= {
-            "loss": str(server.master.loss or ""),
+            "loss": text_of(server.master.loss),
             "file": server.service.digest,
-            "trouble": str(server.trouble or ""),
+            "trouble": text_of(server.trouble),
         }
         return status | {"time": int(time.time())}
 

@@ -8,6 +8,7 @@ import shutil
 from functools import cache
 from pathlib import Path
 
+from cmkms.common.binary import MAX_NUMBER
 from cmkms.core.guard.disabled import DisabledState
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.doubts import GuardClocks
@@ -15,7 +16,7 @@ from cmkms.core.guard.host import OFFLINE
 from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import NO_ROSTER, Member
-from cmkms.core.guard.service import MAX_TERM, GuardService
+from cmkms.core.guard.service import GuardService
 from cmkms.core.key import GuardedKey
 from cmkms.core.membership.signed_statements import GuardProgress, signs
 from cmkms.core.membership.voting import VotingGuard
@@ -125,7 +126,7 @@ class Machine:
             self.clocks,
             OFFLINE,
         )
-        service = GuardService(CHAIN, self.guard, lambda: MAX_TERM, lambda: None)
+        service = GuardService(CHAIN, self.guard, lambda: MAX_NUMBER, lambda: None)
         self.key = GuardedKey(KEY_HASH, lambda sign_bytes, _take: self.judge.see(sign_bytes))
         self.share = GuardedShare(service, self.guard, self._give_shares)
         self.service = service

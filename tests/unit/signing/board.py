@@ -5,12 +5,13 @@ from __future__ import annotations
 import hashlib
 from dataclasses import dataclass, field
 
+from cmkms.common.binary import MAX_NUMBER
 from cmkms.core.guard.decide import Accepted, Refused, RefusedBecause, decide
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, majority, next_roster
 from cmkms.core.guard.rpc import Accept, Answered, Peek, digest_of
-from cmkms.core.guard.service import MAX_TERM, GuardService
+from cmkms.core.guard.service import GuardService
 from cmkms.core.votes.hrs import end_of, place_of
 from cmkms.signing.pending_votes import PendingVote
 from cmkms.signing.quorum import MajorityQuorum
@@ -123,7 +124,7 @@ class Board:
         self.names = tuple(member.id for member in self.members)
         self.guards = {member.id: MemoryGuard(record_of(member, size)) for member in self.members}
         self.services = {
-            name: GuardService(CHAIN, guard, lambda: MAX_TERM, lambda: None) for name, guard in self.guards.items()
+            name: GuardService(CHAIN, guard, lambda: MAX_NUMBER, lambda: None) for name, guard in self.guards.items()
         }
         self.clock = StillClock()
         self.sent = []
