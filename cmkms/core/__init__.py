@@ -1,1 +1,1 @@
-"""The core: everything that prevents a double signature. It imports nothing else of cmkms."""
+"""The safety core: all the code that prevents double-signing. It imports nothing from the rest of cmkms."""

@@ -1,6 +1,6 @@
-"""Every error that cmkms raises on purpose, grouped by who must act.
+"""The exception hierarchy of cmkms, grouped by who has to act.
 
-A message names the file, key or peer, the problem, and the next step. No message ever contains key material.
+A message names the file, key or peer involved, the problem and the next step. Messages never contain key material.
 """
 
 from __future__ import annotations
@@ -12,31 +12,31 @@ from typing import Final
 from msgspec import Struct
 
 _LASTING: Final = frozenset({errno.EACCES, errno.EPERM, errno.ELOOP})
-"""The file belongs to another user, or is a link. That does not pass by itself."""
+"""Errors that retrying cannot fix: the file belongs to another user or is a symlink."""
 
 
 class CmkmsError(Exception):
-    """Root of all errors that cmkms raises on purpose."""
+    """Base class for all errors that cmkms raises deliberately."""
 
 
 class OperatorError(CmkmsError):
-    """The operator must act: a file, flag or command is missing or wrong. The CLI prints it and exits with 2."""
+    """A missing or invalid file, flag or command that the operator must fix. The CLI exits with status 2."""
 
 
 class ConfigError(OperatorError):
-    """A configuration value cannot be used. The message has its source, its key, and the expected value."""
+    """An invalid configuration value. The message gives its source, its key and what was expected."""
 
 
 class SecretFileError(OperatorError):
-    """A file with a secret cannot be trusted: its mode, owner, kind or content is wrong."""
+    """A secret file cannot be trusted because its mode, owner, type or contents are wrong."""
 
 
 class CredentialError(OperatorError):
-    """A PIN or a secret is wrong. It is not tried again, because a few attempts lock all its users out."""
+    """A PIN or secret was rejected. It is never retried, because a few failures lock out everyone who uses it."""
 
 
 class AlreadyThereError(OperatorError):
-    """A file exists already where a key, or another file that is never overwritten, was to be written."""
+    """A key, or another file that must never be overwritten, already exists."""
 
     def __init__(self, place: object) -> None:
         message = f"{place}: is there already, and is never overwritten"
@@ -44,31 +44,31 @@ class AlreadyThereError(OperatorError):
 
 
 class UnavailableError(CmkmsError):
-    """Something is in use or out of reach for now. The CLI exits with 1, so that a supervisor tries again."""
+    """A resource is temporarily busy or unreachable. The CLI exits with status 1 so that a supervisor retries."""
 
 
 class RefusedError(UnavailableError):
-    """A store refuses, for an unknown time: a role that is locked for minutes looks like one without a policy."""
+    """A key store denied access, possibly temporarily: a locked-out role looks the same as one without a policy."""
 
 
 class PeerError(CmkmsError):
-    """The other side of a connection broke the protocol. Ends that connection and nothing else."""
+    """The remote end of a connection violated the protocol. Only that connection is closed."""
 
 
 class DiskError(CmkmsError):
-    """A disk operation that safety depends on has failed. It disables the guard."""
+    """A safety-critical disk operation failed. A guard whose own file is affected is disabled."""
 
 
 class BrokenInvariantError(CmkmsError):
-    """A bug in cmkms. It ends the process, and a supervisor starts it again."""
+    """A bug in cmkms. The process exits and its supervisor restarts it."""
 
 
 class Defect(Struct, frozen=True):
-    """The result of a failed check, for callers that decide themselves whether to raise.
+    """The result of a failed check, for callers that decide for themselves whether to raise.
 
     Attributes:
-        kind: Which check failed. Its value is the template of the message.
-        values: The positional arguments of that template.
+        kind: The check that failed. Its value is the message template.
+        values: The template's positional arguments.
     """
 
     kind: Enum
@@ -79,6 +79,6 @@ class Defect(Struct, frozen=True):
 
 
 def needs_operator(error: CmkmsError) -> bool:
-    """Return whether trying again cannot help. The CLI exits with 2 then."""
+    """Return True if retrying cannot help, in which case the CLI exits with status 2."""
     cause = error.__cause__
     return isinstance(error, OperatorError) or (isinstance(cause, OSError) and cause.errno in _LASTING)

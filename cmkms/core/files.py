@@ -1,4 +1,4 @@
-"""Reads files with a limit. Writes them so that a power cut leaves the whole old file or the whole new one."""
+"""Bounded reads and atomic, durable writes. After a power failure, a file has either its old or its new contents."""
 
 from __future__ import annotations
 
@@ -16,24 +16,26 @@ from cmkms.core.errors import AlreadyThereError, DiskError, OperatorError
 from cmkms.core.limits import explain_limit, hint_if_hidden, is_service
 
 PRIVATE_DIR_MODE: Final = 0o700
-"""A home holds keys and the guard: only its owner may read it."""
+"""Owner-only access, because a home directory holds keys and guard files."""
 
 PRIVATE_FILE_MODE: Final = 0o600
 
 _CHUNK_BYTES: Final = 65536
-"""Read in one piece: a small file takes no more memory than this."""
+"""The size of a single read, which caps the memory allocated for a small file."""
 
 OPEN_FOR_READING: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK
-"""With O_NONBLOCK, a FIFO in place of a file is refused immediately."""
+"""`O_NONBLOCK` lets us reject a FIFO immediately instead of blocking on it."""
 
 _OPEN_FOR_CREATING: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 def read_bounded(path: Path, max_bytes: int) -> bytes:
-    """Read a file without secrets, of at most `max_bytes`. Follows links.
+    """Read a non-secret file of at most `max_bytes`, following symlinks.
 
-    Raises FileNotFoundError if there is none, and OperatorError for everything else: no regular file, too long,
-    unreadable.
+    Raises:
+        FileNotFoundError: If the file does not exist.
+        OperatorError: If it is not a regular file, is too large or cannot be opened.
+        DiskError: If reading fails.
     """
     try:
         descriptor = os.open(path, OPEN_FOR_READING)
@@ -53,7 +55,7 @@ def read_bounded(path: Path, max_bytes: int) -> bytes:
 
 
 def read_at_most(descriptor: int, path: Path, max_bytes: int) -> bytes:
-    """Read to the end. The size was checked before, but a file may grow meanwhile."""
+    """Read to the end of the file, enforcing `max_bytes` in case it has grown since its size was checked."""
     chunks: list[bytes] = []
     room = max_bytes + 1
     try:
@@ -68,26 +70,26 @@ def read_at_most(descriptor: int, path: Path, max_bytes: int) -> bytes:
 
 
 def write_durably(path: Path, data: bytes, mode: int = PRIVATE_FILE_MODE) -> None:
-    """Replace the file at `path` by `data`. On return it is on disk, under its name.
+    """Atomically replace the file at `path` with `data`, and sync both the file and its directory.
 
-    After a crash or power cut at any moment there is either the complete old file or the complete new one. Raises
-    DiskError.
+    A crash or power failure at any point leaves either the complete old file or the complete new one. Raises
+    `DiskError` on failure.
     """
     with _written_beside(path, data, mode) as temporary:
         temporary.rename(path)
 
 
 def create_durably(path: Path, data: bytes) -> None:
-    """Like `write_durably`, for a file that must not exist yet. Also raises AlreadyThereError."""
+    """Create a file as `write_durably` does, but raise `AlreadyThereError` if it already exists."""
     with _written_beside(path, data, PRIVATE_FILE_MODE) as temporary:
-        # link() refuses an existing name atomically, and rename() would replace it.
+        # Unlike rename(), link() fails atomically if the name exists.
         os.link(temporary, path, follow_symlinks=False)
         temporary.unlink()
 
 
 @contextmanager
 def _written_beside(path: Path, data: bytes, mode: int) -> Generator[Path]:
-    """Yield a temporary file beside `path` with `data` on disk. The name that the caller gives it is durable."""
+    """Yield a synced temporary file next to `path`, and sync the directory once the caller has renamed it."""
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}.tmp")
     try:
         try:
@@ -106,7 +108,7 @@ def _written_beside(path: Path, data: bytes, mode: int) -> Generator[Path]:
 def _write_synced(path: Path, data: bytes, mode: int) -> None:
     descriptor = os.open(path, _OPEN_FOR_CREATING, mode)
     try:
-        os.fchmod(descriptor, mode)  # the umask may have removed permissions
+        os.fchmod(descriptor, mode)  # the umask may have cleared some permission bits
         rest = memoryview(data)
         while rest:
             rest = rest[os.write(descriptor, rest) :]
@@ -116,7 +118,7 @@ def _write_synced(path: Path, data: bytes, mode: int) -> None:
 
 
 def rename_durably(old: Path, new: Path) -> None:
-    """Rename a file within its directory. Replaces a file of that name. Raises DiskError."""
+    """Durably rename a file within its directory, replacing any file at `new`. Raises `DiskError` on failure."""
     try:
         old.rename(new)
         _sync_directory(new.parent)
@@ -125,7 +127,7 @@ def rename_durably(old: Path, new: Path) -> None:
 
 
 def remove_durably(path: Path) -> None:
-    """Remove a file durably. Its blocks are not overwritten. Raises DiskError."""
+    """Durably remove a file without overwriting its blocks. Raises `DiskError` on failure."""
     try:
         path.unlink()
         _sync_directory(path.parent)
@@ -134,9 +136,9 @@ def remove_durably(path: Path) -> None:
 
 
 def make_private_dir(path: Path, *, parents: bool = False) -> bool:
-    """Make a directory for its owner only (0700), durably, with its `parents` if wanted. Returns whether it is new.
+    """Durably create an owner-only (0700) directory, and return True if it did not already exist.
 
-    An existing directory stays as it is. Raises DiskError.
+    An existing directory is left unchanged. Raises `DiskError` on failure.
     """
     try:
         path.mkdir(mode=PRIVATE_DIR_MODE, parents=parents)
@@ -151,7 +153,7 @@ def make_private_dir(path: Path, *, parents: bool = False) -> bool:
 
 
 def _sync_directory(directory: Path) -> None:
-    """Make names in a directory durable. Otherwise a power cut can bring the old name back (CometBFT issue 6031)."""
+    """Sync a directory so that a power failure cannot undo changes to its entries (CometBFT issue 6031)."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
@@ -160,7 +162,7 @@ def _sync_directory(directory: Path) -> None:
 
 
 def user_name(number: int) -> str:
-    """Return a user's name, or its number in the form of sudo if it has none, as in a container."""
+    """Return the name of a user, or `#UID` in sudo's notation if there is none, as is common in containers."""
     try:
         return pwd.getpwuid(number).pw_name
     except KeyError:
@@ -168,7 +170,7 @@ def user_name(number: int) -> str:
 
 
 def why_denied(error: OSError) -> str:
-    """Return which user a file is closed to, and the remedy; for any other error, its text."""
+    """Return a message suffix for `error`. For a permission error, it names the current user and the fix."""
     if not isinstance(error, PermissionError):
         return f": {error.strerror}{explain_limit(error)}"
     return (
@@ -178,7 +180,7 @@ def why_denied(error: OSError) -> str:
 
 
 def why_unreadable(path: Path, error: OSError) -> str:
-    """Return why a file cannot be read, and the remedy."""
+    """Return a message that explains why a file cannot be read and how to fix it."""
     if error.errno == errno.ENOENT:
         return f"{path}: no such file{hint_if_hidden(str(path)) if is_service() else ''}"
     if error.errno == errno.ELOOP:

@@ -1,4 +1,4 @@
-"""Reads JSON and MessagePack. Every error is a ValueError, also for data that is nested too deeply."""
+"""JSON and MessagePack decoding that reports every error, including excessive nesting, as a `ValueError`."""
 
 from __future__ import annotations
 

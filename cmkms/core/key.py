@@ -1,8 +1,8 @@
-"""The consensus key behind the guards. It signs a vote only with the answers of a majority that accepted it.
+"""Quorum enforcement for the consensus key, which signs a vote only given proof that a majority accepted it.
 
-These answers never expire: two majorities share a guard, and that guard accepts one vote at a place. If a guard leaves
-its roster, no majority of that roster can accept anything any more. So it does not matter who passes these answers on,
-in which order, or when. Pure.
+The proof is the set of guard responses, and it never expires: any two majorities have a guard in common, and that guard
+accepts only one vote per HRS. Likewise, a guard that has left a roster never contributes to another of its majorities.
+It therefore does not matter who relays the responses, in what order or when. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ from cmkms.core.votes.signbytes import is_vote
 
 
 class Unsignable(Struct, frozen=True):
-    """The key's store works, but will never sign this particular message, usually because of its size."""
+    """The key store is healthy but will never sign this particular message, usually because of its size."""
 
     reason: str
 
 
 OnSignature = Callable[[bytes | Unsignable], None]
-"""Receives a signature, perhaps before the call that requested it returns."""
+"""A callback that receives a signature. It may run before the call that requested the signature returns."""
 
 
 class Granted(Struct, frozen=True):
-    """A majority of the guards in `roster` has accepted exactly `sign_bytes`, as these answers prove."""
+    """Guard responses offered as proof that a quorum of `roster` has accepted exactly `sign_bytes`."""
 
     sign_bytes: bytes
     roster: Roster | None = None
     answers: tuple[Answered, ...] = ()
 
     def has_quorum(self, key_hash: bytes) -> bool:
-        """Return whether the answers prove that, for this key."""
+        """Return True if the responses prove a quorum for the key with this hash."""
         roster, digest = self.roster, digest_of(self.sign_bytes)
         if roster is None or roster.key_hash != key_hash:
             return False
@@ -52,7 +52,7 @@ class Granted(Struct, frozen=True):
 
 
 def granted_by(record: GuardRecord, sign_bytes: bytes, roster: Roster) -> Granted:
-    """Return what the record of an armed guard proves alone: the only guard of a key is its majority."""
+    """Return the proof that one guard's record provides. It is a quorum only if the key has no other guard."""
     held = digest_of(record.sign_bytes or b"")
     verdict = Accepted(advances=False) if record.armed else Sealed(record.hrs)
     answer = Answered(0, record.chain_id, record.roster_id, record.hrs, held, record.nonce, record.sequence, verdict)
@@ -61,26 +61,26 @@ def granted_by(record: GuardRecord, sign_bytes: bytes, roster: Roster) -> Grante
 
 @lru_cache(maxsize=4096)
 def _guard_nonces(roster: Roster) -> frozenset[bytes]:
-    """Return the guard files of a roster; none if two majorities of it could have no common member."""
+    """Return the nonces of a roster's guard files, or an empty set if two of its quorums could be disjoint."""
     return frozenset(member.nonce for member in roster.members) if roster.is_sound else frozenset()
 
 
 class GuardedKey:
-    """The only way to a signature of a whole key."""
+    """The only path through which a whole (unsplit) key signs."""
 
     def __init__(self, key_hash: bytes, sign: Callable[[bytes, OnSignature], None]) -> None:
-        """`sign` makes a signature, immediately or later."""
+        """Wrap `sign`, which delivers its signature either immediately or later."""
         self._key_hash = key_hash
         self._sign = sign
 
     def sign_vote(self, granted: Granted, on_signature: OnSignature) -> None:
-        """Sign a vote or proposal. Raises BrokenInvariantError if no majority has accepted it."""
+        """Sign a vote or proposal. Raises `BrokenInvariantError` unless a quorum has accepted it."""
         if not granted.has_quorum(self._key_hash):
             raise BrokenInvariantError("a vote is to be signed that no majority of the guards has accepted")
         self._sign(granted.sign_bytes, on_signature)
 
     def sign_other(self, message: bytes, on_signature: OnSignature) -> None:
-        """Sign anything but a vote or proposal. Raises BrokenInvariantError for one."""
+        """Sign a message that is not a vote or proposal. Raises `BrokenInvariantError` if it may be one."""
         if is_vote(message):
             raise BrokenInvariantError("a vote is to be signed without the guards")
         self._sign(message, on_signature)

@@ -1,4 +1,4 @@
-"""Detects limits of the service, the container or the user, for messages about errors. Changes nothing."""
+"""Hints for error messages when systemd sandboxing, a container or a resource limit is the likely cause."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from pathlib import Path
 from typing import Final
 
 _HIDDEN: Final = {
-    "/tmp/": "PrivateTmp",  # noqa: S108 - a name in a message
+    "/tmp/": "PrivateTmp",  # noqa: S108 - used only in a message
     "/var/tmp/": "PrivateTmp",  # noqa: S108 - as above
     "/home/": "ProtectHome",
     "/root/": "ProtectHome",
     "/run/user/": "ProtectHome",
     "/dev/": "PrivateDevices",
 }
-"""Directories that our units replace by empty ones for a service, and the setting that does it."""
+"""Directories that our systemd units hide from the service, mapped to the setting responsible."""
 _ENGINES: Final = (Path("/.dockerenv"), Path("/run/.containerenv"))
-"""Files that Docker and Podman put into a container."""
+"""Files that Docker and Podman create inside a container."""
 _EDIT: Final = "Run `sudo systemctl edit cmkms`, and write below [Service]:"
 
 
 def is_service() -> bool:
-    """Return whether systemd has started this process (systemd.exec(5), INVOCATION_ID)."""
+    """Return True if systemd started this process (see `INVOCATION_ID` in systemd.exec(5))."""
     return "INVOCATION_ID" in os.environ
 
 
@@ -32,7 +32,7 @@ def is_contained() -> bool:
 
 
 def hint_if_hidden(path: str, remedy: str = "Use another folder, such as one in /run or /etc") -> str:
-    """Return the sentences to append to an error about a path, if a service cannot see it though others can."""
+    """Return a hint to append to an error if systemd sandboxing hides `path` from the service, or an empty string."""
     folder = next((folder for folder in _HIDDEN if path.startswith(folder)), None)
     if folder is None:
         return ""
@@ -43,7 +43,7 @@ def hint_if_hidden(path: str, remedy: str = "Use another folder, such as one in 
 
 
 def explain_limit(error: BaseException) -> str:
-    """Return the limit that causes an error, and how to raise it; empty if none is known."""
+    """Return a hint that names the limit behind `error` and how to lift it, or an empty string."""
     match getattr(error, "errno", None):
         case errno.EROFS if is_service():
             return f". The unit lets the service write only to /var/lib/cmkms. {_EDIT} ReadWritePaths=FOLDER"

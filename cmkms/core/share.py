@@ -1,6 +1,7 @@
-"""A share of the consensus key behind its replica's guard. It signs a vote only after that guard has accepted it.
+"""Guard enforcement for threshold signing: a key share signs a vote only after the local guard has accepted it.
 
-As many replicas sign together as make a majority. So two votes at one place need a guard that accepted both. Pure.
+The threshold is at least a majority, so signing two votes at one HRS would require a guard that accepted both. This
+module performs no I/O.
 """
 
 from __future__ import annotations
@@ -19,24 +20,24 @@ from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.signbytes import is_vote
 
 _REMEMBERED: Final = 16
-"""Accepted votes that a guard remembers after it accepted later ones: five rounds."""
+"""How many recently accepted votes are remembered, which is enough for five rounds."""
 _With = TypeVar("_With")
 
 
 class Electorate(Protocol):
-    """The guards of the own roster, as the own guard knows them. `VotingGuard` is one."""
+    """The local guard's view of its roster. `VotingGuard` implements this."""
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """Empty if they are not known."""
+        """The roster's members, or empty if they are unknown."""
 
     @property
     def elected(self) -> bytes:
-        """The hash that each share is bound to, so that shares for two rosters never make one signature."""
+        """The hash that every share is bound to, so that shares from two rosters cannot form a signature."""
 
 
 class GuardedShare(Generic[_With]):
-    """The only way to signature shares of a replica. `_With`: what the shares are made from, besides the messages."""
+    """The only path through which a replica produces signature shares. `_With` is the extra input that they need."""
 
     def __init__(
         self,
@@ -44,7 +45,7 @@ class GuardedShare(Generic[_With]):
         guards: Electorate,
         sign: Callable[[tuple[bytes, ...], bytes, _With], tuple[bytes, ...]],
     ) -> None:
-        """`sign` makes a share for each message, bound to a hash; or none."""
+        """Wrap `sign`, which returns one share per message, bound to the given hash, or no shares at all."""
         self._service = service
         self._sign = sign
         self._guards = guards
@@ -52,9 +53,10 @@ class GuardedShare(Generic[_With]):
         self._sequence = 0
 
     def sign(self, messages: tuple[bytes, ...], needed: int, using: _With) -> tuple[bytes, ...]:
-        """Sign messages that the guard has accepted, or that are no votes. `needed` of these shares make a signature.
+        """Return signature shares for messages that the guard has accepted or that are not votes.
 
-        Raises BrokenInvariantError for any other vote.
+        `needed` is the threshold; no shares are returned unless it is at least a majority. Raises
+        `BrokenInvariantError` for a vote that the guard has not accepted.
         """
         self._follow(self._service.sequence)
         accepted = self._accepted.values()
@@ -64,10 +66,10 @@ class GuardedShare(Generic[_With]):
         return self._sign(messages, self._guards.elected, using) if 2 * needed > members > 0 else ()
 
     def accept(self, request: Accept) -> Answered:
-        """Let the guard decide. It also accepts its last votes again after it accepted later ones.
+        """Pass a request to the guard, and accept a recently accepted vote again even if the guard has moved past it.
 
-        Otherwise a leader without enough shares could not finish a vote that a majority has accepted. Raises
-        SignBytesError for bytes that are no vote or proposal.
+        Otherwise a leader that is short of shares could not finish signing a vote that a majority has accepted. Raises
+        `SignBytesError` if the bytes are not a vote or proposal.
         """
         answer = self._service.accept(request)
         match answer.verdict:
@@ -85,9 +87,9 @@ class GuardedShare(Generic[_With]):
         return answer
 
     def _follow(self, sequence: int) -> None:
-        """Forget the accepted votes if anything else has moved the guard.
+        """Discard the remembered votes if anything else has written to the guard.
 
-        Then it may be above signatures of another signer, or in another roster.
+        The guard may have been raised past another signer's signatures, or moved to another roster.
         """
         if sequence != self._sequence:
             self._accepted.clear()

@@ -1,1 +1,1 @@
-"""One guard: what it accepts (`decide.py`), and the file that has each vote first (`record_file.py`)."""
+"""The double-sign guard: the rules for accepting a vote (`decide.py`) and its durable record (`record_file.py`)."""

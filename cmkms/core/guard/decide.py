@@ -1,19 +1,19 @@
-"""The guard's decision about one request to accept a vote or proposal.
+"""The double-sign protection rules: how a guard decides whether to accept a vote or proposal.
 
-The rules, in the order in which they are applied. `doubt_rules.py` comes first, because the guard may have forgotten
-votes.
+A guard may have lost votes, so `doubt_rules.py` is consulted first. The rules below then apply in order to the
+request's height/round/step (HRS):
 
-1. Another chain, key or roster, a guard that is not armed, or more skipped heights than a chain makes: REFUSED.
-2. Any height/round/step above the watermark, if another signer has the key: SEALED.
-3. Any other height/round/step above the watermark: ACCEPTED, after it is durable.
-4. The height/round/step of the watermark:
-   - without bytes, which means that this place is blocked: SEALED;
-   - identical bytes: ACCEPTED, nothing is written;
-   - bytes that differ only in the timestamp: HELD, with the stored bytes;
+1. Wrong chain, key or roster, an inactive guard, or an implausibly large jump in height: REFUSED.
+2. An HRS above the watermark while the key is exported to another signer: SEALED (blocked).
+3. Any other HRS above the watermark: ACCEPTED, once the new record is durable.
+4. The watermark's own HRS:
+   - no sign-bytes are stored, which means that the HRS is blocked: SEALED;
+   - identical sign-bytes: ACCEPTED, without a write;
+   - sign-bytes that differ only in the timestamp: HELD, with the stored bytes;
    - anything else: CONFLICT, with the stored bytes.
-5. A lower height/round/step: REGRESSION.
+5. An HRS below the watermark: REGRESSION.
 
-Pure: no clock, disk or network. `guard.py` calls this, and writes the record.
+This module performs no I/O and reads no clock. `guard.py` calls it and writes the record.
 """
 
 from __future__ import annotations
@@ -30,13 +30,15 @@ from cmkms.core.votes.names import number_of, signs_for
 from cmkms.core.votes.signbytes import differ_only_in_timestamp
 
 MAX_HEIGHT_JUMP: Final = 10_000_000
-"""Heights from one signature to the next: more than a chain makes in months. Otherwise one request of a broken or
-hostile node for height 2^63-1 would make the key useless on its chain, on every guard.
+"""The largest permitted jump in height between signatures; more blocks than a chain produces in months.
+
+Without it, a single request for height 2^63-1 from a faulty or malicious node would advance every guard and make the
+key unusable on its chain.
 """
 
 
 class RefusedBecause(Enum):
-    """Why a guard refuses a request."""
+    """The reason a guard refused a request."""
 
     CHAIN = "other chain"
     KEY = "other key"
@@ -47,10 +49,10 @@ class RefusedBecause(Enum):
 
 
 class AcceptRequest(Struct, frozen=True):
-    """A leader asks a guard to accept `sign_bytes`, which are canonical and have their length prefix.
+    """A leader's request that a guard accept `sign_bytes`, which are canonical and length-prefixed.
 
-    Chain, height, round and step are read from these bytes, so a request cannot claim one height and sign another.
-    Raises SignBytesError: see `place_of`.
+    The chain ID and HRS are parsed from these bytes, so a request cannot claim one height and sign another. The
+    constructor raises `SignBytesError` if `place_of` rejects them.
     """
 
     key_hash: bytes
@@ -70,37 +72,37 @@ class AcceptRequest(Struct, frozen=True):
 
 
 class Accepted(Struct, frozen=True):
-    """The guard has exactly these bytes here. `advances`: they are new, and `Guard.accept` writes them first."""
+    """The guard accepts exactly these bytes. If `advances` is set, they are new and `Guard.accept` writes them."""
 
     advances: bool
 
 
 class Held(Struct, frozen=True):
-    """The guard has bytes that differ only in the timestamp."""
+    """The guard already holds the same vote or proposal with a different timestamp."""
 
     sign_bytes: bytes
 
 
 class Conflict(Struct, frozen=True):
-    """The guard has other bytes at this height/round/step."""
+    """The guard holds conflicting sign-bytes at this HRS."""
 
     sign_bytes: bytes
 
 
 class Sealed(Struct, frozen=True):
-    """The guard is blocked up to this place. If that ends a height above its watermark, it skips that height."""
+    """The guard is blocked up to `hrs`. If that is the end of a height above its watermark, it skips the height."""
 
     hrs: HRS
 
 
 class Regression(Struct, frozen=True):
-    """The guard's watermark is higher."""
+    """The request is below the guard's watermark, which is at `hrs`."""
 
     hrs: HRS
 
 
 class Refused(Struct, frozen=True):
-    """The guard does not decide about this request."""
+    """The guard declined to evaluate the request."""
 
     because: RefusedBecause
     detail: str = ""
@@ -113,14 +115,14 @@ _REPEATS: Final = Accepted(advances=False)
 
 
 def highest_allowed(record: GuardRecord) -> int | None:
-    """Return the highest height that may be requested next; None: any, as the first one."""
+    """Return the highest height that may be requested next, or None if the first request may have any height."""
     if not record.hrs.height:
         return None
     return max(record.hrs.height + MAX_HEIGHT_JUMP, record.allowed_height or 0)
 
 
 def decide(state: GuardRecord, request: AcceptRequest) -> Decision:
-    """Decide one request against one durable record. The docstring of the module has the rules in their order."""
+    """Evaluate a request against a durable record, following the rules in the module docstring."""
     if (refused := refusal(state, request)) is not None:
         return refused
     if request.hrs > state.hrs:
@@ -137,7 +139,7 @@ def decide(state: GuardRecord, request: AcceptRequest) -> Decision:
 
 
 def refusal(state: GuardRecord, request: AcceptRequest) -> Refused | None:
-    """Return why a guard does not decide about a request; None if it does."""
+    """Return the reason the guard declines to evaluate a request, or None if there is none."""
     if not signs_for(state.chain_id, request.chain_id):
         return Refused(RefusedBecause.CHAIN)
     if number_of(state.chain_id) > 1 and state.sign_bytes and place_of(state.sign_bytes)[0] != request.chain_id:

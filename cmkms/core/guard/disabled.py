@@ -1,7 +1,7 @@
-"""A disabled guard answers nothing any more, also after a restart.
+"""Disable a guard permanently, so that it accepts no more requests even after a restart.
 
-Disabling always works in memory. If its file cannot be written, the next start writes and syncs the guard's record
-before it answers, which is safe, too.
+Disabling always takes effect in memory. If it cannot be persisted, the guard is still safe after a restart, because it
+rewrites and syncs its record before it responds to anything.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ _MAX_REASON: Final = 500
 
 
 class DisabledReason(Struct, frozen=True):
-    """Why a guard answers nothing any more, and since when (Unix time)."""
+    """Why a guard was disabled, and when (Unix time)."""
 
     reason: str
     since: float
 
 
 class DisabledState:
-    """Whether one guard is disabled. `disabled` is None while the guard may answer."""
+    """Tracks whether a guard is disabled. `disabled` is None as long as the guard may respond."""
 
     def __init__(self, disk: Disk, path: Path) -> None:
         self.disk = disk
@@ -40,7 +40,7 @@ class DisabledState:
         self.disabled: DisabledReason | None = read_disabled(path)
 
     def disable(self, reason: str, now: float) -> bool:
-        """Disable the guard permanently; the first reason stays. Returns whether that is on disk."""
+        """Disable the guard permanently, keeping any earlier reason. Return False if this could not be persisted."""
         if self.disabled is not None:
             return True
         self.disabled = DisabledReason(reason[:_MAX_REASON], now)
@@ -53,9 +53,9 @@ class DisabledState:
 
 
 def read_disabled(path: Path) -> DisabledReason | None:
-    """Read the file of a disabled guard; None if there is none. One that cannot be read disables the guard, too.
+    """Read the file that marks a guard as disabled, or return None if it does not exist.
 
-    Raises GuardUnopenedError if this user may not look.
+    An unreadable file also disables the guard, except that a permission error raises `GuardUnopenedError`.
     """
     try:
         fields = read_json(read_bounded(path, _MAX_FILE_BYTES))

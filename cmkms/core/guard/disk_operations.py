@@ -1,7 +1,7 @@
-"""The disk operations that the guard's file needs.
+"""The disk operations behind a guard file.
 
-They are passed in. So tests can use a disk that loses unsynced writes, fails or lies, and the code of the file stays
-the same.
+They are injected so that tests can run the production code on a disk that fails, loses unsynced writes or falsely
+reports success.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ class LockHeldError(CmkmsError):
 
 
 class Disk:
-    """Where guard files live: a local file system, with flock(2) and fdatasync(2)."""
+    """A local file system that supports flock(2) and fdatasync(2)."""
 
     def open_locked(self, path: Path) -> OpenFile:
-        """Open an existing file for reading and writing and lock it for life. A symbolic link is not followed.
+        """Open an existing file for reading and writing, without following a symlink, and lock it until it is closed.
 
-        Raises LockHeldError where another process holds it, FileNotFoundError, OSError.
+        Raises `LockHeldError` if another process holds the lock, or `OSError` if the file cannot be opened.
         """
         descriptor = os.open(path, os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC)
         try:
@@ -40,29 +40,29 @@ class Disk:
             raise
 
     def create(self, path: Path, data: bytes) -> None:
-        """Make `path` hold exactly `data`, durably and at once; an existing file is replaced. Raises DiskError.
+        """Atomically and durably create or replace `path` with `data`. Raises `DiskError` on failure.
 
-        Written, not only allocated, so that later writes need no metadata (no ENOSPC).
+        The blocks are written rather than preallocated, so later overwrites need no metadata update (and no ENOSPC).
         """
         write_durably(path, data)
 
     def rename(self, old: Path, new: Path) -> None:
-        """Give a file another name in its directory, durably; a file of that name is replaced. Raises DiskError."""
+        """Durably rename a file within its directory, replacing any file at `new`. Raises `DiskError` on failure."""
         rename_durably(old, new)
 
     def make_dir(self, path: Path) -> None:
-        """Make a directory for the owner only, durably, if it is not there. Raises DiskError."""
+        """Durably create an owner-only directory unless it exists. Raises `DiskError` on failure."""
         make_private_dir(path)
 
 
 class OpenFile:
-    """One open, locked file of fixed size. What it does raises OSError."""
+    """An open, locked file of fixed size. Its methods raise `OSError` on failure."""
 
     def __init__(self, path: Path, descriptor: int) -> None:
         self._path = path
         self._descriptor = descriptor
         try:
-            # flock, not fcntl locks: those vanish as soon as any code of this process closes the file once.
+            # Use flock() because an fcntl() lock is dropped as soon as the process closes any descriptor for the file.
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             raise LockHeldError(path, _lock_holder(os.fstat(descriptor))) from error
@@ -75,17 +75,17 @@ class OpenFile:
         return os.pread(self._descriptor, length, offset)
 
     def write(self, offset: int, data: bytes) -> None:
-        """Hand `data` to the operating system, whole."""
+        """Write `data` without syncing it. A short write is an error."""
         written = os.pwrite(self._descriptor, data, offset)
         if written != len(data):
             raise OSError(f"only {written} of {len(data)} bytes were written to {self._path}")
 
     def sync(self) -> None:
-        """Return when all that was written is on stable storage."""
+        """Flush all writes to stable storage."""
         os.fdatasync(self._descriptor)
 
     def still_named_by_its_path(self) -> bool:
-        """Return whether the path names this very file: a replaced file would be locked a second time by another."""
+        """Return True if the path still refers to this file. Otherwise another process could lock the replacement."""
         try:
             status = self._path.lstat()
         except FileNotFoundError:
@@ -93,13 +93,13 @@ class OpenFile:
         return (status.st_dev, status.st_ino) == self._inode
 
     def close(self) -> None:
-        """Close the file, which drops the lock."""
+        """Close the file and release its lock."""
         os.close(self._descriptor)
 
 
 def _lock_holder(status: os.stat_result) -> int:
-    """Return the pid of the process that holds a flock on this inode, by /proc/locks; 0 if it is not there."""
-    # The device too: the same inode number on another disk is somebody else, who must not be stopped for this.
+    """Return the PID that /proc/locks lists as holding a flock on this inode, or 0 if there is none."""
+    # Match the device too, or we might tell the operator to stop a process that locks an unrelated file.
     inode = f"{os.major(status.st_dev):02x}:{os.minor(status.st_dev):02x}:{status.st_ino}"
     try:
         lines = Path("/proc/locks").read_text(encoding="ascii", errors="replace").splitlines()

@@ -1,23 +1,25 @@
-"""What a guard may have forgotten, and what ends that doubt. Pure: the answers of the nodes are passed in.
+"""Verification rules for a guard that may have lost votes, for example after a restore from a snapshot or backup.
 
-A guard cannot know that its disk was restored, or that another signer had the key. The chain shows it: every block has
-a time, and nodes show the votes of their present height. For a vote above the watermark, the first line applies that
-fits what this replica sees by itself:
+A guard cannot tell that its disk was restored or that another signer used the key, but the chain can: every block has a
+timestamp, and nodes expose the votes at their current height. While a guard is unverified (it has a `Doubt`), a vote
+above its watermark is decided by the first row that matches this replica's own observations:
 
-| what it sees | the vote |
+| Observation | Outcome |
 |---|---|
-| a node shows a vote of this key there | is skipped |
-| the block before was made after the doubt began, and no unknown vote was just seen | is accepted |
-| a node is further | is skipped |
-| a sentry has not answered yet, and was asked a moment ago | waits |
-| every sentry shows none, or an operator has confirmed that | is accepted |
-| the guard knows the last block, so the chain may wait for this key | is accepted |
-| the same, but it may have forgotten votes, and a sentry is silent | waits, for twice as long as it was away |
-| the chain continued without this key, or may have done so by now | one height is skipped |
+| A node shows a vote by this key at or above the requested HRS | Skip |
+| The previous block postdates the start of verification, and no unknown vote was seen recently | Accept |
+| A node has already committed this height | Skip |
+| A sentry was queried only moments ago and has not responded | Wait |
+| No sentry shows a vote, or an operator has confirmed that there is none | Accept |
+| The guard knows the last block, so the chain may be waiting for this key | Accept |
+| As above, but the guard may have lost votes and a sentry is silent | Wait twice as long as the guard was away |
+| The chain has advanced without this key, or may have by now | Skip one height |
 
-While the chain cannot continue without this key, a vote waits without a limit. After it accepts a vote, the guard is
-sure again. A node that does not answer, is behind or has another chain counts as silent. The validator's own node waits
-for this very signature, so it is no sentry, and no vote waits for its answer.
+The wait is unbounded while the chain cannot advance without this key. Once the guard accepts a vote, it is verified
+again. A node counts as silent if it does not respond, is behind or is on another chain. The validator's own node is not
+a sentry, because it is blocked on this very signature, so a vote never waits for it.
+
+This module performs no I/O; the nodes' responses are passed in.
 """
 
 from __future__ import annotations
@@ -32,36 +34,40 @@ from msgspec.structs import replace
 from cmkms.core.votes.hrs import HRS, NEVER
 
 PATIENCE_SECONDS: Final = 3.0
-"""How long a vote waits for a sentry, if waiting only delays it."""
+"""How long a vote waits for a sentry to respond before the remaining rules are applied without it."""
 
 
 class ChainObservation(Struct, frozen=True):
-    """What a node shows of its chain, for a vote at `height`."""
+    """A node's view of its chain, as relevant to a vote at `height`."""
 
     chain_id: str
     height: int
     newest: int = 0
-    """Its newest block; 0 for none."""
+    """The height of the node's latest block, or 0 if it has none."""
     made: Annotated[float, Meta(ge=0)] = 0.0
-    """When the validators committed the block before `height` (Unix seconds); 0 where that is not known."""
+    """When the block before `height` was committed (Unix time), or 0 if unknown."""
     is_own: bool = False
-    """It is the validator's own node."""
+    """Whether this is the validator's own node."""
     round: int = -1
-    """The round up to which it shows the votes at `height`; -1: it has not reached that height."""
+    """The last round for which the node shows the votes at `height`, or -1 if it has not reached that height."""
     voted: HRS = NEVER
-    """The last vote of this key at `height`."""
+    """This key's last vote at `height`."""
     needs_key: bool = False
-    """Without this validator the others have too little voting power for a block."""
+    """Whether the other validators have too little voting power to commit a block without this one."""
 
 
 class Doubt(Struct, frozen=True):
-    """Why a guard does not trust its watermark.
+    """The verification state of a guard that cannot trust its watermark.
 
-    `since`: blocks made later are new. `forgot`: the guard may not know its last votes; otherwise its node was only
-    away for a while. `elsewhere`: another signer had the key, or the starting height has no proof. `first`: the lowest
-    requested height. `repeated`: the height of the watermark, after the node requested it again. `skipped`: a height
-    that was skipped because of this doubt. `seen`: the last vote above the watermark that the chain showed.
-    `is_impatient`: a vote waited for a sentry in vain. Later heights do not wait for it, until it shows a vote.
+    Attributes:
+        since: When verification started. Only blocks committed after this count as new.
+        forgot: Whether the guard may have lost its latest votes, as opposed to merely having had no node for a while.
+        elsewhere: Whether another signer had the key, or the starting height is unproven.
+        first: The lowest height requested during verification.
+        repeated: The watermark's height, once the node has requested it again.
+        skipped: A height that was skipped during this verification.
+        seen: The latest vote above the watermark that was observed on the chain.
+        is_impatient: Whether a wait for a sentry timed out. Later heights do not wait for it until it shows a vote.
     """
 
     since: float
@@ -75,10 +81,13 @@ class Doubt(Struct, frozen=True):
 
 
 class Known(Struct, frozen=True):
-    """What the guard knows by itself. `reached`: the last height at which the key signed, as far as it knows.
+    """What the guard knows without consulting the chain.
 
-    `may_wait`: a vote may still wait for a silent sentry. `rested`: no vote has waited for as long as the guard was
-    away.
+    Attributes:
+        mark: The guard's watermark.
+        reached: The last height at which the key is known to have signed.
+        may_wait: Whether a vote may keep waiting for a silent sentry.
+        rested: Whether as much time has passed without a waiting vote as the guard spent away.
     """
 
     mark: HRS
@@ -88,7 +97,7 @@ class Known(Struct, frozen=True):
 
 
 class Verdict(Enum):
-    """The decision about a vote while the guard is in doubt."""
+    """The outcome for a vote that is requested from an unverified guard."""
 
     ACCEPTED = "accepted"
     SKIPPED = "skipped"
@@ -104,10 +113,10 @@ def judge(
     *,
     opened: bool,
 ) -> tuple[Verdict, Doubt]:
-    """Decide a vote above the watermark by the observation of each node; None: it is silent.
+    """Decide a vote above the watermark, and return the verdict with the updated verification state.
 
-    `waited`: the seconds since the nodes were asked about this height. `opened`: an operator has confirmed that nothing
-    was signed there.
+    `nodes` has one observation per node, or None for a silent one. `waited` is the number of seconds since the nodes
+    were queried about this height. `opened` is True if an operator has confirmed that nothing was signed at it.
     """
     reported = [node for node in nodes if node is not None]
     seen = max([doubt.seen, *(node.voted for node in reported if node.voted > known.mark)])
@@ -116,8 +125,8 @@ def judge(
     doubt = replace(doubt, first=first, seen=seen, is_impatient=is_impatient)
     if any(node.voted >= asked for node in reported):
         return Verdict.SKIPPED, doubt
-    # After an unknown vote, another signer may be active, and new blocks prove nothing. A vote of the other replicas is
-    # known once they have raised this guard to it.
+    # An unknown vote suggests that another signer is active, in which case new blocks prove nothing. A vote by the
+    # other replicas stops being unknown once this guard has been raised to it.
     is_suspect = asked.height <= seen.height + 1 and (doubt.forgot or seen > known.mark)
     if not is_suspect and any(node.made > doubt.since for node in reported):
         return Verdict.ACCEPTED, doubt
@@ -131,17 +140,17 @@ def judge(
         return Verdict.ACCEPTED, doubt
     doubt = replace(doubt, is_impatient=is_silent)
     is_blind = is_silent and doubt.forgot
-    # A key that has never signed has missed nothing before the first request.
+    # A key that has never signed cannot have missed anything before the first request.
     last = known.reached or doubt.first - 1
-    # If another signer had the key, only a node that requests its last vote again shows that there is no later one.
+    # If another signer had the key, only a repeated request for the last vote proves that there is no later one.
     is_newest = not doubt.elsewhere or 0 < doubt.repeated == last
     needs_key = any(node.needs_key for node in reported)
     if asked.height <= last + is_newest and (not is_blind or needs_key or known.may_wait):
         return Verdict.WAITS if is_blind else Verdict.ACCEPTED, doubt
     if 0 < doubt.skipped < asked.height:
         return Verdict.ACCEPTED, doubt
-    # The node may be behind the last signature: it was restored with the guard, or another node asked the other signer.
-    # It has caught up after as long as the guard was away.
+    # The node may be behind the last signature, because it was restored along with the guard or because the other
+    # signer served a different node. We assume that it has caught up after as much time as the guard was away.
     may_be_behind = doubt.elsewhere or doubt.first <= last + 1
     is_early = is_blind and may_be_behind and not known.rested
     return Verdict.SKIPPED, doubt if is_early else replace(doubt, skipped=asked.height)

@@ -1,7 +1,8 @@
-"""The marker: which guard a home must have, and the members at its start.
+"""The activation marker, which records the guard that a home directory must have and the members it started with.
 
-The marker is in `priv/`, and the guard in `data/`. If the named guard is missing, the home has lost it, and must never
-start with a new one. The founders file has the same form. It is needed after a restart between binding and arming.
+The marker lives in `priv/` and the guard in `data/`. A marker without its guard means that the guard was lost, and the
+replica must never start over with a new one. The founders file uses the same format, and preserves the members across a
+restart between binding and activation.
 """
 
 from __future__ import annotations
@@ -26,44 +27,44 @@ _FORMAT: Final = 1
 
 
 class GuardRefusedError(OperatorError):
-    """The guard of this home must not be used. The message has the problem and the remedy."""
+    """This home's guard must not be used. The message describes the problem and the fix."""
 
 
 class ExpectedGuardError(GuardRefusedError):
-    """An unreadable marker."""
+    """The activation marker cannot be read."""
 
 
 class GuardLocation(Protocol):
-    """The paths and identities of one guard: one chain and key at one replica."""
+    """The paths and identities of the guard for one chain and key on one replica."""
 
     @property
     def key_id(self) -> KeyId: ...
     @property
-    def member_id(self) -> str: ...  # of this replica
+    def member_id(self) -> str: ...  # this replica's ID
     @property
-    def identity(self) -> bytes: ...  # the hash of its identity key
+    def identity(self) -> bytes: ...  # the hash of this replica's identity key
     @property
     def key_hash(self) -> bytes: ...
     @property
-    def members(self) -> tuple[str, ...]: ...  # the ids of all configured replicas
+    def members(self) -> tuple[str, ...]: ...  # the IDs of all configured replicas
     @property
-    def typed(self) -> frozenset[bytes]: ...  # the hashes of the identity keys that the operator typed for the others
+    def typed(self) -> frozenset[bytes]: ...  # identity key hashes that the operator entered for the peers
     @property
-    def path(self) -> Path: ...  # the guard's file
+    def path(self) -> Path: ...  # the guard file
     @property
-    def marker_file(self) -> Path: ...  # names the activated guard
+    def marker_file(self) -> Path: ...  # identifies the activated guard
     @property
-    def joins_file(self) -> Path: ...  # exists after a guard of this home was replaced: a new one can only join
+    def joins_file(self) -> Path: ...  # exists once a guard was replaced here; a new guard can then only join
     @property
-    def founders_file(self) -> Path: ...  # the members with which the guard is bound, until there is a marker
+    def founders_file(self) -> Path: ...  # the members that the guard is bound to, until the marker is written
     @property
-    def rosters_file(self) -> Path: ...  # the rosters in force since the activation, each with its proof
+    def rosters_file(self) -> Path: ...  # every roster since activation, each with its proof
     @property
-    def change_file(self) -> Path: ...  # an unfinished change of an older release
+    def change_file(self) -> Path: ...  # an unfinished membership change left by an older release
 
 
 class Mismatch(Enum):
-    """How a marker can differ from a guard."""
+    """The ways in which a marker can fail to match a guard."""
 
     HASH = "its hash does not match its content"
     ROSTER = "the guard is of member list {}, the file of {}"
@@ -71,14 +72,14 @@ class Mismatch(Enum):
 
 
 class ExpectedGuard(Struct, frozen=True):
-    """The activated guard: its roster, the link in the hash of that (`Roster.link`), and its members."""
+    """The contents of a marker: the activated guard's roster ID, that roster's `Roster.link` and its members."""
 
     roster_id: RosterId
     link: bytes
     members: tuple[Member, ...]
 
     def mismatch(self, record: GuardRecord) -> Defect | None:
-        """Return why this is not the marker of that guard, or None if it is."""
+        """Return the reason this marker does not match `record`, or None if it matches."""
         if self.roster_id.hash != roster_hash(record.chain_id, record.key_hash, self.link, self.members):
             return Defect(Mismatch.HASH)
         if record.roster_id != self.roster_id:
@@ -89,7 +90,7 @@ class ExpectedGuard(Struct, frozen=True):
         return None
 
     def is_of(self, files: GuardLocation) -> bool:
-        """Return whether it is of this chain, key and replica. Only then the other members may be asked."""
+        """Return True if the marker is for this chain, key and replica. Only then may its members be consulted."""
         own = self.member(files.member_id)
         expected = roster_hash(files.key_id, files.key_hash, self.link, self.members)
         return own is not None and own.identity == files.identity and expected == self.roster_id.hash
@@ -99,7 +100,7 @@ class ExpectedGuard(Struct, frozen=True):
 
 
 def read_expected_guard(path: Path) -> ExpectedGuard | None:
-    """Read a marker; None if there is none. Raises ExpectedGuardError for an unreadable one."""
+    """Read a marker, or return None if it does not exist. Raises `ExpectedGuardError` if it is unreadable."""
     try:
         return _parse(read_json(read_bounded(path, _MAX_MARKER_BYTES)))
     except FileNotFoundError:
@@ -143,9 +144,9 @@ def render_expected_guard(marker: ExpectedGuard, chain_id: KeyId) -> bytes:
 def write_expected_guard(
     files: GuardLocation, disk: Disk, record: GuardRecord, link: bytes, members: tuple[Member, ...]
 ) -> None:
-    """Write the marker of the guard in `record`. `link` is that of its roster. Durable.
+    """Durably write the marker for the guard in `record`, whose roster has the given `link`.
 
-    It means that this guard signs, or was about to. So `record` must be that of a guard that signs. Raises DiskError.
+    A marker asserts that the guard is signing or about to, so `record` must be active. Raises `DiskError` on failure.
     """
     if not record.armed:
         raise BrokenInvariantError(f"guard {files.path} has not begun, and gets no marker")
@@ -154,12 +155,12 @@ def write_expected_guard(
 
 
 def write_founders(files: GuardLocation, disk: Disk, record: GuardRecord, members: tuple[Member, ...]) -> None:
-    """Write the members with which this guard will be bound, in the form of a marker. Durable. Raises DiskError."""
+    """Durably write the members that this guard is about to be bound to. Raises `DiskError` on failure."""
     _write(files.founders_file, files, disk, record, ExpectedGuard(record.roster_id, NO_ROSTER.hash, members))
 
 
 def members_in(path: Path, record: GuardRecord | None) -> tuple[Member, ...]:
-    """Return the members in a marker; none if it belongs to another guard than `record`."""
+    """Return the members listed in a marker, or an empty tuple if it is unreadable or does not match `record`."""
     found = readable_expected_guard(path)
     return () if found is None or (record is not None and found.mismatch(record)) else found.members
 
@@ -171,14 +172,14 @@ def _write(path: Path, files: GuardLocation, disk: Disk, record: GuardRecord, ma
 
 
 def parse_members(fields: list[dict[str, Any]]) -> tuple[Member, ...]:
-    """Read members from JSON. Raises ValueError, KeyError or TypeError for invalid ones."""
+    """Parse members from JSON. Raises `ValueError`, `KeyError` or `TypeError` if they are invalid."""
     return tuple(
         Member(name_of(item["id"]), bytes.fromhex(item["identity"]), bytes.fromhex(item["nonce"])) for item in fields
     )
 
 
 def name_of(value: object) -> str:
-    """Return a name. Raises UnicodeEncodeError, a ValueError, if it cannot be hashed."""
+    """Return `value` as a string. Raises `UnicodeEncodeError`, a `ValueError`, if it cannot be hashed as UTF-8."""
     name = str(value)
     name.encode()
     return name

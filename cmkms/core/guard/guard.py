@@ -1,6 +1,6 @@
-"""One guard: it decides requests by the record in its file, and writes the record before it answers ACCEPTED.
+"""The guard: evaluates requests against its durable record, and writes the record before responding ACCEPTED.
 
-It handles one request at a time. It never answers for a record that is not on disk, and never after it was disabled.
+It handles one request at a time. It never acts on a record that is not on disk, and accepts nothing once disabled.
 """
 
 from __future__ import annotations
@@ -54,7 +54,10 @@ from cmkms.core.votes.names import KeyId, chain_of
 
 
 class Guard:
-    """The guard of one chain and key. `file` is None if its content cannot be trusted, or if the replica refuses it."""
+    """The guard for one chain and key.
+
+    `file` is None if the file's contents cannot be trusted or the replica refuses to use it.
+    """
 
     def __init__(
         self,
@@ -66,7 +69,7 @@ class Guard:
         *,
         refused: GuardRefusedError | None = None,
     ) -> None:
-        """`refused`: why the replica does not use it; then no file is read. Raises BrokenInvariantError."""
+        """Raise `BrokenInvariantError` unless the guard has a file, is disabled or is `refused`."""
         if file is None and disabled_state.disabled is None and not refused:
             raise BrokenInvariantError(f"guard {files.path} has neither a file nor a fault")
         self._files = files
@@ -79,30 +82,30 @@ class Guard:
         self._claim: tuple[object, GuardStatus] | None = None
         self._is_stopping = False
         self.doubts: Final = Doubts(clocks, host)
-        """The votes that this guard may have forgotten."""
+        """Tracks whether this guard may have lost votes."""
         self.disabled_state = disabled_state
         self.refused: Final = refused
-        """Why the replica does not use it, as long as it runs."""
+        """The reason the replica refuses to use this guard until it restarts. If set, no file is read."""
         self._members = () if refused else members_in(files.marker_file, None if file is None else file.record)
         if file is not None and not self._members:
             self._members = members_in(files.founders_file, file.record)
         self.joins = False
-        """Whether it waits for a roster that names it, and takes part in no activation."""
+        """Whether the guard is waiting for a roster that includes it, instead of taking part in an activation."""
         self.opened_at: Final = 0 if file is None else file.opened_at
-        """The sequence number of its file at the start."""
+        """The file's sequence number when it was opened."""
         self._load()
 
     def _load(self) -> None:
-        """Read what a subclass needs from other files."""
+        """Load any additional state that a subclass keeps in other files."""
 
     @property
     def record(self) -> GuardRecord | None:
-        """The durable record, or the highest readable one of a disabled guard; None if there is none."""
+        """The durable record or, for a disabled guard, the newest readable one. None if there is neither."""
         return self._file.record if self._file is not None else self._last_record
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The members of its roster, in order of id; empty if it has none, or if they are not known."""
+        """The members of the guard's roster, sorted by ID. Empty if it has no roster or they are unknown."""
         return self._members
 
     @property
@@ -117,7 +120,7 @@ class Guard:
         return self.disabled_state.disabled
 
     def accept(self, request: AcceptRequest) -> Decision:
-        """Decide one request. When this returns ACCEPTED, the bytes are durable."""
+        """Evaluate one request. If the result is `Accepted`, the sign-bytes are already durable."""
         if self.disabled_state.disabled is not None or self._file is None:
             return Refused(
                 RefusedBecause.FUSE, self.disabled.reason if self.disabled and not self.refused else str(self.refused)
@@ -145,11 +148,15 @@ class Guard:
         return verdict
 
     def raise_to(self, hrs: HRS, sign_bytes: bytes | None, *, elsewhere: bool = False) -> bool:
-        """Raise the watermark to a signature that was made without this guard. Returns whether anything changed.
+        """Raise the watermark to a signature that was issued without this guard, and return True if it changed.
 
-        The watermark has no bytes then, and blocks this place, if the bytes are of another place, if other bytes may be
-        signed, or if another signer has the key. `elsewhere`: another signer made it, and may have signed more. Raises
-        LowersWatermarkError, and DiskError if the guard is disabled by then.
+        The new watermark blocks `hrs` instead of storing `sign_bytes` if they belong to another HRS, if different bytes
+        may have been signed there, or if the key is exported. Set `elsewhere` if another signer issued the signature
+        and may have issued more.
+
+        Raises:
+            LowersWatermarkError: If `hrs` is below the watermark.
+            DiskError: If the guard is disabled, or the write fails and disables it.
         """
         record = self._usable_record()
         if hrs < record.hrs:
@@ -164,37 +171,36 @@ class Guard:
         return True
 
     def load_liveness(self, open_note: Callable[[bytes, int], LivenessMarker] = LivenessMarker) -> None:
-        """Use the note in memory about the guard's file from the last process."""
+        """Load the liveness marker that the previous process left for this guard file."""
         if (record := self.record) is not None:
             self.doubts.load_liveness(open_note(record.nonce, self.opened_at))
 
     def check_for_doubt(self, *, is_served: bool) -> None:
-        """Check whether this guard may have forgotten something, and whether the others know it. Called each second.
+        """Check whether this guard may have lost votes, and recover them from its peers. Called every second.
 
-        `is_served`: whether a node is connected to any replica.
+        `is_served` is True if a node is connected to any replica.
         """
         record = self.record
         if record is None or not record.armed:
             return
         if (reported := self.doubts.check_for_doubt(record, is_served=is_served)) is not None:
-            with suppress(DiskError):  # The guard is disabled then, and reports it.
+            with suppress(DiskError):  # a failed write disables the guard, which reports the error
                 self.raise_to(reported.hrs, reported.sign_bytes)
 
     def give_away(self) -> None:
-        """Sign nothing any more, because another signer gets the key. Raises DiskError."""
+        """Mark the key as exported to another signer and stop accepting new votes. Raises `DiskError` on failure."""
         record = self._usable_record()
         self._write(replace(record.in_custody(Custody.EXPORTED), sequence=record.sequence + 1))
 
     def take_back(self) -> None:
-        """Sign again, after another signer had the key. It may have signed more. Raises DiskError."""
+        """Reclaim an exported key, leaving the guard unverified. Raises `DiskError` on failure."""
         record = self._usable_record()
         self._write(replace(record.in_custody(Custody.UNPROVEN), sequence=record.sequence + 1))
 
     def allow_height(self, height: int) -> int | None:
-        """Allow a height that is too far ahead, because an operator confirmed it. Returns the highest height that is
-        allowed next.
+        """Permit a height beyond `MAX_HEIGHT_JUMP` on an operator's confirmation, and return the new limit.
 
-        The watermark stays. Raises DiskError.
+        The watermark is unchanged. Raises `DiskError` on failure.
         """
         record = self._usable_record()
         if record.custody is Custody.HELD:
@@ -203,28 +209,31 @@ class Guard:
             self._write(record)
         return highest_allowed(record)
 
-    # ------------------------------------------------------------------------------------------ activation and change
+    # -------------------------------------------------------------------------------- activation and membership changes
 
     def wait_for_roster(self) -> None:
-        """Take part in no activation, because this guard replaces one that may have signed."""
+        """Stay out of any activation, because this guard replaces one that may have signed."""
         self.joins = True
 
     @property
     def founders(self) -> frozenset[tuple[str, bytes]]:
-        """The ids and identities that must activate a successor of this key: its members, while this guard signs."""
+        """The IDs and identities that must activate this key's successor: its members, as long as this guard signs."""
         record = self.record
         signs = record is not None and record.armed and not record.is_exported and not self.disabled
         return frozenset((member.id, member.identity) for member in self.members if signs)
 
     def bind(self, members: tuple[Member, ...], initial: InitialWatermark, predecessor: Guard | None = None) -> None:
-        """Bind durably, and only once, to the activation of these members, which starts at `initial`.
+        """Durably bind the guard, once only, to an activation by `members` that starts at `initial`.
 
-        Two majorities of the replicas share a guard, and it binds once. So two activations never both finish, and none
-        starts in a home that has signed with another guard. A rotated key needs all members of its `predecessor`
-        instead, because the peer list may be outdated by then. The guard answers nothing yet.
+        Any two majorities of replicas have a guard in common, and that guard binds only once, so two activations can
+        never both complete. Nor can one start in a home that has signed with another guard. A rotated key instead
+        requires all members of its `predecessor`, because the peer list may be out of date by then. A bound guard does
+        not accept votes yet.
 
-        Raises RecordTooLargeError, and DiskError: the guard is disabled then, except if only the list of members could
-        not be written. In that case this can be repeated.
+        Raises:
+            RecordTooLargeError: If a field does not fit in the record.
+            DiskError: If a write fails. This disables the guard unless only the founders file was affected, in which
+                case the call can be retried.
         """
         record, members = self._usable_record(), _in_order(members)
         if record.armed or record.roster_id != NO_ROSTER:
@@ -252,11 +261,14 @@ class Guard:
         self._members = members
 
     def activate(self, members: tuple[Member, ...] = (), reported: Iterable[GuardStatus] = ()) -> None:
-        """Start to answer, after all members are bound to the activation, or one of them has started.
+        """Start accepting votes, once all members are bound to the activation or one of them is already active.
 
-        No other activation with one of these files can finish then. `members` are needed if they were forgotten in a
-        restart. A second call changes nothing. Raises DiskError: the guard is disabled then, except if only the marker
-        could not be written. In that case this can be repeated.
+        At that point no other activation involving any of these guard files can complete. Pass `members` if they were
+        lost in a restart. Calling this again has no effect.
+
+        Raises:
+            DiskError: If a write fails. This disables the guard unless only the marker was affected, in which case the
+                call can be retried.
         """
         record = self._usable_record()
         if record.armed:
@@ -274,10 +286,9 @@ class Guard:
         self._arm(members, above=joined(mark for mark in beyond if not unusable(mark, record.chain_id)))
 
     def resume(self, above: InitialWatermark = UNKNOWN) -> None:
-        """Start after a process died between the marker and the record. `above`: the last signature by another signer
-        since.
+        """Complete an activation that a crash interrupted between writing the marker and writing the record.
 
-        Raises DiskError.
+        `above` is the last signature that another signer has issued since. Raises `DiskError` on failure.
         """
         record, marker = self._usable_record(), read_expected_guard(self._files.marker_file)
         if marker is None or (why := marker.mismatch(record)):
@@ -291,7 +302,7 @@ class Guard:
         link: bytes = NO_ROSTER.hash,
         above: InitialWatermark = UNKNOWN,
     ) -> None:
-        """Answer from now on. The marker is written first. `link` is that of its roster."""
+        """Write the marker and then make the guard active. `link` is the `Roster.link` of its roster."""
         record = self._usable_record()
         if record.armed:
             return
@@ -301,23 +312,22 @@ class Guard:
         write_expected_guard(self._files, self._disk, record, link, members)
         raised = record.raised(above.hrs, above.sign_bytes, above.accepted_at)
         if link == NO_ROSTER.hash and raised.hrs.step is not Step.NONE:
-            # The starting height comes from a file or an operator, and more may have been signed since.
+            # The starting height came from a state file or an operator, so more may have been signed since.
             raised = raised.in_custody(Custody.UNPROVEN)
         self._write(replace(raised, sequence=record.sequence + 1))
         self._members, self.joins = members, False
         self.doubts.start_new()
 
     def _stop_answering(self, after: RosterId) -> None:
-        """Accept nothing more for this roster. `after` names the next one, until it is known. Raises DiskError."""
+        """Stop accepting votes under the current roster. `after` stands in for the next roster until that is known."""
         record = self._usable_record()
         if record.roster_id != after:
             self._write(replace(record, sequence=record.sequence + 1, roster_id=after, armed=False))
 
     def _enter(self, roster: Roster, stand: Watermark) -> None:
-        """Enter this roster. After it is armed, the guard accepts nothing at or below `stand`, except for the bytes
-        there.
+        """Move the guard to `roster` as an inactive member. Raises `DiskError` on failure.
 
-        Raises DiskError.
+        Once active, it accepts nothing at or below `stand` except the sign-bytes stored there.
         """
         record = self._usable_record()
         entered = replace(
@@ -333,14 +343,14 @@ class Guard:
             entered = entered.in_custody(Custody.HELD)
         holds = (record.hrs, record.sign_bytes)
         if stand.sign_bytes is not None and stand.hrs <= record.hrs and holds != (stand.hrs, stand.sign_bytes):
-            # The file accepts neither other bytes at the same place nor a lower one. So the guard first goes below
-            # them.
+            # The file rejects a record with sign-bytes at a lower HRS, or with different ones at the same HRS, so step
+            # down to a blocked HRS just below first.
             self._write(replace(entered, hrs=just_below(stand.hrs), sign_bytes=None))
             entered = replace(entered, sequence=entered.sequence + 1)
         self._write(entered)
 
     def _check_members(self, record: GuardRecord, link: bytes, members: tuple[Member, ...]) -> None:
-        """Compute the hash again. An activation that does not name this file is a bug."""
+        """Recompute the roster hash and check that the roster includes this guard file. A mismatch is a bug."""
         if record.roster_id.hash != roster_hash(record.chain_id, record.key_hash, link, members):
             raise BrokenInvariantError(f"guard {self.path}: {record.roster_id} is not that of its members")
         if self._member(record) not in members or not can_sign(members, majority(len(members))):
@@ -361,10 +371,12 @@ class Guard:
         returned: bool = False,
         note: str = "",
     ) -> GuardStatus:
-        """Return the status that this replica reports. `initial` and `agrees` count while the guard is not bound.
+        """Return the status that this replica reports to its peers.
 
-        `returned`: see `Doubts.report`. `note`: a sentence for the operator, unless the guard is disabled. Cached,
-        because it is needed several times per second.
+        It is needed several times a second, so it is cached.
+
+        `initial` and `agrees` apply only while the guard is unbound. `returned` is passed to `Doubts.report`. `note` is
+        a message for the operator; a disabled guard reports the reason it was disabled instead.
         """
         record = self.record
         if record is not None and record.armed:
@@ -379,7 +391,7 @@ class Guard:
     # ------------------------------------------------------------------------------------------------------------- file
 
     def disable(self, reason: str, *, disk_failed: bool = False) -> None:
-        """Stop answering permanently."""
+        """Disable the guard permanently and notify the host."""
         if self.disabled_state.disabled is not None or self.refused:
             return
         if not self.disabled_state.disable(reason, self._clocks.wall()):
@@ -387,7 +399,7 @@ class Guard:
         self._host.disabled(reason, disk_failed=disk_failed)
 
     def close(self) -> None:
-        """Close the file, which releases its lock."""
+        """Close the file and release its lock."""
         self._is_stopping = True
         self.doubts.close()
         if self._file is not None:
@@ -421,7 +433,7 @@ class Guard:
 
 
 def _with_record(claim: GuardStatus, record: GuardRecord, initial: InitialWatermark) -> GuardStatus:
-    """Add the content of the record. It takes precedence over the state file or operator that it came from."""
+    """Add the record's contents to a report. They take precedence over the state file or operator they came from."""
     agrees = claim.agrees
     if not record.armed and record.roster_id != NO_ROSTER:
         kind = WatermarkKind.NEVER_SIGNED if record.hrs == NEVER else WatermarkKind.STATE

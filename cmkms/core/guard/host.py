@@ -1,4 +1,4 @@
-"""The interface between a guard and the process that has opened it."""
+"""The interface between a guard and the process that opened it."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ class GuardHost(Protocol):
 
     @property
     def peer_guards(self) -> Mapping[str, ObservedGuard]:
-        """The guards of the connected replicas, as they report them."""
+        """The guards of the connected peers, as reported by those peers."""
 
     @property
     def roster(self) -> Roster | None:
-        """The members whose guards count."""
+        """The current roster, which determines whose guards count."""
 
     @property
     def released(self) -> bytes | None:
@@ -26,23 +26,23 @@ class GuardHost(Protocol):
 
     @property
     def node_names(self) -> Sequence[str]:
-        """The nodes whose RPC is asked. Their answers go to `Doubts.observe`."""
+        """The nodes that are queried over RPC. Their responses are passed to `Doubts.observe`."""
 
     def ask_nodes(self, height: int, /) -> None:
-        """Ask those nodes now what this key has signed at a height."""
+        """Query the nodes immediately for what this key has signed at `height`."""
 
     def status_changed(self) -> None:
-        """The other replicas need the guard's new status at once."""
+        """Send the guard's new status to the other replicas immediately."""
 
     def synced(self, seconds: float, /) -> None:
-        """A durable write took this long."""
+        """Record the duration of a durable write."""
 
     def disabled(self, reason: str, /, *, disk_failed: bool) -> None:
-        """The guard has stopped permanently. No guard on a failed disk can be trusted."""
+        """Report that the guard was permanently disabled. If `disk_failed`, no guard on that disk can be trusted."""
 
 
 class Offline:
-    """The host of a guard that a command has opened while its replica is stopped. It has no peers and no nodes."""
+    """The host of a guard that a command opened while the replica is stopped. It has no peers and no nodes."""
 
     peer_guards: Mapping[str, ObservedGuard] = {}
     roster: Roster | None = None
@@ -50,16 +50,16 @@ class Offline:
     node_names: Sequence[str] = ()
 
     def ask_nodes(self, height: int, /) -> None:
-        """There are none."""
+        """Do nothing; there are no nodes to query."""
 
     def status_changed(self) -> None:
-        """The peers learn it when the replica starts."""
+        """Do nothing; the peers receive the status when the replica starts."""
 
     def synced(self, seconds: float, /) -> None:
-        """Commands keep no metrics."""
+        """Do nothing; commands do not record metrics."""
 
     def disabled(self, reason: str, /, *, disk_failed: bool) -> None:
-        """The command fails with the error of the write."""
+        """Do nothing; the command fails with the write error."""
 
 
 OFFLINE: Final = Offline()

@@ -1,7 +1,7 @@
-"""The initial watermark: where a guard starts, by an operator or a state file. Pure.
+"""The initial watermark (starting height) of a guard, as given by an operator or a state file.
 
-These values form a join-semilattice. The higher place wins; other bytes at the same place block it; the later time
-stays. So joining the watermark of bound guards with an earlier value changes nothing.
+These values form a join-semilattice: the higher HRS wins, different sign-bytes at the same HRS block it, and the later
+time is kept. Joining the watermark of bound guards with an earlier value therefore has no effect.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 
 _MAX_ACCEPTED_AT: Final = 2**63 - 1
-"""A time from another machine must fit into the record."""
+"""Upper bound on a time reported by another host, so that it fits in the record."""
 
 
 class WatermarkKind(IntEnum):
-    """How the starting place of a key is known. The numbers are sent between replicas."""
+    """The source of a key's initial watermark. The values are part of the peer protocol."""
 
     UNKNOWN = 0
     NEVER_SIGNED = 1
@@ -33,9 +33,9 @@ class WatermarkKind(IntEnum):
 
 
 class InitialWatermark(Struct, frozen=True):
-    """Where a guard starts: it accepts nothing below `hrs`. Without `sign_bytes`, `hrs` itself is blocked, too.
+    """The point at which a guard starts. It accepts nothing below `hrs`, nor at `hrs` if `sign_bytes` is None.
 
-    `accepted_at`: when that was signed (Unix seconds), for people.
+    `accepted_at` is when that vote was signed (Unix time).
     """
 
     kind: WatermarkKind
@@ -52,7 +52,7 @@ NEVER_SIGNED: Final = InitialWatermark(WatermarkKind.NEVER_SIGNED)
 
 
 def joined(reported: Iterable[InitialWatermark]) -> InitialWatermark:
-    """Join values that do not contradict each other, as one replica would report them."""
+    """Return the join of the given watermarks, which are assumed not to contradict each other."""
     known = [watermark for watermark in reported if watermark.kind is not WatermarkKind.UNKNOWN]
     states = [watermark for watermark in known if watermark.kind is WatermarkKind.STATE]
     if not states:
@@ -65,7 +65,7 @@ def joined(reported: Iterable[InitialWatermark]) -> InitialWatermark:
 
 
 class Unusable(Enum):
-    """Why a reported value cannot be a watermark."""
+    """The reasons a reported value is not a valid watermark."""
 
     NEVER_SIGNED = "{} at {} is no point that a key has signed"
     TOO_LONG = "its sign-bytes have {} bytes, and a guard holds {}"
@@ -74,7 +74,7 @@ class Unusable(Enum):
 
 
 def unusable(reported: InitialWatermark, chain_id: KeyId) -> Defect | None:
-    """Return why a value from another machine cannot be a guard's watermark, or None if it can."""
+    """Return the reason a value from another host is not a valid watermark, or None if it is valid."""
     if reported.kind is not WatermarkKind.STATE:
         return None
     if reported.hrs.height == 0 or not 0 <= reported.accepted_at <= _MAX_ACCEPTED_AT:
@@ -93,6 +93,6 @@ def unusable(reported: InitialWatermark, chain_id: KeyId) -> Defect | None:
 
 
 def possible(stand: Watermark, chain_id: KeyId) -> Watermark:
-    """Return a valid watermark: without the bytes if they are of another place, chain or kind."""
+    """Return `stand`, dropping its sign-bytes if they are not a vote or proposal for this HRS and chain."""
     holds = InitialWatermark(WatermarkKind.STATE, stand.hrs, stand.sign_bytes)
     return Watermark(stand.hrs) if unusable(holds, chain_id) else stand

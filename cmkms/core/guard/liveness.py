@@ -1,7 +1,7 @@
-"""A note in memory with the sequence number of a guard's file. It survives a restart of the process, but no reboot or
-restore.
+"""The liveness marker: a guard file's sequence number, kept in shared memory to detect a restore.
 
-If the note fits the file at a start, the guard has forgotten nothing. If it is missing, the guard asks the chain.
+The marker survives a process restart, but not a reboot or a restore. If it matches the file at startup, the guard has
+lost no votes. If it is missing, the guard has to be verified against the chain.
 """
 
 from __future__ import annotations
@@ -14,42 +14,42 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-FOLDER: Final = Path("/dev/shm")  # noqa: S108 - the one file system that is always in memory, and outlives a process
+FOLDER: Final = Path("/dev/shm")  # noqa: S108 - always in memory, and outlives the process
 _FORM: Final = struct.Struct(">Q")
 
 
 class LivenessMarker:
-    """The note of one guard file, named by its nonce. Its lock keeps a process with a copied file from using it."""
+    """The marker for one guard file, named after its nonce. A lock keeps a process with a copied file from using it."""
 
     def __init__(self, nonce: bytes, sequence: int, folder: Path = FOLDER) -> None:
-        """`sequence`: that of the file when it was opened."""
+        """Open the marker and compare it with `sequence`, the guard file's sequence number when it was opened."""
         self._written = -1
         self.vouches = False
-        """Whether the file is as the last process on this machine left it."""
+        """Whether the guard file is as the previous process on this host left it."""
         self._file = _open(folder / f"cmkms-{nonce.hex()}")
         if self._file is None:
             return
         data = os.pread(self._file, _FORM.size, 0)
         if len(data) == _FORM.size:
-            # A process that was killed between the two writes leaves the file one ahead.
+            # The file is one ahead if the process was killed between writing the file and writing the marker.
             self.vouches = 0 <= sequence - _FORM.unpack(data)[0] <= 1
         self.clear()
 
     def write(self, sequence: int) -> None:
-        """Store the sequence number of the file. Only while the guard is in no doubt."""
+        """Store the file's sequence number. Call this only while the guard is known to have lost no votes."""
         if self._file is not None and sequence != self._written:
             with suppress(OSError):
                 os.pwrite(self._file, _FORM.pack(sequence), 0)
                 self._written = sequence
 
     def close(self) -> None:
-        """Keep the note for the next process with this guard."""
+        """Close the marker, leaving it in place for the next process that opens this guard."""
         if self._file is not None:
             os.close(self._file)
             self._file = None
 
     def clear(self) -> None:
-        """The guard is in doubt, and its next start must be, too."""
+        """Invalidate the marker, so that a guard that may have lost votes is still treated that way after a restart."""
         self._written = -1
         if self._file is not None:
             with suppress(OSError):
@@ -57,7 +57,7 @@ class LivenessMarker:
 
 
 def _open(path: Path) -> int | None:
-    """Open and lock the note; None if that fails, or if another user made it."""
+    """Open and lock the marker. Return None if that fails or another user owns it."""
     try:
         file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     except OSError:

@@ -1,17 +1,17 @@
-"""The guard's file: two slots, each with the record twice. They are rewritten in place, and on disk before any answer.
+"""Crash-safe storage for a guard's record: two slots with two copies each, overwritten in place and synced.
 
 Theory of operation
 -------------------
-The file has four blocks of 4 KiB, two for each slot. A record with sequence number s is written to slot s mod 2, once
-in each of its blocks. So the record before it stays untouched, and a lost sector damages only one copy. A record fits
-one sector, so no write is ever torn. If both copies of a slot are unreadable, the disk is at fault, and the lost record
-may have been answered. That disables the guard, and is never a reason to use the older slot.
+The file consists of four 4 KiB blocks, two per slot. The record with sequence number s is written to both blocks of
+slot s mod 2, so the previous record is left untouched and a lost sector damages only one copy. A record fits in one
+sector, so it cannot be torn. If both copies in a slot are unreadable, the disk is at fault and the lost record may
+already have been acknowledged. This disables the guard; it never falls back to the older slot.
 
-At opening, the file is synced. Then the highest record is written again and synced, before anything is answered: a
-killed process may have left it only in the page cache, and after a failed sync the cache may differ from the disk.
-After any kill or power cut, the two slots have successive records.
+On opening, the file is synced, and the newest record is rewritten and synced again before any request is served. A
+killed process may have left that record only in the page cache, and after a failed sync the cache may differ from the
+disk. After any crash or power failure, the two slots hold consecutive records.
 
-One write at a time. After a failed write or sync the file cannot be used any more (`DiskError`).
+Writes happen one at a time. After a failed write or sync, every further write raises `DiskError`.
 """
 
 from __future__ import annotations
@@ -32,30 +32,30 @@ from cmkms.core.guard.record_format import RECORD_BYTES, GuardRecord, RecordDama
 from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER
 
 BLOCK_BYTES: Final = 4096
-"""A physical sector of today's drives: the most that one failing write can damage."""
+"""The physical sector size of modern drives, which is the most that one failed write can damage."""
 COPIES: Final = 2
 SLOTS: Final = 2
 SLOT_BYTES: Final = COPIES * BLOCK_BYTES
 FILE_BYTES: Final = SLOTS * SLOT_BYTES
 MAX_READ_BYTES: Final = 1024 * 1024
-"""A guard file has 16 KiB. More is read only to report its size."""
+"""The read limit. A guard file is 16 KiB; we read more only to report the size of an oversized one."""
 _PADDING: Final = bytes(BLOCK_BYTES - RECORD_BYTES)
 
 
 class GuardBusyError(UnavailableError):
-    """Another running process uses this guard."""
+    """Another process is using this guard."""
 
 
 class GuardUnopenedError(UnavailableError):
-    """The guard's file exists, but cannot be opened."""
+    """The guard file exists but cannot be opened."""
 
 
 class GuardCorruptError(DiskError):
-    """The content of the file cannot be trusted, so the guard must be disabled."""
+    """The file's contents cannot be trusted, so the guard must be disabled."""
 
 
 class Rot(Enum):
-    """Why the content of a guard file cannot be trusted."""
+    """The kinds of corruption that make a guard file untrustworthy."""
 
     SIZE = "it has {} bytes instead of {}"
     UNREADABLE_SLOT = "slot {} can be read in neither copy ({})"
@@ -70,9 +70,12 @@ class Rot(Enum):
 
 
 class Survey(Struct, frozen=True):
-    """The readable records of a guard file. `highest` is None if no copy of any slot is readable.
+    """The result of validating a guard file.
 
-    `rot`: why the file must not answer any more, or None. `damage`: single damaged copies, which are repaired.
+    Attributes:
+        highest: The newest readable record, or None if every copy is unreadable.
+        rot: The reason the file must not be used, or None.
+        damage: Descriptions of individual damaged copies, which can be repaired.
     """
 
     highest: GuardRecord | None
@@ -81,7 +84,7 @@ class Survey(Struct, frozen=True):
 
 
 def survey(data: bytes) -> Survey:
-    """Judge the bytes of a whole guard file. Pure. Never raises."""
+    """Validate the complete contents of a guard file. This performs no I/O and never raises."""
     if len(data) != FILE_BYTES:
         return Survey(_highest(_copies(data)[0]), Defect(Rot.SIZE, (len(data), FILE_BYTES)), ())
     newest: list[GuardRecord] = []
@@ -103,7 +106,7 @@ def survey(data: bytes) -> Survey:
 
 
 def readable_record(path: Path) -> GuardRecord | None:
-    """Return the highest readable record of a guard file, even if it is damaged. Takes no lock and writes nothing."""
+    """Return the newest readable record in a possibly damaged guard file, without locking or writing it."""
     try:
         return survey(read_bounded(path, MAX_READ_BYTES)).highest
     except (FileNotFoundError, OperatorError, DiskError):
@@ -111,13 +114,15 @@ def readable_record(path: Path) -> GuardRecord | None:
 
 
 class LowersWatermarkError(OperatorError):
-    """A request would lower a guard's watermark. Only another roster can: if all operators ordered it, or by one
-    step, to accept the vote with which the roster starts.
+    """An operation would lower a guard's watermark.
+
+    Only a new roster may do that: either every operator approved a watermark reset, or the guard steps just below the
+    vote that the roster starts at in order to store it.
     """
 
 
 class GuardFile:
-    """One open guard file, with its lock. `create` makes the first one, and `open` opens it."""
+    """An open, locked guard file. Use `create` to write a new file and `open` to obtain an instance."""
 
     def __init__(self, path: Path, file: OpenFile, record: GuardRecord, damage: tuple[str, ...]) -> None:
         self._path = path
@@ -126,14 +131,14 @@ class GuardFile:
         self._usable = True
         self.damage: Final = damage
         self.opened_at: Final = record.sequence
-        """The sequence number at the start."""
+        """The sequence number when the file was opened."""
 
     @staticmethod
     def create(disk: Disk, path: Path, record: GuardRecord, *, lowers: bool = False) -> None:
-        """Make a new file with `record` in both slots. Durable on return.
+        """Durably create a file with `record` in both slots.
 
-        If it replaces another file, it must not be below the readable records there, except if it `lowers`, because a
-        test network was reset. Raises LowersWatermarkError, DiskError.
+        If this replaces a file for the same key, `record` must not fall below or contradict its newest readable record,
+        unless `lowers` is set because a testnet was reset. Raises `LowersWatermarkError` or `DiskError`.
         """
         former = readable_record(path)
         if former is not None and former.key_hash == record.key_hash and not lowers:
@@ -146,9 +151,14 @@ class GuardFile:
 
     @classmethod
     def open(cls, disk: Disk, path: Path) -> GuardFile:
-        """Open, lock and judge the file, and write its highest record again, so that it is certainly on disk.
+        """Open, lock and validate the file, then rewrite its newest record to ensure that it is on disk.
 
-        Raises GuardBusyError, GuardUnopenedError, GuardCorruptError (content), DiskError (I/O), FileNotFoundError.
+        Raises:
+            FileNotFoundError: If the file does not exist.
+            GuardBusyError: If another process holds the lock.
+            GuardUnopenedError: If the file cannot be opened.
+            GuardCorruptError: If its contents cannot be read or trusted.
+            DiskError: If a write or sync fails.
         """
         try:
             file = disk.open_locked(path)
@@ -160,7 +170,7 @@ class GuardFile:
         except FileNotFoundError:
             raise
         except OSError as error:
-            # Nothing was read or answered yet, so a wrong user or a symbolic link does not disable the guard.
+            # Nothing has been read or acknowledged yet, so a wrong user or a symlink need not disable the guard.
             raise GuardUnopenedError(_why_unopened(path, error)) from error
         try:
             return cls._judged(path, file)
@@ -177,21 +187,21 @@ class GuardFile:
         if found.rot is not None or found.highest is None:
             raise GuardCorruptError(f"the guard file {path} cannot be trusted: {found.rot}")
         try:
-            # A killed process may have left it only in the cache. It must be on disk before the next record overwrites
-            # the older slot. Otherwise a power cut in between could leave two records that do not follow each other,
-            # which would disable the guard.
+            # A killed process may have left the newest record only in the page cache. It must reach the disk before the
+            # next record overwrites the older slot, or a power failure in between could leave two records that are not
+            # consecutive and disable the guard.
             file.sync()
         except OSError as error:
             raise DiskError(f"cannot write the guard file {path}: {error}") from error
         opened = cls(path, file, found.highest, found.damage)
         opened.write(replace(found.highest, sequence=found.highest.sequence + 1))
         if found.damage:
-            # The other slot, too. So all copies are valid again before the first answer.
+            # Rewrite the other slot too, so that every copy is valid before the first response.
             opened.write(replace(opened.record, sequence=opened.record.sequence + 1))
         return opened
 
     def write(self, record: GuardRecord) -> None:
-        """Make `record` durable; it must follow the present one. After a DiskError the file cannot be used."""
+        """Durably write `record`, which must be a valid successor. After a `DiskError` the file is unusable."""
         if not self._usable:
             raise DiskError(f"the guard file {self._path} has failed before")
         if (defect := _not_a_successor(self.record, record)) is not None:
@@ -209,7 +219,7 @@ class GuardFile:
         self.record = record
 
     def close(self) -> None:
-        """Close the file, which releases its lock."""
+        """Close the file and release its lock."""
         self._usable = False
         self._file.close()
 
@@ -229,7 +239,7 @@ def _slot(record: GuardRecord) -> bytes:
 
 
 def _copies(data: bytes) -> tuple[list[GuardRecord], list[tuple[int, str]]]:
-    """Read the record at the start of each block. Returns the valid ones, and why the others are not."""
+    """Decode the record in each block. Return the valid records, and `(copy, reason)` for each invalid one."""
     records: list[GuardRecord] = []
     bad: list[tuple[int, str]] = []
     for copy, start in enumerate(range(0, len(data), BLOCK_BYTES)):
@@ -252,9 +262,9 @@ def _misplaced(slot: int, records: list[GuardRecord]) -> Defect | None:
 
 
 def _not_a_successor(older: GuardRecord, newer: GuardRecord) -> Defect | None:
-    """Return why `newer` cannot be the next state after `older`, or None if it can.
+    """Return the reason `newer` is not a valid successor of `older`, or None if it is.
 
-    Checked before each write and at each start, independently of the decision.
+    This check runs before every write and at every startup, independently of the rules in `decide.py`.
     """
     if newer.sequence != older.sequence + 1:
         return Defect(Rot.LOST_WRITE, (older.sequence, newer.sequence))
@@ -271,13 +281,15 @@ def _not_a_successor(older: GuardRecord, newer: GuardRecord) -> Defect | None:
 
 
 def _is_lowered(older: GuardRecord, newer: GuardRecord) -> bool:
-    """Whether it enters another roster, blocked and unarmed. That roster says where it starts (`Guard._enter`)."""
+    """Return True if the guard is entering another roster, blocked and inactive, as `Guard._enter` does."""
     return newer.roster_id != older.roster_id and newer.sign_bytes is None and not newer.armed
 
 
 def _not_the_next_roster(older: GuardRecord, newer: GuardRecord) -> Defect | None:
-    """Return why `newer` may not have its roster after `older`. A guard enters a roster unarmed, and never returns
-    to an earlier one. If a change got no majority, its guard may still join the one that did.
+    """Return the reason the roster transition from `older` to `newer` is invalid, or None if it is valid.
+
+    A guard is inactive when it enters a roster, and never returns to an earlier one. If it moved to a change that did
+    not reach a majority, it may still join the change that did.
     """
     before, after = older.roster_id, newer.roster_id
     if after == before:

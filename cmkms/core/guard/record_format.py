@@ -1,11 +1,11 @@
-"""The guard's record: its watermark and members, in one disk sector of 512 bytes.
+"""The on-disk format of a guard's record, which fits its watermark and roster ID into one 512-byte sector.
 
-A sector is written completely or not at all, so a record is never torn. A record that does not decode to exactly what
-was encoded is invalid. Pure.
+A sector is written atomically, so a record is never torn. A record is valid only if re-encoding it reproduces exactly
+the same bytes.
 
-Layout, version 1, big-endian: magic 8, version 2, flags 2, chain id 1+50, member id 1+32, key hash 32, nonce 16, roster
-8+32, sequence 8, height 8, round 4, step 1, zeros 8, allowed height 8, accepted at 8 (Unix seconds), sign-bytes 2+232,
-zeros, CRC-32 4.
+Version 1 layout (big-endian, sizes in bytes): magic 8, version 2, flags 2, chain ID 1+50, member ID 1+32, key hash 32,
+nonce 16, roster 8+32, sequence 8, height 8, round 4, step 1, zeros 8, allowed height 8, accepted at 8 (Unix time),
+sign-bytes 2+232, zero padding, CRC-32 4.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.names import KeyId
 
 RECORD_BYTES: Final = 512
-"""One logical sector of any disk in use."""
+"""The smallest logical sector size of any disk in use."""
 MAX_CHAIN_ID_BYTES: Final = 50
-"""CometBFT `types/genesis.go`, MaxChainIDLen."""
+"""`MaxChainIDLen` in CometBFT's `types/genesis.go`."""
 MAX_MEMBER_ID_BYTES: Final = 32
 MAX_SIGN_BYTES: Final = 232
-"""The longest sign-bytes of a proposal with 32-byte hashes and a 50-byte chain id have 199 bytes."""
+"""Room for the longest possible sign-bytes: 199 bytes, for a proposal with a 50-byte chain ID."""
 
 _MAGIC: Final = b"CMKMSGRD"
 _VERSION: Final = 1
@@ -40,11 +40,11 @@ _ZEROS: Final = bytes(_BODY_BYTES - _LAYOUT.size)
 
 
 class RecordDamagedError(Exception):
-    """These 512 bytes are no valid record. The message has the failed check."""
+    """The bytes are not a valid record. The message names the check that failed."""
 
 
 class RecordTooLargeError(OperatorError):
-    """A chain id, member id or sign-bytes that are too long for the record."""
+    """A chain ID, member ID or sign-bytes value is too long for the record."""
 
 
 class Custody(Enum):
@@ -53,27 +53,27 @@ class Custody(Enum):
     HELD = "held"
     """Only this cluster signs with it."""
     UNPROVEN = "unproven"
-    """Another signer may have signed more than this guard knows, so it verifies its next vote (`doubt_rules.py`)."""
+    """Another signer may have signed past the watermark, so the next vote must be verified (`doubt_rules.py`)."""
     EXPORTED = "exported"
-    """Another signer has the key, and nothing is signed here."""
+    """Another signer has the key, so nothing is signed here."""
 
 
 MAX_ALLOWED_HEIGHT: Final = (1 << 62) - 1
-"""Version 1 has no field for the custody, and stores it as one of the allowed heights above this."""
+"""The highest real allowed height. Version 1 has no custody field, so larger values encode the custody."""
 _STORED_UNPROVEN: Final = 1 << 62
-"""Any other value from here on means the same, because some releases added a height to it."""
+"""Any larger value except `_STORED_EXPORTED` means the same, because some releases added a height to it."""
 _STORED_EXPORTED: Final = (1 << 62) + (1 << 61)
 
-# Plain integers: IntFlag takes 10 us of the hot path.
+# Plain integers, because `IntFlag` would add 10 us to the hot path.
 _ARMED: Final = 1
 _SEALED: Final = 2
 
 
 class GuardRecord(Struct, frozen=True):
-    """One durable state of one guard. Without `sign_bytes`, its place is blocked. `sequence` counts the writes of this
-    file.
+    """The durable state of one guard.
 
-    `allowed_height` is a height that its operator allowed. It is None unless the custody is `HELD`.
+    If `sign_bytes` is None, `hrs` is blocked. `sequence` counts the writes to this file. `allowed_height` is a height
+    that the operator has explicitly permitted, and is None unless `custody` is `HELD`.
     """
 
     chain_id: KeyId
@@ -94,12 +94,12 @@ class GuardRecord(Struct, frozen=True):
         return self.custody is Custody.EXPORTED
 
     def in_custody(self, custody: Custody) -> GuardRecord:
-        """Return this record with another custody, which ends an allowed height."""
+        """Return a copy with the given custody and no allowed height."""
         return replace(self, custody=custody, allowed_height=None)
 
     def advanced(self, hrs: HRS, sign_bytes: bytes | None, accepted_at: int) -> GuardRecord:
-        """Return the record that follows this one when the watermark rises."""
-        # Written out, because each vote waits for it, and `replace` takes five times as long.
+        """Return the next record, with the watermark advanced to `hrs`."""
+        # This is on the hot path of every vote, and `replace` is five times slower.
         return GuardRecord(
             self.chain_id,
             self.member_id,
@@ -116,9 +116,9 @@ class GuardRecord(Struct, frozen=True):
         )
 
     def raised(self, hrs: HRS, sign_bytes: bytes | None, accepted_at: int) -> GuardRecord:
-        """Return this record with at least the signature that another signer made. Returns itself if it has that.
+        """Return a record whose watermark covers another signer's signature, or `self` if this one already does.
 
-        Other bytes at the same place are removed, because it is unknown then which ones were signed.
+        If the sign-bytes differ at the same HRS, the HRS is blocked, because we cannot tell which bytes were signed.
         """
         if hrs < self.hrs or (hrs == self.hrs and self.sign_bytes in {None, sign_bytes}):
             return self
@@ -126,7 +126,7 @@ class GuardRecord(Struct, frozen=True):
 
 
 def stored_allowed_height(record: GuardRecord) -> int:
-    """Return the value of the stored field, which also holds the custody."""
+    """Return the on-disk value of the allowed height field, which also encodes the custody."""
     if record.custody is Custody.HELD:
         return record.allowed_height or 0
     return _STORED_EXPORTED if record.custody is Custody.EXPORTED else _STORED_UNPROVEN
@@ -139,7 +139,7 @@ def _custody_of(stored: int) -> Custody:
 
 
 def encode_record(record: GuardRecord) -> bytes:
-    """Return the record's 512 bytes. Raises RecordTooLargeError if a field is too long."""
+    """Encode a record as 512 bytes. Raises `RecordTooLargeError` if a field is too long."""
     return _pack(record, stored_allowed_height(record))
 
 
@@ -178,7 +178,7 @@ def _pack(record: GuardRecord, allowed_height: int) -> bytes:
 
 
 def decode_record(data: bytes) -> GuardRecord:
-    """Read a record. Raises RecordDamagedError for anything that no release would have written."""
+    """Decode a record. Raises `RecordDamagedError` for any bytes that no release could have written."""
     if len(data) != RECORD_BYTES:
         raise RecordDamagedError(f"{len(data)} bytes instead of {RECORD_BYTES}")
     if zlib.crc32(data[:_BODY_BYTES]) != _CRC.unpack_from(data, _BODY_BYTES)[0]:
@@ -190,7 +190,7 @@ def decode_record(data: bytes) -> GuardRecord:
 
 
 def _unpack(data: bytes) -> tuple[GuardRecord, int]:
-    """Return the record, and its allowed height as it is stored."""
+    """Return the record and the raw value of its allowed height field."""
     (
         magic,
         version,

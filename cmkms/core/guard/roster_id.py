@@ -1,7 +1,7 @@
-"""Identifies rosters by a number and a hash over every member.
+"""Roster IDs: a number and a hash over all members.
 
-Two different sets of guards never have the same roster, because the hash contains the nonce of each guard file. Pure
-values. How a roster changes is decided elsewhere.
+The hash includes the nonce of every guard file, so two different sets of guards never share a roster ID. This module
+only computes values; `cmkms/core/membership/` decides how a roster changes.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import KeyId
 
 NONCE_BYTES: Final = 16
-"""128 random bits identify one guard file."""
+"""The size of the random ID (nonce) of a guard file: 128 bits."""
 _HASH_BYTES: Final = 32
 _DOMAIN: Final = b"cmkms generation v1"
 _KEY_DOMAIN: Final = b"cmkms consensus key v1"
@@ -25,7 +25,7 @@ _LOWERED_DOMAIN: Final = b"cmkms lowered v1"
 
 
 class RosterId(Struct, frozen=True):
-    """The roster in each request and answer. `hash` has 32 bytes."""
+    """Identifies the roster in every request and response. `hash` is 32 bytes long."""
 
     number: int
     hash: bytes
@@ -36,11 +36,11 @@ class RosterId(Struct, frozen=True):
 
 NO_ROSTER: Final = RosterId(0, bytes(_HASH_BYTES))
 FIRST_ROSTER: Final = 1
-"""The number of a roster from an activation. Each change increments it."""
+"""The number of the roster that an activation creates. Every membership change increments it."""
 
 
 class Member(Struct, frozen=True):
-    """One guard of a roster: the replica's id, the SHA-256 of its identity key, and the nonce of its guard file."""
+    """One guard in a roster: its replica ID, the SHA-256 of the replica's identity key and the guard file's nonce."""
 
     id: str
     identity: bytes
@@ -53,12 +53,12 @@ def majority(count: int) -> int:
 
 @lru_cache
 def key_hash(key_type: str, pub_key: bytes) -> bytes:
-    """Return the 32 bytes that identify a consensus key, for any type and size of key."""
+    """Return a 32-byte identifier for a consensus key of any type and size."""
     return _digest(_KEY_DOMAIN, key_type.encode(), pub_key)
 
 
 def roster_hash(chain_id: KeyId, key: bytes, previous: bytes, members: tuple[Member, ...]) -> bytes:
-    """Return the 32-byte hash of a roster: chain, key hash, the roster before it, members in order of id."""
+    """Return the 32-byte hash of a roster's chain, key hash, previous roster and members, sorted by ID."""
     parts = [chain_id.encode(), key, previous]
     for member in sorted(members, key=lambda member: member.id):
         parts += [member.id.encode(), member.identity, member.nonce]
@@ -66,27 +66,27 @@ def roster_hash(chain_id: KeyId, key: bytes, previous: bytes, members: tuple[Mem
 
 
 def first_roster(chain_id: KeyId, key: bytes, *members: Member) -> RosterId:
-    """Return the roster of an activation with these members."""
+    """Return the ID of the roster that an activation by these members creates."""
     return next_roster(chain_id, key, NO_ROSTER, members)
 
 
 def next_roster(chain_id: KeyId, key: bytes, before: RosterId, members: tuple[Member, ...]) -> RosterId:
-    """Return the roster of these members that follows `before`."""
+    """Return the ID of the roster with these members that follows `before`."""
     return RosterId(before.number + 1, roster_hash(chain_id, key, before.hash, members))
 
 
 def lowered_link(before: RosterId, hrs: HRS) -> bytes:
-    """Return the link to `before` in the hash of a roster that starts at `hrs`, because its operators ordered it.
+    """Return the link to `before` for a roster whose operators reset the watermark to `hrs`.
 
-    So the hash differs from that of the same members without that order.
+    This makes its hash differ from that of a roster with the same members but no reset.
     """
     return _digest(_LOWERED_DOMAIN, before.hash, b"%d/%d/%d" % (hrs.height, hrs.round, hrs.step))
 
 
 def activation_digest(roster_id: RosterId, hrs: HRS, sign_bytes: bytes | None, accepted_at: int) -> bytes:
-    """Return the 32 bytes that identify an activation: its members, and where each of them starts.
+    """Return a 32-byte identifier for an activation, covering its members and their initial watermark.
 
-    They follow from the guard's record, so a bound guard does not store them.
+    It can be derived from the guard's record, so a bound guard does not need to store it.
     """
     point = b"%d/%d/%d at %d" % (hrs.height, hrs.round, hrs.step, accepted_at)
     seal = b"seal" if sign_bytes is None else b"bytes"
@@ -94,7 +94,7 @@ def activation_digest(roster_id: RosterId, hrs: HRS, sign_bytes: bytes | None, a
 
 
 def _digest(*parts: bytes) -> bytes:
-    # With length prefixes, so that two different lists never hash the same bytes.
+    # Length-prefix each part so that two different lists never produce the same input.
     digest = hashlib.sha256()
     for part in parts:
         digest.update(len(part).to_bytes(4, "big"))

@@ -1,7 +1,7 @@
-"""The messages between the leader and a guard. Pure values.
+"""The messages exchanged between the leader and a guard.
 
-Every answer repeats its question (request number, height/round/step, hash of the bytes, roster), and has the guard's
-nonce and sequence number. So a late answer cannot count for another question, and a rolled-back guard is detected.
+Every response echoes its request (request ID, HRS, digest of the sign-bytes and roster ID), so a late response cannot
+be counted for another request. It also carries the guard's nonce and sequence number for rollback detection.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from cmkms.core.votes.names import KeyId
 
 @lru_cache(maxsize=16)
 def digest_of(sign_bytes: bytes) -> bytes:
-    """Return the SHA-256 of the requested bytes, as an answer contains it."""
+    """Return the SHA-256 digest of `sign_bytes`, as echoed in a response."""
     return hashlib.sha256(sign_bytes).digest()
 
 
 class Accept(Struct, frozen=True):
-    """The leader of term `term` asks a guard to accept `sign_bytes`. `rpc` is used once by a process.
+    """A request from the leader of `term` to accept `sign_bytes`. `rpc` is a request ID, unique within a process.
 
-    `chain_id` is the name of the key (`core/votes/names.py`), here and in all messages between replicas.
+    Here and in all other peer messages, `chain_id` holds a key ID (see `core/votes/names.py`).
     """
 
     rpc: int
@@ -38,13 +38,13 @@ class Accept(Struct, frozen=True):
 
 
 class Outranked(Struct, frozen=True):
-    """The guard has answered a peek of a higher term, and ignores lower ones. Safety does not need this."""
+    """The guard has answered a `Peek` from a higher term and ignores lower terms. Safety does not depend on this."""
 
     term: int
 
 
 class Answered(Struct, frozen=True):
-    """The answer to an `Accept`. `digest`: the hash of the requested bytes. `sequence`: of the durable record."""
+    """The response to `Accept`, with the digest of the requested bytes and the durable record's sequence number."""
 
     rpc: int
     chain_id: KeyId
@@ -57,7 +57,7 @@ class Answered(Struct, frozen=True):
 
 
 class Peek(Struct, frozen=True):
-    """A new leader asks for a guard's watermark, before it writes any."""
+    """A new leader's request for a guard's watermark, sent before it asks any guard to accept a vote."""
 
     rpc: int
     term: int
@@ -65,7 +65,7 @@ class Peek(Struct, frozen=True):
 
 
 class Peeked(Struct, frozen=True):
-    """A guard's durable watermark, blocked without `sign_bytes`. `usable`: it is armed and not disabled."""
+    """A guard's durable watermark, which is blocked if `sign_bytes` is None. `usable` means active and not disabled."""
 
     rpc: int
     term: int

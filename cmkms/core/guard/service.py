@@ -1,7 +1,7 @@
-"""Answers a leader's requests to one guard: accept and peek.
+"""Serve a leader's `Accept` and `Peek` requests for one guard.
 
-After a peek of a higher term it ignores lower terms, because another replica leads then. That is only stored in memory,
-and safety does not need it. Pure: the guard is passed in.
+After a peek from a higher term, the service ignores lower terms, because another replica has become the leader. The
+term is kept only in memory, and safety does not depend on it. All I/O is left to the guard.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from cmkms.core.votes.names import KeyId
 
 
 class ServiceGuard(Protocol):
-    """A guard, as this service needs it; `cmkms.core.guard.guard.Guard` is one."""
+    """The part of `cmkms.core.guard.guard.Guard` that this service needs."""
 
-    def accept(self, request: AcceptRequest, /) -> Decision: ...  # ACCEPTED means durable
+    def accept(self, request: AcceptRequest, /) -> Decision: ...  # accepted bytes are durable
     @property
-    def record(self) -> GuardRecord | None: ...  # the durable one; None if nothing is readable
+    def record(self) -> GuardRecord | None: ...  # the durable record, or None if none is readable
     @property
-    def disabled(self) -> object | None: ...  # why the guard is disabled, if it is
+    def disabled(self) -> object | None: ...  # the reason the guard is disabled, or None
 
 
 class GuardService:
-    """Answers for the guard of one chain."""
+    """Handles the requests for one key's guard."""
 
     def __init__(
         self,
@@ -39,9 +39,10 @@ class GuardService:
         newest_term: Callable[[], int],
         objection: Callable[[], Refused | None],
     ) -> None:
-        """`newest_term` returns the newest term that this replica knows. A higher one in a request does not count.
+        """Create the service.
 
-        `objection` returns the answer to give without asking the guard, if there is one.
+        `newest_term` returns the latest term known to this replica; a peek cannot outrank requests from that term.
+        `objection` returns a refusal to send without consulting the guard, or None.
         """
         self._objection = objection
         self._chain_id = chain_id
@@ -50,7 +51,7 @@ class GuardService:
         self._term = 0
 
     def accept(self, request: Accept) -> Answered:
-        """ACCEPTED means that it is durable. Raises SignBytesError for bytes that are no vote or proposal."""
+        """Pass a request to the guard. Raises `SignBytesError` if the bytes are not a vote or proposal."""
         asked = AcceptRequest(request.key_hash, request.roster_id, request.sign_bytes)
         verdict: Decision | Outranked
         if request.term < self._term and request.term < (newest := self._newest_term()):
@@ -75,11 +76,11 @@ class GuardService:
 
     @property
     def sequence(self) -> int:
-        """The number of writes of the guard."""
+        """The guard's sequence number, which counts its writes."""
         return 0 if self._guard.record is None else self._guard.record.sequence
 
     def peek(self, request: Peek) -> Peeked:
-        """Return the durable watermark, and remember the term of the leader that asked."""
+        """Return the durable watermark, and record the requesting leader's term."""
         self._term = max(self._term, request.term)
         record = self._guard.record
         answer = partial(Peeked, request.rpc, request.term, self._chain_id)

@@ -1,6 +1,7 @@
-"""The status of a guard that a replica reports to the others, in its hello and after each change. Pure values.
+"""The guard status that a replica reports to its peers, in its `Hello` and after every change.
 
-The replicas use it to agree on an activation. No accept depends on it.
+Replicas use these reports to agree on an activation and to verify a guard that may have lost votes. A report never
+counts toward a vote's quorum.
 """
 
 from __future__ import annotations
@@ -18,22 +19,22 @@ from cmkms.core.votes.hrs import HRS, NEVER, end_of
 from cmkms.core.votes.names import KeyId
 
 MAX_REASON_BYTES: Final = 500
-"""A status is sent up to five times per second, and a reason is a sentence."""
+"""Upper bound on `GuardStatus.reason`, which is a short message sent up to five times a second."""
 EXPORTED_HEIGHT: Final = (1 << 61) - 1
-"""The peer protocol has no field for an exported key, so its guard reports that it skips up to this height."""
+"""The skipped height that signals an exported key, for which the peer protocol has no dedicated field."""
 RETURNED: Final = 1
 NO_NONCE: Final = bytes(NONCE_BYTES)
 
 
 class GuardPhase(IntEnum):
-    """The phases of a guard's life. The numbers are sent between replicas."""
+    """The lifecycle phases of a guard. The values are part of the peer protocol."""
 
     REFUSED = 0
-    """The replica refuses to use its guard (lost, copied, another key). Its operator has to act."""
+    """The replica refuses to use the guard (it is lost, copied or for another key) until the operator intervenes."""
     UNBOUND = 1
-    """The file exists, with its nonce, and has no members. It answers nothing."""
+    """The file exists and has a nonce, but no members yet. The guard accepts no votes."""
     BOUND = 2
-    """It answers nothing: its file is bound to an activation, or closed for a change of members."""
+    """The guard is bound to an activation or closed for a membership change. It accepts no votes."""
     ARMED = 3
     FUSED = 4
 
@@ -43,18 +44,22 @@ LIFE: Final = {
     (GuardPhase.BOUND, GuardPhase.ARMED): "all members are ready, or it takes the list that was elected",
     (GuardPhase.ARMED, GuardPhase.BOUND): "its operators replace members: it promises to accept nothing more",
 }
-"""The steps in the life of a guard's file. In any phase, a failed disk or a forgotten vote disables it."""
+"""The valid phase transitions. In any phase, a disk failure or a lost vote disables the guard (`FUSED`)."""
 
 
 class GuardStatus(Struct, frozen=True):
-    """One guard as its replica reports it.
+    """The state of one guard, as reported by its replica.
 
-    `agrees`: the digest of the activation that this replica would bind to, or that its guard is bound to; later, the
-    hash of the roster that it is ready to start; empty if there is none. `initial`: where the key starts, by an
-    operator, or where a bound guard starts. For an armed guard see `reported_when_armed`. `beyond`: the last signature
-    in a state file of its home. It starts no key, but no guard that is not armed yet starts below it. `reason`: the
-    remedy for the replica's operator (REFUSED, FUSED, missed change of members, unusable state file), at most 500
-    bytes. `holds`: the SHA-256 of the bytes accepted at `hrs`; empty if `hrs` is blocked.
+    Attributes:
+        initial: The initial watermark given by an operator, or the one that the guard is bound to. For an active guard,
+            see `reported_when_armed`.
+        agrees: The digest of the activation that the guard is bound to or would bind to; later, the hash of the roster
+            that it is ready to start. Empty if there is neither.
+        reason: Advice for the operator if the guard is refused or disabled, missed a membership change or has an
+            unusable state file. At most `MAX_REASON_BYTES` long.
+        beyond: The last signature in a state file in the replica's home. It cannot activate a key, but no inactive
+            guard will start below it.
+        holds: The SHA-256 of the sign-bytes accepted at `hrs`, or empty if `hrs` is blocked.
     """
 
     chain_id: KeyId
@@ -72,38 +77,38 @@ class GuardStatus(Struct, frozen=True):
 
     @property
     def sealed(self) -> bool:
-        """Whether nothing more is accepted at `hrs` itself."""
+        """Whether `hrs` itself is blocked."""
         return not self.holds
 
     @property
     def is_sure(self) -> bool:
-        """Whether this guard has forgotten nothing, and no other signer had the key since it accepted a vote."""
+        """Whether the guard has lost no votes, and no other signer has had the key since it last accepted one."""
         return self.phase is GuardPhase.ARMED and self.initial.kind is WatermarkKind.STATE
 
     @property
     def skipped(self) -> int:
-        """The last height that this guard skips, and could still sign; 0 for none."""
+        """The last height that the guard is skipping but could otherwise sign, or 0 if there is none."""
         skips = self.phase is GuardPhase.ARMED and self.initial.kind is WatermarkKind.NEVER_SIGNED
         return self.initial.hrs.height if skips else 0
 
     @property
     def is_exported(self) -> bool:
-        """Whether nothing is signed here, because another signer has the key."""
+        """Whether the key has been exported to another signer, so that nothing is signed here."""
         return self.skipped == EXPORTED_HEIGHT
 
     @property
     def has_returned(self) -> bool:
-        """Whether an operator has taken the key back."""
+        """Whether an operator has reclaimed the key."""
         return self.phase is GuardPhase.ARMED and self.initial.accepted_at == RETURNED
 
     def knows(self, hrs: HRS, sign_bytes: bytes | None) -> bool:
-        """Return whether this guard accepts at `hrs` only these bytes (None: nothing), and nothing below."""
+        """Return True if the guard rejects everything below `hrs`, and everything but `sign_bytes` at `hrs`."""
         if self.hrs != hrs:
             return self.hrs > hrs
         return self.sealed or (sign_bytes is not None and self.holds == digest_of(sign_bytes))
 
     def would_reject(self, hrs: HRS, sign_bytes: bytes) -> bool:
-        """Return whether this guard would not accept this vote, or not yet."""
+        """Return True if the guard would not accept this vote, at least for now."""
         if self.hrs == hrs:
             return self.holds != digest_of(sign_bytes)
         is_too_far = 0 < self.hrs.height < hrs.height - MAX_HEIGHT_JUMP
@@ -114,17 +119,19 @@ class GuardStatus(Struct, frozen=True):
 
 
 def reported_when_armed(*, sure_since: int = 0, skipped: int = 0, returned: bool) -> InitialWatermark:
-    """Return what an armed guard reports as `initial`, in a form that older releases read.
+    """Encode an active guard's verification status as `GuardStatus.initial`, in a form that older releases can read.
 
-    `sure_since`: the height since which it has missed nothing. Otherwise it is in doubt, and `skipped` is the last
-    height that it skipped because of that; or `EXPORTED_HEIGHT`. `returned`: an operator has taken the key back.
+    Args:
+        sure_since: The height from which the guard has missed nothing, or 0 if it is unverified.
+        skipped: The last height that an unverified guard skipped, or `EXPORTED_HEIGHT`.
+        returned: Whether an operator has reclaimed the key.
     """
     kind = WatermarkKind.STATE if sure_since else WatermarkKind.NEVER_SIGNED if skipped else WatermarkKind.UNKNOWN
     return InitialWatermark(kind, end_of(sure_since or skipped), accepted_at=RETURNED if returned else 0)
 
 
 class ObservedGuard(Struct, frozen=True):
-    """The guard of one replica at this moment: `identity`, as the connection has proven it, and its last status."""
+    """A replica's latest guard status, together with the identity that its connection authenticated."""
 
     member_id: str
     identity: bytes
@@ -132,7 +139,7 @@ class ObservedGuard(Struct, frozen=True):
 
     @property
     def member(self) -> Member:
-        """The member of a roster that this guard file is."""
+        """The roster member that corresponds to this guard file."""
         return Member(self.member_id, self.identity, self.claim.nonce)
 
 

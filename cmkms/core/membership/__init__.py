@@ -1,1 +1,1 @@
-"""Decides whose guards count: how the members choose the next ones."""
+"""Membership changes: the Paxos-style protocol by which the members of a roster choose its successor."""

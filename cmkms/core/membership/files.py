@@ -1,7 +1,8 @@
-"""The rosters in a home, each with its proof, and the promises and votes of a closed guard.
+"""Durable storage for membership changes: proven rosters, and the promises and votes of a closed guard.
 
-All are in `priv/`, beside the marker. If `data/` is lost, they show that others may sign by now. Each step of a closed
-guard makes a new file. The guard's record contains its digest, so an old or incomplete file never counts.
+These files live in `priv/` next to the activation marker, so if `data/` is lost they still show that other members may
+have taken over signing. A closed guard writes a new file at each step and stores its digest in the guard's record, so a
+stale or incomplete file is never used.
 """
 
 from __future__ import annotations
@@ -27,12 +28,12 @@ from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.names import KeyId
 
 _MOST_KEPT: Final = 256
-"""Number of rosters that are kept. A replica that missed more gets a new guard."""
+"""The number of rosters to retain. A replica that misses more changes than this needs a new guard."""
 _MAX_ROSTERS_BYTES: Final = 16 * 1024 * 1024
-"""For at most 16 members each, with a vote and an approval of every one."""
+"""Enough for rosters of up to 16 members, each with a vote and an approval from every member."""
 MAX_CLOSED_BYTES: Final = 1024 * 1024
 _ROOM: Final = 64 * 1024
-"""What a change writes besides the earlier rosters: the new one, and twice the knowledge of a closed guard."""
+"""The space that a change needs on top of the stored rosters: the new roster and two promise records."""
 _FORMAT: Final = 1
 _CLOSED: Final = ".closed-"
 _PROMISE: Final = msgspec.msgpack.Decoder(PromiseRecord)
@@ -44,7 +45,7 @@ class _Rosters(msgspec.Struct, frozen=True):
 
 
 def read_rosters(files: GuardLocation) -> tuple[MembershipProof, ...]:
-    """Return the stored rosters, oldest first; none if the file is missing. Raises OperatorError."""
+    """Return the stored rosters, oldest first. Raises `OperatorError` if the file exists but is unreadable."""
     path = files.rosters_file
     try:
         found = read_json_as(read_bounded(path, _MAX_ROSTERS_BYTES), _Rosters)
@@ -60,7 +61,7 @@ def read_rosters(files: GuardLocation) -> tuple[MembershipProof, ...]:
 
 
 def keep_rosters(files: GuardLocation, disk: Disk, new: tuple[MembershipProof, ...]) -> None:
-    """Store these rosters, too, durably. An unreadable file is renamed. Raises DiskError."""
+    """Durably add rosters to the file, setting it aside first if it is unreadable. Raises `DiskError` on failure."""
     path = files.rosters_file
     try:
         before = read_rosters(files)
@@ -75,9 +76,9 @@ def keep_rosters(files: GuardLocation, disk: Disk, new: tuple[MembershipProof, .
 
 
 def read_closed(files: GuardLocation, record: GuardRecord) -> PromiseRecord | None:
-    """Read the promises and votes of the guard in `record` since it closed; None if it did not close.
+    """Return the promises and votes that the guard has made since it closed, or None if it is not closed.
 
-    An older release stored a change instead.
+    If an older release closed the guard, they are derived from the change that it stored.
     """
     if record.armed:
         return None
@@ -90,14 +91,14 @@ def read_closed(files: GuardLocation, record: GuardRecord) -> PromiseRecord | No
 
 
 def roster_of(files: GuardLocation, marker: ExpectedGuard, proven: tuple[MembershipProof, ...]) -> Roster:
-    """Return the roster in the marker. For older ones `needed` is a majority."""
+    """Return the roster that a marker names. If there is no proof for it, `needed` is taken to be a majority."""
     members, roster_id = marker.members, marker.roster_id
     found = next((elected.roster for elected in proven if elected.roster.id == roster_id), None)
     return found or Roster(files.key_id, files.key_hash, roster_id.number, marker.link, members, majority(len(members)))
 
 
 def read_older_change(files: GuardLocation) -> Change | None:
-    """Read the change that an older release stored in this home; None if there is none for this key."""
+    """Return the membership change that an older release stored for this key, or None if there is none."""
     try:
         found = parse_change(read_bounded(files.change_file, MAX_CLOSED_BYTES))
     except (FileNotFoundError, OperatorError):
@@ -107,7 +108,7 @@ def read_older_change(files: GuardLocation) -> Change | None:
 
 
 def parse_change(data: bytes) -> Change | None:
-    """Read the stored change of a guard; None if it is invalid."""
+    """Parse an older release's stored membership change, or return None if it is invalid."""
     try:
         fields: dict[str, Any] = read_json(data)
         if fields["format"] != _FORMAT:
@@ -133,7 +134,7 @@ def _lowered(value: list[int] | None) -> HRS | None:
 
 
 def check_room(files: GuardLocation, disk: Disk) -> None:
-    """Raise DiskError if there is no room for the files of a change."""
+    """Raise `DiskError` if there is not enough disk space for a membership change."""
     path, kept = files.rosters_file.with_suffix(".room"), files.rosters_file
     disk.make_dir(path.parent)
     disk.create(path, bytes(_ROOM + (kept.stat().st_size if kept.exists() else 0)))
@@ -142,7 +143,7 @@ def check_room(files: GuardLocation, disk: Disk) -> None:
 
 
 def keep_closed(files: GuardLocation, disk: Disk, closed: PromiseRecord) -> bytes:
-    """Store the knowledge of a closed guard durably. Returns the digest for its record. Raises DiskError."""
+    """Durably store a promise record and return its digest for the guard's record. Raises `DiskError` on failure."""
     data = msgspec.msgpack.encode(closed)
     digest = hashlib.sha256(data).digest()
     disk.make_dir(files.marker_file.parent)
@@ -151,7 +152,7 @@ def keep_closed(files: GuardLocation, disk: Disk, closed: PromiseRecord) -> byte
 
 
 def forget_closed(files: GuardLocation, but: bytes = b"") -> None:
-    """Remove files that no record names any more. A remaining one does no harm."""
+    """Remove every promise record except the one with digest `but`. A leftover file is harmless."""
     with suppress(OSError):
         for path in _all_closed(files):
             if path != _path_of(files, but):
@@ -159,7 +160,7 @@ def forget_closed(files: GuardLocation, but: bytes = b"") -> None:
 
 
 def voted_for(files: GuardLocation) -> list[Roster]:
-    """Return the rosters that a guard of this home has voted for, as far as its files show."""
+    """Return the rosters that a guard in this home has voted for, according to the remaining promise records."""
     found: list[Roster] = []
     for path in _all_closed(files):
         with suppress(OperatorError, FileNotFoundError, ValueError):

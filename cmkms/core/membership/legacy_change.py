@@ -1,6 +1,6 @@
-"""Reads changes of members by releases without rosters: their messages, and their files in a home. Pure.
+"""Compatibility with membership changes made by releases that predate rosters, in messages and on disk.
 
-Each of their guards moved to a change once, by itself. That counts as a vote in the first ballot (`rules.py`).
+In those releases each guard moved to a change once, on its own. We treat that as a vote in `OLD_BALLOT` (`rules.py`).
 """
 
 from __future__ import annotations
@@ -16,9 +16,13 @@ from cmkms.core.votes.names import KeyId
 
 
 class Change(Struct, frozen=True):
-    """`leaving`: the members of the old roster. `members`: those of the next one.
+    """A membership change as an older release represented it.
 
-    `previous`: the link in the hash of the old one. `lowers_to`: where all guards start again.
+    Attributes:
+        previous: The link in the old roster's hash.
+        leaving: The members of the old roster.
+        members: The members of the next roster.
+        lowers_to: The HRS at which all guards restart after a watermark reset.
     """
 
     chain_id: KeyId
@@ -31,22 +35,22 @@ class Change(Struct, frozen=True):
 
     @property
     def before(self) -> RosterId:
-        """The old roster."""
+        """The ID of the old roster."""
         return RosterId(self.number, roster_hash(self.chain_id, self.key_hash, self.previous, self.leaving))
 
     @property
     def link(self) -> bytes:
-        """The link in the hash of the next one."""
+        """The link in the next roster's hash."""
         return self.before.hash if self.lowers_to is None else lowered_link(self.before, self.lowers_to)
 
     @property
     def after(self) -> RosterId:
-        """The next roster."""
+        """The ID of the next roster."""
         return RosterId(self.number + 1, roster_hash(self.chain_id, self.key_hash, self.link, self.members))
 
     @property
     def closed(self) -> PromiseRecord:
-        """The promises and votes of a guard that moved to it and was not armed."""
+        """The equivalent promise record for a guard that moved to this change but never became active."""
         chain, key = self.chain_id, self.key_hash
         left = Roster(chain, key, self.number, self.previous, self.leaving, majority(len(self.leaving)))
         begins = None if self.lowers_to is None else Watermark(self.lowers_to)

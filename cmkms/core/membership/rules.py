@@ -1,23 +1,23 @@
-"""Rosters: which guards sign for one chain and key, and how the members choose the next roster. Pure.
+"""The rules for membership changes: a Paxos-style protocol in which a roster's members choose its successor.
 
 The rules
 ---------
-A guard accepts one value at each height/round/step, only upwards, and only for the roster that it has installed. The
-members also choose the next roster, in ballots. A leader holds one ballot after the other:
+A guard accepts one value per HRS, in increasing order, and only under the roster that it has installed. The members
+choose the next roster in ballots, which a leader runs one after another:
 
-1. CLOSE    A member promises the ballot and accepts nothing more for its roster. It states what it accepted last, and
-            what it voted for.
-2. AGREE    The leader shows enough statements. `may_follow` derives the only possible next roster from them. A member
-            agrees to one roster in a ballot, so a leader that shows different statements to different members fails.
-3. VOTE     The leader shows enough agreements. A member stores the roster with them, and votes for it.
-4. INSTALL  Enough votes in one ballot permanently prove to everybody that the roster is in force.
+1. CLOSE    A member promises the ballot and stops accepting votes under its roster. It reports its watermark and the
+   roster that it last voted for.
+2. AGREE    The leader presents a quorum of statements, from which `may_follow` derives the only possible next roster. A
+   member agrees to one roster per ballot, so a leader that shows members different statements fails.
+3. VOTE     The leader presents a quorum of agreements. A member stores them with the roster and votes for it.
+4. INSTALL  A quorum of votes from one ballot is permanent proof, verifiable by anyone, that the roster is in effect.
 
-"Enough" is as many as sign together. With key shares, where 2 of 3 or 3 of 5 sign, two such groups may have only a
-hostile common member, which gives each group other answers. Then two groups that choose have two common members
-(`Roster.chooses`).
+The quorum is normally the signing quorum. With 2-of-3 or 3-of-5 key shares, however, two signing quorums may overlap in
+a single malicious member that tells each of them something different. In that case any two quorums for choosing a
+roster must overlap in two members (`Roster.chooses`).
 
-Each answer is on disk before it leaves (`voting.py`), and signed (`signed_statements.py`). Nothing here depends on a
-clock, on the leader, or on the order of messages. An interrupted ballot is followed by another one.
+Every response is signed (`signed_statements.py`) and is durable before it is sent (`voting.py`). Nothing here depends
+on clocks, on who the leader is or on message order. An interrupted ballot is simply followed by another.
 """
 
 from __future__ import annotations
@@ -32,29 +32,30 @@ from cmkms.core.guard.roster_id import Member
 from cmkms.core.votes.hrs import HRS, NEVER, just_below
 
 OLD_BALLOT: Final = 1
-"""Releases without rosters had no ballots. A guard that moved to a change then has voted in this one."""
+"""The ballot in which a guard counts as having voted if a release without ballots moved it to a change."""
 FIRST_BALLOT: Final = OLD_BALLOT + 1
 MOST_BALLOTS_AT_ONCE: Final = 1_000
-"""A member raises its ballot by at most so much at once. So one false message cannot use up all numbers."""
+"""The most that a member raises its ballot in one step, so that one bogus message cannot exhaust the numbers."""
 FAR: Final = 100
-"""Heights. A guard that is further above all others needs a witness."""
+"""How many heights one guard may be ahead of all others before its watermark needs corroboration."""
 
 
 class RosterError(Exception):
-    """This step is refused, and nothing changes. The message has the reason."""
+    """A step of the protocol was refused, and nothing changed. The message gives the reason."""
 
 
 class Choice(Struct, frozen=True):
-    """A roster in a ballot. After enough members agreed to it, nobody can vote for another one in that ballot."""
+    """A roster proposed in a ballot. Once a quorum agrees to it, no other roster can get a vote in that ballot."""
 
     ballot: int
     roster: Roster
 
 
 class Statement(Struct, frozen=True):
-    """The statement of a member that promises a ballot. `voted` includes the agreements, so a vote cannot be invented.
+    """What a member reports when it promises a ballot.
 
-    `forgot`: a new guard file replaces a lost one, and does not know its votes.
+    `stand` is its watermark. `voted` is its last vote, which is backed by agreements and so cannot be fabricated.
+    `forgot` is True for a new guard file that replaces a lost one and has no record of its votes.
     """
 
     member_id: str
@@ -65,31 +66,33 @@ class Statement(Struct, frozen=True):
 
 
 def most_false(members: int, needed: int, heard: int) -> int:
-    """Return how many of these statements may be false: fewer than half of the sure ones, and fewer than the common
-    members of two signing groups. That is none if 2 of 3 or 3 of 5 sign together, and 1 if 4 of 5 do and all are
-    heard.
+    """Return how many of `heard` statements can be false without affecting safety.
+
+    That is fewer than half of the statements guaranteed to come from any given signing quorum, and fewer than the
+    overlap of two signing quorums. The result is 0 for 2-of-3 and 3-of-5, and 1 for 4-of-5 if all members are heard.
     """
     return min((needed + heard - members - 1) // 2, 2 * needed - members - 1)
 
 
 def false_to_withstand(members: int, needed: int, heard: int) -> int:
-    """Return how many false statements must do no harm. `heard`: the number of closed guards that state their
-    watermark.
+    """Return how many false statements must be tolerated when `heard` closed guards report their watermarks.
 
-    At least one, if two signing groups have an honest common member. That is also true while another guard is lost, and
-    fewer than `needed` can answer.
+    This is at least one if any two signing quorums overlap in more than one member, even while another guard is lost
+    and fewer than `needed` can respond.
     """
     return max(most_false(members, needed, heard), min(1, 2 * needed - members - 1))
 
 
 def where_it_begins(members: int, needed: int, reported: Iterable[Watermark], signed: HRS = NEVER) -> Watermark:
-    """Return where the next roster starts, from the watermarks of closed guards: `needed` or more, without those that
-    forgot.
+    """Return the watermark at which the next roster starts.
 
-    `enough` guards have to confirm a height/round/step, and a value: they have it, or may have accepted it before. Of
-    five guards, three accept each signature. Four state their watermarks, and the silent one may be one of the three.
-    So two of these four have to confirm it. `signed`: the highest one for which the leader shows a signature. Raises
-    RosterError.
+    `reported` holds the watermarks from a quorum of closed guards, excluding replacements for lost ones. An HRS and a
+    value must be confirmed by `enough` guards, each of which either holds them or may have accepted them earlier. For
+    example, if three of five guards accept each signature and four report, the silent guard may be one of the three, so
+    two of the four must confirm. `signed` is the highest HRS for which the leader has presented a signature.
+
+    Raises:
+        RosterError: If the result would rest on one guard that is more than `FAR` heights ahead of all other evidence.
     """
     stands = sorted(reported, key=lambda stand: stand.hrs, reverse=True)
     enough = max(1, needed + len(stands) - members - false_to_withstand(members, needed, len(stands)))
@@ -102,16 +105,16 @@ def where_it_begins(members: int, needed: int, reported: Iterable[Watermark], si
             )
     hrs = stands[enough - 1].hrs
     here = [stand.sign_bytes for stand in stands if stand.hrs == hrs]
-    # Guards above it, and guards that are blocked here, may have accepted any value before.
+    # Guards that are above this HRS or blocked at it may have accepted any value here.
     any_value = sum(stand.hrs > hrs for stand in stands) + here.count(None)
     values = [value for value in set(here) - {None} if here.count(value) + any_value >= enough]
     if any_value >= enough or len(values) > 1:
         return Watermark(hrs)
-    return Watermark(hrs, values[0]) if values else Watermark(just_below(hrs))  # Nothing was signed here.
+    return Watermark(hrs, values[0]) if values else Watermark(just_below(hrs))  # nothing was signed at this HRS
 
 
 def may_follow(roster: Roster, ballot: int, statements: Iterable[Statement], plan: Plan, signed: HRS = NEVER) -> Roster:
-    """Return the only roster that a leader with `plan` may propose after these statements. Raises RosterError."""
+    """Return the only roster that a leader with `plan` may propose given these statements, or raise `RosterError`."""
     ids = {member.id for member in roster.members}
     made = {said.member_id: said for said in statements if said.member_id in ids and said.ballot == ballot}
     if len(made) < roster.needed:
@@ -119,7 +122,7 @@ def may_follow(roster: Roster, ballot: int, statements: Iterable[Statement], pla
     if sum(statement.forgot for statement in made.values()) > most_false(len(ids), roster.needed, len(made)):
         raise RosterError("too many members lost their guard")
     bound = bound_to(made.values())
-    # A vote binds only the members that would have received any other one.
+    # An earlier vote overrides the plan, so the statements must form a quorum for the roster that was voted for.
     if not roster.chooses(plan if bound is None else plan_of(bound), {*made}):
         raise RosterError("too few of the members are there that stay")
     if bound is not None:
@@ -150,16 +153,17 @@ def may_follow(roster: Roster, ballot: int, statements: Iterable[Statement], pla
 
 
 def bound_to(statements: Iterable[Statement]) -> Roster | None:
-    """Return the roster that may be in force by now: the one that a member voted for last."""
+    """Return the roster with the vote from the highest ballot, which may already be in effect, or None."""
     votes = [statement.voted for statement in statements if statement.voted]
     newest = max(votes, key=lambda vote: vote.ballot, default=None)
     return newest.roster if newest is not None and newest.ballot > OLD_BALLOT else None
 
 
 def _check_begun(roster: Roster, votes: list[Choice], plan: Plan, *, silent: int) -> None:
-    """Raise RosterError if an older release began a change and the plan has other members.
+    """Raise `RosterError` if `plan` conflicts with a change that an older release started.
 
-    Others may already sign after that change. The older release did not store `needed` and `epoch`.
+    Other replicas may already be signing under that change. Older releases did not store `needed` or `epoch`, so those
+    are not compared.
     """
     moved = [_bound_by(plan_of(vote.roster)) for vote in votes]
     begun = {change for change in moved if 2 * (moved.count(change) + silent) > len(roster.members)}
@@ -180,9 +184,10 @@ def plan_of(roster: Roster) -> Plan:
 
 
 def where_it_stands(stand: Watermark, missed: Sequence[Roster]) -> Watermark:
-    """Return the watermark of a guard that installs the last of these rosters, after it missed the others.
+    """Return the watermark of a guard that installs the last roster in `missed`, skipping the earlier ones.
 
-    A guard above the start keeps what it accepted, because no majority ever has.
+    Unless there was a watermark reset, a guard that is above the roster's starting point keeps its own watermark, which
+    no majority can have accepted.
     """
     begins = missed[-1].begins or Watermark(NEVER)
     keeps = stand.hrs > begins.hrs and not any(roster.lowered for roster in missed)

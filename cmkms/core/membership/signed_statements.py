@@ -1,10 +1,10 @@
-"""The statements that replicas sign to choose the next members, and what a closed guard stores of them. Pure.
+"""The signed statements that replicas exchange in a membership change, and what a closed guard stores of them.
 
-Each statement is signed with the identity key of its replica, so that anybody can verify it later. It names its roster.
-The signature covers a purpose of its own, and never 32 bare bytes, because SecretConnection signs such with the same
-key.
+Each statement names its roster and is signed with its replica's identity key, so anyone can verify it later. The signed
+message has a domain separation prefix and is never 32 raw bytes, because SecretConnection signs such challenges with
+the same key.
 
-Only statements that were counted are stored and passed on (`counted`): one of each member.
+Only statements that count, one per member, are stored and forwarded (see `counted`). This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ from cmkms.core.votes.hrs import HRS
 
 _PURPOSE: Final = b"cmkms roster statement v1\n"
 APPROVED_SECONDS: Final = 24 * 3600
-"""How long an open guard follows an approval, and how far ahead the clock of its replica may be."""
+"""How long an open guard honors an approval, and how far ahead the approving replica's clock may be."""
 _KEY_BYTES: Final = 32
 _SIGNATURE_BYTES: Final = 64
 
 
 MAX_BODY_BYTES: Final = 8192
-"""The longest statement contains a vote, with the agreements of 16 members: 6 000 bytes."""
+"""Room for the longest statement, about 6,000 bytes: a promise with a vote and the agreements of 16 members."""
 
 
 class SignedStatement(Struct, frozen=True):
-    """A signed statement, the public identity key, and the signature."""
+    """An encoded statement, its signer's public identity key and the signature."""
 
     body: Annotated[bytes, Meta(max_length=MAX_BODY_BYTES)]
     key: Annotated[bytes, Meta(max_length=_KEY_BYTES)]
@@ -51,24 +51,24 @@ class SignedStatement(Struct, frozen=True):
 
 
 Many = Annotated[tuple[SignedStatement, ...], Meta(max_length=MOST_MEMBERS)]
-"""One statement of each member. More would only make the receiver verify signatures, and fill its disk."""
+"""At most one statement per member. More would only waste the receiver's CPU time and disk space."""
 
 
 class Machine(Struct, frozen=True):
-    """A replica as an operator names it: its id, and the hash of its identity key."""
+    """A replica as an operator specifies it: its ID and the hash of its identity key."""
 
     id: str
     identity: bytes
 
 
-# `roster`: the hash of the roster that a statement is about.
+# In the statements below, `roster` is the hash of the roster that the statement refers to.
 
 
 class Approval(Struct, frozen=True, tag="approval"):
-    """An operator approves these machines as the next members. Only a command typed at this replica makes an approval.
+    """An operator's approval of the next members. Only a command run on the signing replica creates one.
 
-    `at`: Unix seconds. `lowers_to`: all guards forget later votes. That is void if the own guard is not at `stand` any
-    more.
+    `at` is the time of approval (Unix time). `lowers_to` requests a watermark reset, in which all guards discard later
+    votes; such an approval is void once the approving replica's guard is no longer at `stand`.
     """
 
     roster: bytes
@@ -80,12 +80,12 @@ class Approval(Struct, frozen=True, tag="approval"):
 
     @property
     def change(self) -> tuple[tuple[Machine, ...], int, HRS | None]:
-        """The approved change. Two approvals of the same change count together."""
+        """The change being approved. Approvals of the same change are counted together."""
         return self.machines, self.needed, self.lowers_to
 
 
 class JoinStatement(Struct, frozen=True, tag="joins"):
-    """A machine's own statement about its new guard file, and its key share. So nobody can invent a guard."""
+    """A replica's attestation of its own new guard file and key share, which stops others from fabricating a guard."""
 
     roster: bytes
     member: Member
@@ -93,14 +93,14 @@ class JoinStatement(Struct, frozen=True, tag="joins"):
 
 
 class LastVote(Struct, frozen=True):
-    """The last vote of a member, with the agreements that allowed it. None if an older release moved the guard."""
+    """A member's last vote and the agreements that justified it. There are none if an older release moved the guard."""
 
     choice: Choice
     agreements: Many = ()
 
 
 class Promise(Struct, frozen=True, tag="closes"):
-    """A member promises a ballot. `nonce` is that of its guard file."""
+    """A member's promise for a ballot. `nonce` identifies its guard file, and `stand` is its watermark."""
 
     roster: bytes
     ballot: int
@@ -110,7 +110,7 @@ class Promise(Struct, frozen=True, tag="closes"):
 
 
 class Agreement(Struct, frozen=True, tag="agrees"):
-    """A member agrees that the roster with the hash `next` may follow."""
+    """A member's agreement that the roster with hash `next` may be the successor."""
 
     roster: bytes
     ballot: int
@@ -118,7 +118,7 @@ class Agreement(Struct, frozen=True, tag="agrees"):
 
 
 class MembershipVote(Struct, frozen=True, tag="votes"):
-    """A member votes for a roster. Enough votes in one ballot (`are_enough`) prove that it is in force."""
+    """A member's vote for a roster. A quorum of votes in one ballot (`are_enough`) proves that it is in effect."""
 
     roster: bytes
     ballot: int
@@ -126,9 +126,9 @@ class MembershipVote(Struct, frozen=True, tag="votes"):
 
 
 class GuardProgress(Struct, frozen=True, tag="stands"):
-    """The sequence number of a guard file, in the process with this `boot`. Only the replica itself acts on it.
+    """A guard file's sequence number, as seen by the process with this `boot` ID. Only its own replica acts on it.
 
-    `roster`: the nonce of that file, because it is about no roster.
+    This statement does not refer to a roster, so `roster` holds the guard file's nonce instead.
     """
 
     roster: bytes
@@ -144,7 +144,7 @@ Sign = Callable[[Body], SignedStatement]
 
 
 def signs(seed: bytes) -> Sign:
-    """Return a function that signs statements with the identity key of this seed."""
+    """Return a function that signs statements with the identity key derived from `seed`."""
     key = SigningKey(seed)
 
     def sign(body: Body) -> SignedStatement:
@@ -155,7 +155,7 @@ def signs(seed: bytes) -> Sign:
 
 
 def progress_in(signed: SignedStatement) -> GuardProgress | None:
-    """Return the guard's progress in this statement, without checking the signature; None for another kind."""
+    """Decode a `GuardProgress` statement without verifying its signature. Return None for any other kind."""
     try:
         body = unpack(_BODY, signed.body)
     except ValueError:
@@ -164,7 +164,7 @@ def progress_in(signed: SignedStatement) -> GuardProgress | None:
 
 
 def read(signed: SignedStatement, kind: type[_Kind], roster: bytes) -> _Kind:
-    """Return the statement, if it is signed, of that kind, and about that roster. Raises RosterError."""
+    """Verify and decode a statement of the given kind about the given roster, or raise `RosterError`."""
     try:
         body = unpack(_BODY, signed.body)
         if msgspec.msgpack.encode(body) != signed.body:
@@ -178,14 +178,14 @@ def read(signed: SignedStatement, kind: type[_Kind], roster: bytes) -> _Kind:
 
 
 def read_all(signed: Iterable[SignedStatement], kind: type[_Kind], roster: Roster) -> dict[str, _Kind]:
-    """Return the statements of the members of a roster, by id. Ignores those of others, and invalid ones."""
+    """Return the valid statements by the roster's members, keyed by member ID, and ignore all others."""
     return {member.id: statement for member, statement in _each(signed, kind, roster, roster.members)}
 
 
 def _each(
     signed: Iterable[SignedStatement], kind: type[_Kind], roster: Roster, members: Iterable[Member]
 ) -> Iterator[tuple[Member, _Kind]]:
-    """Yield all statements of these members, so that an old one that is shown again never hides a newer one."""
+    """Yield every valid statement by these members, so that a replayed old one cannot mask a newer one."""
     known = {member.identity: member for member in members}
     for statement in signed:
         if (member := known.get(statement.identity)) is not None:
@@ -202,7 +202,7 @@ def counted(
     members: Iterable[Member],
     counts: Callable[[_Kind], bool],
 ) -> dict[str, SignedStatement]:
-    """Return the first valid statement of each of these members, by id."""
+    """Return each member's first valid statement that satisfies `counts`, keyed by member ID."""
     found: dict[str, SignedStatement] = {}
     known = tuple(members)
     for statement in signed:
@@ -215,18 +215,18 @@ def counted(
 def for_choice(
     signed: Iterable[SignedStatement], kind: type[_Backing], roster: Roster, choice: Choice
 ) -> dict[str, SignedStatement]:
-    """Return the agreements to this choice, or the votes for it, by member."""
+    """Return the agreements to `choice` or the votes for it, keyed by member ID."""
     wanted = choice.ballot, choice.roster.id.hash
     return counted(signed, kind, roster, roster.members, lambda said: (said.ballot, said.next) == wanted)
 
 
 def are_enough(signed: Iterable[SignedStatement], kind: type[_Backing], roster: Roster, choice: Choice) -> bool:
-    """Return whether enough members of `roster` agreed to this choice; or voted for it, which puts it in force."""
+    """Return True if a quorum of `roster` has agreed to `choice` or, for votes, has put it into effect."""
     return roster.chooses(plan_of(choice.roster), {*for_choice(signed, kind, roster, choice)})
 
 
 def statements(signed: Iterable[SignedStatement], roster: Roster, ballot: int) -> list[Statement]:
-    """Return the statements of members that promised this ballot. A vote counts only with its agreements."""
+    """Return the statements of the members that promised `ballot`, dropping any whose vote lacks its agreements."""
     found: list[Statement] = []
     for member, said in _each(signed, Promise, roster, roster.members):
         voted = said.voted
@@ -244,18 +244,18 @@ def _is_borne_out(voted: LastVote, roster: Roster) -> bool:
     return choice.roster.follows(roster) and are_enough(voted.agreements, Agreement, roster, choice)
 
 
-# ---------------------------------------------------------------------------------------------------- an approved plan
+# ------------------------------------------------------------------------------------------------------- approved plans
 
 
 class ApprovedPlan(Struct, frozen=True):
-    """A plan, the approvals of operators, and the statement of each machine with a new guard file."""
+    """A plan, its operators' approvals and a join statement from each replica that has a new guard file."""
 
     plan: Plan
     approvals: Many = ()
     joins: Many = ()
 
     def counted(self, roster: Roster) -> ApprovedPlan:
-        """Return the same with one statement of each, and nothing else."""
+        """Return a copy with only the statements that count: at most one of each kind per member."""
         plan = self.plan
         wanted = tuple(Machine(member.id, member.identity) for member in plan.members), plan.needed, plan.lowers_to
         approvals = counted(
@@ -278,9 +278,9 @@ class ApprovedPlan(Struct, frozen=True):
 def approvals_needed(
     roster: Roster, machines: Iterable[Machine], needed: int, *, lowers: bool, in_shares: bool = False
 ) -> int:
-    """Return at how many members the operator has to type a change, after which `needed` of these machines sign.
+    """Return how many members' operators must approve a change to `machines` with a quorum size of `needed`.
 
-    `in_shares`: the key was split after this roster was elected, so the roster has no epoch.
+    Set `in_shares` if the key was split after this roster was elected, in which case the roster has no epoch.
     """
     if lowers:
         return len(roster.members)
@@ -290,12 +290,11 @@ def approvals_needed(
 def check_approved(
     approved: ApprovedPlan, roster: Roster, now: float | None, stands: Mapping[str, HRS], *, in_shares: bool = False
 ) -> None:
-    """Raise RosterError if too few operators approved this plan, or if a new guard file has no statement of its
-    machine.
+    """Raise `RosterError` if the plan has too few approvals, or a new guard file has no join statement.
 
-    `now`: Unix seconds; None if the guard is closed already, because the age of an approval does not count then.
-    `stands`: the watermarks of members, by id, at least that of the own guard. An approval that lowers them is void
-    after one of them has accepted anything. `in_shares`: see `approvals_needed`.
+    `now` is the Unix time, or None if the guard is already closed and the age of an approval no longer matters.
+    `stands` maps member IDs to watermarks and includes at least the local guard; a member's approval of a watermark
+    reset is void once its guard has accepted anything else. For `in_shares`, see `approvals_needed`.
     """
     plan = approved.plan
     if not can_sign(plan.members, plan.needed):
@@ -323,26 +322,27 @@ def check_approved(
     elif plan.epoch in {b"", IN_SHARES, roster.epoch}:
         raise RosterError("these members have no shares of their own yet")
     else:
-        # A member that was offline, or has another list, gets a share in the next renewal, if one may fail meanwhile.
+        # A member that was offline or has a different peer list can get its share at the next resharing, provided that
+        # the others can tolerate one failure until then.
         ready = joined | stay if len(joined) > plan.needed else joined
     if missing := [member.id for member in plan.members if member.id not in ready]:
         raise RosterError(f"{', '.join(missing)}: not ready to sign")
 
 
 def _keeps_shares(roster: Roster, machines: tuple[Machine, ...], needed: int, *, in_shares: bool) -> bool:
-    """Return whether the members of a plan sign with what they have: the whole key, or their present shares."""
+    """Return True if the proposed members can sign with what they already have: the whole key or their shares."""
     same = needed == roster.needed and {*machines} == {Machine(member.id, member.identity) for member in roster.members}
     return same or not (roster.epoch or in_shares)
 
 
-# ------------------------------------------------------------------------------------------------------- a closed guard
+# -------------------------------------------------------------------------------------------------------- closed guards
 
 
 class PromiseRecord(Struct, frozen=True):
-    """What a guard stores from its first promise until it installs the next roster. Each method returns the new state,
-    which must be on disk before the answer leaves, or raises RosterError.
+    """The state that a guard stores from its first promise until it installs the next roster.
 
-    `left`: the roster for which it accepts nothing more. `approved`: the plan for which it closed.
+    Each method either raises `RosterError` or returns the new state, which must be durable before the response is sent.
+    `left` is the roster under which the guard no longer accepts votes, and `approved` is the plan that it closed for.
     """
 
     left: Roster
@@ -352,21 +352,21 @@ class PromiseRecord(Struct, frozen=True):
     voted: LastVote | None = None
 
     def promise(self, ballot: int, approved: ApprovedPlan | None) -> PromiseRecord:
-        """Promise a ballot. A guard that is far behind promises a lower one, and the leader asks again."""
+        """Promise a ballot. A guard that is far behind promises a lower one, and the leader tries again."""
         if ballot <= self.promised:
             raise RosterError(f"a vote of number {self.promised} is promised already")
         ballot = min(ballot, self.promised + MOST_BALLOTS_AT_ONCE)
         return replace(self, promised=ballot, approved=approved or self.approved)
 
     def agree(self, choice: Choice) -> PromiseRecord:
-        """Agree to a roster that the caller has derived again with `may_follow`."""
+        """Agree to a roster that the caller has independently derived with `may_follow`."""
         self._check(choice)
         if self.agreed is not None and self.agreed.ballot == choice.ballot and self.agreed != choice:
             raise RosterError("this guard agreed to another member list in this vote")
         return replace(self, agreed=choice)
 
     def vote(self, choice: Choice, agreements: tuple[SignedStatement, ...]) -> PromiseRecord:
-        """Vote for the roster to which enough members agreed."""
+        """Vote for a roster that a quorum has agreed to."""
         self._check(choice)
         if not are_enough(agreements, Agreement, self.left, choice):
             raise RosterError("too few members agreed")
@@ -381,11 +381,11 @@ class PromiseRecord(Struct, frozen=True):
             raise RosterError("another member list, or another vote than the promised one")
 
 
-# -------------------------------------------------------------------------------------------------------------- a proof
+# --------------------------------------------------------------------------------------------------------------- proofs
 
 
 class MembershipProof(Struct, frozen=True):
-    """A roster in force, with the votes of the members before as its proof, and the operators' approvals."""
+    """An elected roster, with the previous members' votes as proof and the operators' approvals."""
 
     before: Roster
     roster: Roster
@@ -394,9 +394,9 @@ class MembershipProof(Struct, frozen=True):
     approvals: Many = ()
 
     def check(self, before: Roster) -> None:
-        """Raise RosterError if enough members of `before` did not vote for this roster as the next one.
+        """Raise `RosterError` unless a quorum of `before` voted for this roster as its successor.
 
-        `before` is the reader's own, because the hash of an older release's roster does not contain `needed`.
+        The caller supplies its own copy of `before`, because an older release's roster hash does not cover `needed`.
         """
         roster = self.roster
         if not roster.follows(before):
@@ -405,10 +405,10 @@ class MembershipProof(Struct, frozen=True):
             raise RosterError(f"member list {roster.id} has too few votes")
 
     def introduce(self, typed: frozenset[bytes]) -> None:
-        """Raise RosterError if a new guard, which knows no roster, may not trust this one.
+        """Raise `RosterError` unless a new guard, which has no roster yet, can trust this one.
 
-        Anybody can invent members who vote. So one voter must have an identity that was `typed` on this machine, if any
-        was.
+        Anyone can fabricate members and their votes, so if the operator entered any identities on this host (`typed`),
+        at least one voter must be among them.
         """
         if not self.before.is_sound:
             raise RosterError("fewer than a majority chose it")
@@ -417,7 +417,7 @@ class MembershipProof(Struct, frozen=True):
         self.check(self.before)
 
     def counted(self) -> MembershipProof:
-        """Return the same with one vote and one approval of each member, and nothing else."""
+        """Return a copy with only the statements that count: at most one vote and one approval per member."""
         before = self.before
         votes = for_choice(self.votes, MembershipVote, before, Choice(self.ballot, self.roster))
         approvals = counted(self.approvals, Approval, before, before.members, lambda _one: True)
@@ -425,7 +425,10 @@ class MembershipProof(Struct, frozen=True):
 
 
 def follow(known: Roster, chain: Iterable[MembershipProof]) -> tuple[MembershipProof, ...]:
-    """Return the proofs that lead from the known roster to the newest one. Raises RosterError if none does."""
+    """Return the verified proofs that lead from `known` to the newest roster.
+
+    Raises `RosterError` if there are none.
+    """
     missed: list[MembershipProof] = []
     after = {elected.roster.previous: elected for elected in chain}
     while (elected := after.get(known.id.hash)) is not None:

@@ -1,7 +1,7 @@
-"""A guard that also votes on the next members. Its promises and votes are on disk before it answers.
+"""A guard that also takes part in membership changes, making its promises and votes durable before it responds.
 
-Each request contains what allows the answer: the statements of the other members, and the approvals of operators. The
-guard derives the result by itself. So no leader can make it vote for two rosters in one ballot, or accept votes for a
+Every request carries its own justification: the other members' statements and the operators' approvals. The guard
+derives the result independently, so a leader cannot make it vote for two rosters in one ballot or accept votes under a
 roster that was not elected.
 """
 
@@ -33,10 +33,10 @@ from cmkms.core.votes.hrs import HRS
 
 
 class VotingGuard(Guard):
-    """The guard of one chain and key, from one roster to the next. Raises RosterError for what it refuses.
+    """The guard for one chain and key, across successive rosters.
 
-    Raises DiskError if it cannot write: the guard is disabled then, except if only a file beside its own could not be
-    written.
+    Methods raise `RosterError` to refuse a request and `DiskError` if a write fails. A failed write disables the guard,
+    unless it affected only an auxiliary file.
     """
 
     def _load(self) -> None:
@@ -47,12 +47,12 @@ class VotingGuard(Guard):
 
     @property
     def closed(self) -> PromiseRecord | None:
-        """Its promises and votes since it closed; None while it accepts for its roster."""
+        """The guard's promises and votes since it closed, or None while it accepts votes under its roster."""
         return self._closed
 
     @property
     def elected(self) -> bytes:
-        """The hash of its roster, which each signature share is bound to; empty for a roster without votes."""
+        """The roster hash that every signature share is bound to, or empty if the roster has no proof of election."""
         roster_id = NO_ROSTER if self.record is None else self.record.roster_id
         if self._elected[0] != roster_id:
             try:
@@ -63,18 +63,18 @@ class VotingGuard(Guard):
         return self._elected[1]
 
     def check_room(self) -> None:
-        """Raise DiskError if there is no room for the files of a change."""
+        """Raise `DiskError` if there is not enough disk space for a membership change."""
         check_room(self._files, self._disk)
 
     def next_promise(self, roster: Roster, ballot: int, approved: ApprovedPlan | None) -> PromiseRecord:
-        """Return the promise that it would make. An open guard promises only for an approved plan."""
+        """Return the promise that the guard would make, without storing it. An open guard requires an approved plan."""
         closed = self.closed
         if closed is None or closed.left.id != roster.id:
             record = self._usable_record()
             if not self._speaks_for(record, roster) or not roster.is_sound:
                 raise RosterError(f"this guard is of member list {record.roster_id}")
             if record.is_exported:
-                # New members would not know that vote.
+                # The new members would not know what the other signer has signed.
                 raise RosterError("another signer has the key: take it back first, with `cmkms cluster begin`")
             if approved is None:
                 raise RosterError("nobody approved a change")
@@ -82,7 +82,7 @@ class VotingGuard(Guard):
         return closed.promise(ballot, approved)
 
     def promise(self, roster: Roster, ballot: int, approved: ApprovedPlan | None, sign: Sign) -> SignedStatement:
-        """Accept nothing more for `roster`, its own, and state its watermark."""
+        """Stop accepting votes under `roster`, and return a signed promise that reports the guard's watermark."""
         closed = self.next_promise(roster, ballot, approved)
         self._keep(closed)
         record = self._usable_record()
@@ -99,9 +99,9 @@ class VotingGuard(Guard):
         signed: HRS,
         in_shares: bool,
     ) -> SignedStatement:
-        """Agree to the roster that follows from the members' statements, if operators approved it.
+        """Agree to the roster that follows from the members' statements, provided that the operators approved it.
 
-        `signed`: the highest height/round/step with a known signature. `in_shares`: see `approvals_needed`.
+        `signed` is the highest HRS with a known signature. For `in_shares`, see `approvals_needed`.
         """
         shown = tuple(shown)
         closed = self._promised
@@ -118,22 +118,22 @@ class VotingGuard(Guard):
         return sign(Agreement(roster.id.hash, choice.ballot, choice.roster.id.hash))
 
     def vote(self, choice: Choice, agreements: tuple[SignedStatement, ...], sign: Sign) -> SignedStatement:
-        """Vote for the roster to which enough members agreed."""
+        """Vote for a roster that a quorum has agreed to."""
         closed = self._promised.vote(choice, agreements)
         self._keep(closed)
         return sign(MembershipVote(closed.left.id.hash, choice.ballot, choice.roster.id.hash))
 
     def install(self, known: Roster | None, proofs: tuple[MembershipProof, ...]) -> None:
-        """Accept for the newest of these rosters from now on, above all earlier signatures.
+        """Install the newest of these rosters and start accepting votes under it, above all earlier signatures.
 
-        `known`: the roster that its replica used until now. If it is killed, it can be repeated.
+        `known` is the roster that the replica has used so far. The call can be repeated after a crash.
         """
         record = self._usable_record()
         missed = self._missed(record, known, proofs)
         roster = missed[-1].roster
         if not roster.has(self._member(record)):
             raise RosterError("it does not name this guard")
-        # Of several with one number the last is kept, and the highest numbers.
+        # `keep_rosters` retains the highest numbers and the last entry for each, so the verified proofs go last.
         kept = (*(proof for proof in proofs if proof.roster.number < roster.number), *missed)
         keep_rosters(self._files, self._disk, tuple(proof.counted() for proof in kept))
         stand = Watermark(record.hrs, record.sign_bytes)
@@ -142,7 +142,7 @@ class VotingGuard(Guard):
         self._arm(roster.members, link=roster.link)
         forget_closed(self._files)
 
-    # ---------------------------------------------------------------------------------------------------------- inside
+    # -------------------------------------------------------------------------------------------------------- internals
 
     @property
     def _promised(self) -> PromiseRecord:
@@ -151,9 +151,10 @@ class VotingGuard(Guard):
         return self.closed
 
     def _speaks_for(self, record: GuardRecord, roster: Roster) -> bool:
-        """Return whether this guard may vote: it accepts for a roster, or is new and replaces a lost one.
+        """Return True if this guard may vote: it is active under `roster`, or it is new and replaces a lost member.
 
-        The lost guard may have answered in the same ballot. So a new one votes only if that does no harm.
+        The lost guard may already have responded in the same ballot, so a replacement votes only if the roster can
+        tolerate a false statement.
         """
         if record.armed:
             return record.roster_id == roster.id
@@ -172,7 +173,7 @@ class VotingGuard(Guard):
     def _missed(
         self, record: GuardRecord, known: Roster | None, proofs: tuple[MembershipProof, ...]
     ) -> tuple[MembershipProof, ...]:
-        """Return the proofs that lead from this guard's roster to the newest one; for a new guard only the last."""
+        """Return the proofs that lead from this guard's roster to the newest one, or only the last for a new guard."""
         if not proofs:
             raise RosterError("no member list is proven")
         last, closed = proofs[-1], self.closed
@@ -180,7 +181,7 @@ class VotingGuard(Guard):
             last.introduce(self._files.typed)
             return (last,)
         if closed is None and not record.armed and record.roster_id == last.roster.id:
-            # It was killed during this step.
+            # A crash interrupted the installation of this roster.
             last.check(last.before)
             return (last,)
         left = record.roster_id if closed is None else closed.left.id

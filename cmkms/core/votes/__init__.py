@@ -1,1 +1,1 @@
-"""The signed bytes of votes and proposals, and their height, round and step. Pure."""
+"""The sign-bytes of votes and proposals, and their height/round/step (HRS). This package performs no I/O."""

@@ -1,4 +1,4 @@
-"""Errors in bytes that should be sign-bytes."""
+"""Errors raised when parsing sign-bytes."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from cmkms.core.errors import CmkmsError, PeerError
 
 
 class WireFormatError(PeerError):
-    """The bytes are no protobuf message. Callers turn it into an error that names the sender."""
+    """The bytes are not a valid protobuf message. Callers convert this into an error that names the sender."""
 
 
 class SignBytesError(CmkmsError):

@@ -1,7 +1,7 @@
-"""Reads only type, height, round and chain id of canonical sign-bytes. Each vote waits for it.
+"""A fast parser for the type, height, round and chain ID of canonical sign-bytes, used on the signing hot path.
 
-`parse_sign_bytes` reads and checks everything, but takes ten times as long. This reader returns the same only for
-canonical bytes. That is enough, because a signature over other bytes is valid for no vote and no proposal. Pure.
+`parse_sign_bytes` validates everything but is ten times slower. The two are guaranteed to agree only on canonical
+bytes, which is sufficient because a signature over any other bytes is not valid for any vote or proposal.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ _PROPOSAL: Final = int(SignedMsgType.PROPOSAL)
 
 
 def read_header(data: bytes) -> tuple[SignedMsgType, int, int, str]:
-    """Return type, height, round and chain id of canonical sign-bytes with their length prefix.
+    """Return the type, height, round and chain ID of canonical, length-prefixed sign-bytes.
 
-    Raises SignBytesError if it cannot read them.
+    Raises `SignBytesError` if they cannot be parsed.
     """
     try:
         return _walk(data)
@@ -67,7 +67,7 @@ def _past_pol_round(data: bytes, at: int) -> int:
 
 
 def _chain_id(data: bytes, at: int, block_id: int, timestamp: int, chain_id: int) -> str:
-    """Skip block id and timestamp, which are shorter than 128 bytes, up to the last field."""
+    """Skip the block ID and the timestamp, both shorter than 128 bytes, and return the chain ID that follows."""
     if data[at] == block_id:
         at += 2 + data[at + 1]
     if data[at] != timestamp:

@@ -1,4 +1,4 @@
-"""Height, round and step: the total order in which a validator signs. Pure."""
+"""Height/round/step (HRS): the total order in which a validator signs."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MAX_ROUND: Final = 2**31 - 1
 
 
 class Step(IntEnum):
-    """What is signed within a round, in the order of signing (CometBFT `privval/file.go`)."""
+    """The steps of a round, in signing order (see CometBFT's `privval/file.go`)."""
 
     NONE = 0
     PROPOSE = 1
@@ -28,7 +28,7 @@ class Step(IntEnum):
 
     @classmethod
     def of(cls, kind: SignedMsgType) -> Step:
-        """Return the step at which a message of this type is signed. Raises KeyError for UNKNOWN."""
+        """Return the step at which a message of this type is signed. Raises `KeyError` for `UNKNOWN`."""
         return _STEP_OF[kind]
 
 
@@ -43,7 +43,7 @@ _NAMES: Final = {Step.NONE: "nothing", Step.PROPOSE: "proposal", Step.PREVOTE: "
 
 
 class HRS(Struct, frozen=True, order=True):
-    """One place in the order. `height` and `round` count from 0. Height 0 means that nothing was ever signed."""
+    """A position in the signing order. `height` and `round` start at 0, and height 0 means nothing was ever signed."""
 
     height: int
     round: int
@@ -54,12 +54,12 @@ class HRS(Struct, frozen=True, order=True):
             raise ValueError(f"height {self.height} or round {self.round} is out of range")
 
     def __str__(self) -> str:
-        """Return the form for operators: height/round/step."""
+        """Format as `height/round/step`."""
         return f"{self.height}/{self.round}/{int(self.step)}"
 
     @property
     def words(self) -> str:
-        """Return it in words: "precommit at 31/0"."""
+        """A human-readable description, such as "precommit at 31/0"."""
         if self.round == MAX_ROUND:
             return f"everything up to height {self.height}"
         return f"{_NAMES[self.step]} at {self.height}/{self.round}" if self.height else "nothing"
@@ -70,20 +70,20 @@ NEVER: Final = HRS(0, 0, Step.NONE)
 
 
 def end_of(height: int) -> HRS:
-    """Return the last place of a height. A guard that is blocked there signs only above it. For height 0: `NEVER`."""
+    """Return the last HRS of a height, or `NEVER` for height 0. A guard blocked there signs only later heights."""
     return HRS(height, MAX_ROUND, Step.PRECOMMIT) if height else NEVER
 
 
 def just_below(hrs: HRS) -> HRS:
-    """Return the place before one at which something is signed; any other place unchanged."""
+    """Return the previous step in the same round, or `hrs` unchanged if its step is `NONE`."""
     return HRS(hrs.height, hrs.round, Step(max(hrs.step - 1, Step.NONE)))
 
 
 @lru_cache(maxsize=16)
 def place_of(sign_bytes: bytes) -> tuple[str, HRS]:
-    """Return chain id and height/round/step of canonical sign-bytes with their length prefix.
+    """Return the chain ID and HRS of canonical, length-prefixed sign-bytes.
 
-    Raises SignBytesError for bytes that are no vote or proposal, or whose height or round is impossible.
+    Raises `SignBytesError` if the bytes are not a vote or proposal, or if the height or round is out of range.
     """
     kind, height, round_, chain_id = read_header(sign_bytes)
     try:

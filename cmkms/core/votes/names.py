@@ -1,11 +1,11 @@
-"""Chain ids and key ids.
+"""Chain IDs and key IDs.
 
-A validator that rotates its consensus key has several keys on one chain. Operators name the chain, while guards,
-rosters, shares and peer messages belong to one key. The id of the first key is the chain id, and later keys append
-`#2`, `#3` and so on.
+After a key rotation, a validator has several consensus keys on one chain. Operators refer to the chain, whereas guards,
+rosters, shares and peer messages belong to one key. The first key's ID is the chain ID, and later keys append `#2`,
+`#3` and so on.
 
-A chain id may itself end in such a suffix, so `net#2` is either the second key of `net` or the first key of `net#2`.
-Use `signs_for` to compare a key id with the chain id of a vote.
+A chain ID may itself end in such a suffix, so `net#2` is either the second key of `net` or the first key of `net#2`.
+Use `signs_for` to compare a key ID with a vote's chain ID.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ KeyId = NewType("KeyId", str)
 _LATER: Final = re.compile(r"(.+)#([2-9]|[1-9][0-9]{1,3})")
 _T = TypeVar("_T")
 _remembered: Final[Callable[[Callable[[KeyId], _T]], Callable[[KeyId], _T]]] = lru_cache(maxsize=1024)
-"""Ids are parsed for each vote. The annotation keeps the parameter type, which `lru_cache` would erase."""
+"""A cache, because IDs are parsed for every vote. The annotation keeps the parameter type, which `lru_cache` erases."""
 
 
 def keys_of(chain: ChainId, keys: Iterable[KeyId]) -> list[KeyId]:
-    """Return those of `keys` that belong to a chain, the oldest first."""
+    """Return the keys that belong to `chain`, oldest first."""
     return sorted((key for key in keys if chain_of(key) == chain), key=number_of)
 
 
 def keys_by_chain(keys: Iterable[KeyId]) -> dict[ChainId, list[KeyId]]:
-    """Return `keys_of` for every chain, in one pass over the keys."""
+    """Return the result of `keys_of` for every chain, in a single pass over the keys."""
     grouped: dict[ChainId, list[KeyId]] = {}
     for key in keys:
         grouped.setdefault(chain_of(key), []).append(key)
@@ -45,21 +45,21 @@ def chain_of(key: KeyId) -> ChainId:
 
 
 def signs_for(key: KeyId, chain_id: str) -> bool:
-    """Return whether a key may sign for this chain.
+    """Return True if a key may sign for this chain.
 
-    Both readings of an ambiguous id share one watermark, so admitting both cannot cause a double-sign. Once a guard
-    holds a vote, it refuses the other reading.
+    Both interpretations of an ambiguous ID share one watermark, so allowing both cannot cause a double-sign. Once a
+    guard holds a vote, it refuses the other interpretation.
     """
     return chain_id in {key, chain_of(key)}
 
 
 @_remembered
 def number_of(key: KeyId) -> int:
-    """Return which key of its chain this is, from 1."""
+    """Return a key's position among its chain's keys, starting at 1."""
     later = _LATER.fullmatch(key)
     return 1 if later is None else int(later[2])
 
 
 def key_id_of(chain: ChainId, number: int) -> KeyId:
-    """Return the id of a chain's key by its number, from 1."""
+    """Return the ID of a chain's key with the given number, starting at 1."""
     return KeyId(chain if number == 1 else f"{chain}#{number}")

@@ -1,11 +1,11 @@
-"""Writes and strictly reads the canonical bytes that a validator's key signs.
+"""Encoding and strict decoding of sign-bytes, the canonical bytes that a validator's key signs.
 
-Without a protobuf library, because exactly these bytes must be signed. Zero numbers, empty texts and a nil block are
-omitted, the timestamp never is, and the length of the message comes first. Nothing here decides whether they may be
-signed.
+We do not use a protobuf library, because the output must match byte for byte. Zero numbers, empty strings and a nil
+block are omitted, the timestamp is always present, and the message is prefixed with its length. Nothing here decides
+whether the bytes may be signed.
 
-Source: CometBFT types/canonical.go, types/vote.go, types/proposal.go and proto/tendermint/types/canonical.proto; the
-same bytes from v0.34 to v2.
+The format is unchanged from CometBFT v0.34 to v2. It is defined in `types/canonical.go`, `types/vote.go`,
+`types/proposal.go` and `proto/tendermint/types/canonical.proto`.
 """
 
 from __future__ import annotations
@@ -57,11 +57,11 @@ _PROPOSAL = _Layout(block_id=5, timestamp=6, chain_id=7)
 _TYPE = 1
 _HEIGHT = 2
 _ROUND = 3
-_POL_ROUND = 4  # of a proposal only
+_POL_ROUND = 4  # proposals only
 
 
 class CanonicalMessage(Struct, frozen=True):
-    """The complete content of a vote's or proposal's sign-bytes. A vote's `pol_round` is 0."""
+    """The complete contents of the sign-bytes of a vote or proposal. `pol_round` is 0 for a vote."""
 
     type: SignedMsgType
     height: int
@@ -76,14 +76,14 @@ class CanonicalMessage(Struct, frozen=True):
 
 
 def vote_sign_bytes(chain_id: str, vote: Vote) -> bytes:
-    """Return the signed bytes of a vote, with their length prefix. The extension is signed separately."""
+    """Return the length-prefixed sign-bytes of a vote. Its extension is signed separately."""
     return encode_sign_bytes(
         CanonicalMessage(vote.type, vote.height, vote.round, 0, vote.block_id, vote.timestamp, chain_id)
     )
 
 
 def proposal_sign_bytes(chain_id: str, proposal: Proposal) -> bytes:
-    """Return the signed bytes of a proposal, with their length prefix."""
+    """Return the length-prefixed sign-bytes of a proposal."""
     return encode_sign_bytes(
         CanonicalMessage(
             SignedMsgType.PROPOSAL,
@@ -98,16 +98,16 @@ def proposal_sign_bytes(chain_id: str, proposal: Proposal) -> bytes:
 
 
 def extension_sign_bytes(chain_id: str, height: int, round: int, extension: bytes) -> bytes:  # noqa: A002 - the field's name
-    """Return the signed bytes of a vote extension (v0.38 and later), with their length prefix.
+    """Return the length-prefixed sign-bytes of a vote extension (CometBFT v0.38 and later).
 
-    They can never be those of a vote or proposal, which begin with their type (tag 08) after the length.
+    They cannot be mistaken for a vote or proposal, whose first field after the length is its type (tag 0x08).
     """
     body = chunk_field(1, extension) + _fixed(2, height) + _fixed(3, round) + chunk_field(4, chain_id.encode())
     return encode_uvarint(len(body)) + body
 
 
 def encode_sign_bytes(message: CanonicalMessage) -> bytes:
-    """Return the only canonical form of `message`, with its length prefix."""
+    """Return the canonical, length-prefixed encoding of `message`."""
     layout = _VOTE
     pol_round = b""
     if message.type is SignedMsgType.PROPOSAL:
@@ -118,7 +118,7 @@ def encode_sign_bytes(message: CanonicalMessage) -> bytes:
         + _fixed(_HEIGHT, message.height)
         + _fixed(_ROUND, message.round)
         + pol_round
-        # A nil block is omitted completely.
+        # A nil block is omitted entirely.
         + (b"" if message.block_id == NIL_BLOCK else block_id_field(layout.block_id, message.block_id))
         + timestamp_field(layout.timestamp, message.timestamp)
         + _chain_id(layout.chain_id, message.chain_id)
@@ -127,10 +127,10 @@ def encode_sign_bytes(message: CanonicalMessage) -> bytes:
 
 
 def parse_sign_bytes(data: bytes) -> CanonicalMessage:
-    """Read sign-bytes of a vote or proposal, with their length prefix.
+    """Parse the length-prefixed sign-bytes of a vote or proposal.
 
-    Encoding the result gives exactly `data` again, so two different byte strings never count as one message. Raises
-    SignBytesError for anything else than the canonical sign-bytes of a prevote, precommit or proposal.
+    Re-encoding the result must reproduce `data` exactly, so two different byte strings never count as the same message.
+    Raises `SignBytesError` for anything but the canonical sign-bytes of a prevote, precommit or proposal.
     """
     try:
         message = _parse_leniently(data)
@@ -144,7 +144,7 @@ def parse_sign_bytes(data: bytes) -> CanonicalMessage:
 
 
 def is_vote(data: bytes) -> bool:
-    """Return whether these bytes may be those of a vote or proposal: after the length they begin with its type."""
+    """Return True if the bytes could be a vote or proposal, meaning that the type field follows the length prefix."""
     reader = WireReader(data)
     try:
         reader.uvarint()
@@ -154,7 +154,7 @@ def is_vote(data: bytes) -> bool:
 
 
 def differ_only_in_timestamp(a: bytes, b: bytes) -> bool:
-    """Return whether two sign-bytes differ only in their timestamps."""
+    """Return True if `a` and `b` are valid sign-bytes that differ in their timestamps and nothing else."""
     if a == b:
         return False
     try:
@@ -164,7 +164,7 @@ def differ_only_in_timestamp(a: bytes, b: bytes) -> bool:
     return first.with_timestamp(second.timestamp) == second
 
 
-# ------------------------------------------------------------------------------------------------------------ writing
+# ------------------------------------------------------------------------------------------------------------- encoding
 
 
 def _fixed(number: int, value: int) -> bytes:
@@ -176,11 +176,11 @@ def _chain_id(number: int, chain_id: str) -> bytes:
     return chunk_field(number, chain_id.encode())
 
 
-# ------------------------------------------------------------------------------------------------------------ reading
+# ------------------------------------------------------------------------------------------------------------- decoding
 
 
 class _Fields:
-    """The fields of one message by number. The last of several counts; encoding it again reveals the others."""
+    """The fields of one message, by number. The last duplicate wins; re-encoding exposes any others."""
 
     __slots__ = ("_values",)
 
@@ -192,19 +192,19 @@ class _Fields:
             self._values[tag >> 3] = reader.value(tag & 7)
 
     def number(self, field: int) -> int:
-        """A varint as it stands, 0 where absent."""
+        """Return an unsigned varint field, or 0 if it is absent."""
         value = self._values.get(field, 0)
         if isinstance(value, bytes):
             raise WireFormatError(f"field {field} is not the number it should be")
         return value
 
     def signed(self, field: int) -> int:
-        """A varint read as a signed 64-bit number."""
+        """Return a varint field as a signed 64-bit integer."""
         value = self.number(field)
         return value - (1 << 64) if value & _SIGN_BIT_64 else value
 
     def fixed(self, field: int) -> int:
-        """An sfixed64, 0 where absent."""
+        """Return an sfixed64 field, or 0 if it is absent."""
         value = self._values.get(field)
         if value is None:
             return 0
@@ -214,7 +214,7 @@ class _Fields:
         return number
 
     def chunk(self, field: int) -> bytes:
-        """Bytes, empty where absent."""
+        """Return a length-delimited field, or empty bytes if it is absent."""
         value = self._values.get(field, b"")
         if isinstance(value, int):
             raise WireFormatError(f"field {field} is not the byte string it should be")

@@ -1,6 +1,6 @@
-"""The values that a validator signs: votes, proposals, and their parts.
+"""Immutable types for what a validator signs: votes, proposals and their components.
 
-Pure and frozen. Whether they may be signed is decided elsewhere.
+Nothing here decides whether they may be signed.
 """
 
 from __future__ import annotations
@@ -10,16 +10,19 @@ from enum import IntEnum, unique
 from msgspec import Struct
 
 HASH_BYTES = 32
-"""SHA-256. Go rejects a hash of any other length but 0 (types/block.go, BlockID.ValidateBasic)."""
+"""The size of a SHA-256 hash.
+
+CometBFT rejects any other nonzero length (`BlockID.ValidateBasic` in `types/block.go`).
+"""
 
 MIN_SECONDS = -62_135_596_800
-"""0001-01-01T00:00:00Z, the first second that google.protobuf.Timestamp and gogoproto's stdtime allow."""
+"""0001-01-01T00:00:00Z, the earliest time that `google.protobuf.Timestamp` and gogoproto's `stdtime` allow."""
 
 MAX_SECONDS = 253_402_300_799
-"""9999-12-31T23:59:59Z, the last one."""
+"""9999-12-31T23:59:59Z, the latest time that they allow."""
 
 MAX_NANOS = 999_999_999
-"""Nanoseconds count forward within the second, also before 1970."""
+"""The largest `nanos` value. Nanoseconds always count forward from the second, even before 1970."""
 
 NO_POL_ROUND = -1
 """The `pol_round` of a proposal without an earlier proof of lock."""
@@ -27,7 +30,7 @@ NO_POL_ROUND = -1
 
 @unique
 class SignedMsgType(IntEnum):
-    """What kind of message is signed (types/signed_msg_type.go). UNKNOWN is never signed."""
+    """The type of a signed message (see `types/signed_msg_type.go`). `UNKNOWN` is never signed."""
 
     UNKNOWN = 0
     PREVOTE = 1
@@ -36,7 +39,7 @@ class SignedMsgType(IntEnum):
 
 
 class PartSetHeader(Struct, frozen=True):
-    """The number of parts of a block, and their root hash (0 or 32 bytes)."""
+    """The number of parts in a block and their root hash (0 or 32 bytes)."""
 
     total: int = 0
     hash: bytes = b""
@@ -46,14 +49,14 @@ _NO_PARTS = PartSetHeader()
 
 
 class BlockID(Struct, frozen=True):
-    """The block of a vote. `hash` has 0 or 32 bytes."""
+    """Identifies the block that a vote or proposal refers to. `hash` is 0 or 32 bytes long."""
 
     hash: bytes = b""
     part_set_header: PartSetHeader = _NO_PARTS
 
     @property
     def is_nil(self) -> bool:
-        """Whether this names no block. A part set header without a block hash does name something."""
+        """Whether this is the nil block ID. An ID with a part set header but no block hash is not nil."""
         parts = self.part_set_header
         return not self.hash and not parts.total and not parts.hash
 
@@ -62,14 +65,14 @@ NIL_BLOCK = BlockID()
 
 
 class Timestamp(Struct, frozen=True):
-    """A point in time: whole seconds since 1970 (negative before), and nanoseconds after that."""
+    """A point in time, as whole seconds since the Unix epoch (negative before it) plus nanoseconds."""
 
     seconds: int
     nanos: int
 
 
 GO_ZERO_TIME = Timestamp(MIN_SECONDS, 0)
-"""Go's `time.Time{}`. An absent timestamp is decoded to it, and not to 1970, which is an empty but present one."""
+"""Go's `time.Time{}`. An absent timestamp decodes to this, whereas a present but empty one decodes to 1970."""
 
 
 class Vote(Struct, frozen=True):
@@ -84,7 +87,7 @@ class Vote(Struct, frozen=True):
 
 
 class Proposal(Struct, frozen=True):
-    """A proposed block. `pol_round` is -1 without a proof of lock."""
+    """A block proposal. `pol_round` is -1 if there is no proof of lock."""
 
     height: int
     round: int

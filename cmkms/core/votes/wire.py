@@ -1,7 +1,6 @@
-"""The protobuf primitives that are written by hand: varints, fields, and a reader for the fields of one message.
+"""Minimal protobuf primitives for the signing hot path: varints, fields and a message reader.
 
-For complete bytes of limited length. `privval/framing.py` assembles what arrives in pieces. Every signature waits for
-this code.
+They operate on complete messages of bounded length. `privval/framing.py` reassembles messages from a stream.
 """
 
 from __future__ import annotations
@@ -13,20 +12,20 @@ from cmkms.core.votes.errors import WireFormatError
 from cmkms.core.votes.values import BlockID, Timestamp
 
 MAX_UVARINT_BYTES = 10
-"""64 bits, seven in each byte. Go's binary.ReadUvarint and every protobuf decoder have this limit."""
+"""Enough for 64 bits at seven per byte. Go's `binary.ReadUvarint` and all protobuf decoders use this limit."""
 
 UINT64_MASK = 0xFFFF_FFFF_FFFF_FFFF
 
 _CONTINUED = 0x80
 ONE_BYTE = tuple(bytes([value]) for value in range(_CONTINUED))
-"""The varints of 0 to 127. Among them are the tags of the fields 1 to 15."""
+"""The varint encodings of 0 to 127, which include the tags of fields 1 to 15."""
 _ONE_BYTE_FIELDS = 15
 _MORE = tuple(bytes([value | _CONTINUED]) for value in range(_CONTINUED))
 
 
 @unique
 class WireType(IntEnum):
-    """The encoding of a field's value. Groups (3 and 4) are missing, because no proto3 message has any."""
+    """The encoding of a field's value. Groups (3 and 4) are omitted because proto3 does not use them."""
 
     VARINT = 0
     FIXED64 = 1
@@ -34,13 +33,13 @@ class WireType(IntEnum):
     FIXED32 = 5
 
 
-# The members are constants here and elsewhere in the path of a signature, because Python 3.11 is slow to look them up.
+# Enum member lookup is slow on Python 3.11, so the signing hot path uses module constants, here and elsewhere.
 _CHUNK = WireType.CHUNK
 
 
 def encode_uvarint(value: int) -> bytes:
-    """Return the shortest varint of a number from 0 to 2**64 - 1."""
-    # With tables and without a call, because every signature waits for a dozen of these.
+    """Return the shortest varint encoding of a number from 0 to 2**64 - 1."""
+    # Use lookup tables and avoid function calls, because every signature encodes about a dozen varints.
     data = b""
     while value >= _CONTINUED:
         data += _MORE[value & 0x7F]
@@ -49,14 +48,14 @@ def encode_uvarint(value: int) -> bytes:
 
 
 def varint_field(number: int, value: int) -> bytes:
-    """Return a varint field, nothing for 0. A negative number is written as its 64-bit two's complement."""
+    """Encode a varint field, omitting it if it is 0. A negative number is encoded as 64-bit two's complement."""
     if 0 < value < _CONTINUED:
         return ONE_BYTE[number << 3] + ONE_BYTE[value]
     return ONE_BYTE[number << 3] + encode_uvarint(value & UINT64_MASK) if value else b""
 
 
 def message_field(number: int, body: bytes) -> bytes:
-    """Return a nested message, also an empty one."""
+    """Encode a nested message field, even if it is empty."""
     length = len(body)
     if number <= _ONE_BYTE_FIELDS and length < _CONTINUED:
         return ONE_BYTE[number << 3 | _CHUNK] + ONE_BYTE[length] + body
@@ -64,16 +63,16 @@ def message_field(number: int, body: bytes) -> bytes:
 
 
 def chunk_field(number: int, value: bytes) -> bytes:
-    """Return a field of bytes or text, nothing for an empty one."""
+    """Encode a bytes or string field, omitting it if it is empty."""
     return message_field(number, value) if value else b""
 
 
-# The next two are in a request, in its signed bytes and in its answer. They are cached.
+# The next two fields are cached because each appears in a request, its sign-bytes and its response.
 
 
 @lru_cache(maxsize=16)
 def block_id_field(number: int, block: BlockID) -> bytes:
-    """Return the block's id with its part set header, also if that is empty."""
+    """Encode a block ID field, including its part set header even if that is empty."""
     parts = block.part_set_header
     inner = message_field(2, varint_field(1, parts.total) + chunk_field(2, parts.hash))
     return message_field(number, chunk_field(1, block.hash) + inner)
@@ -85,7 +84,7 @@ def timestamp_field(number: int, time: Timestamp) -> bytes:
 
 
 class WireReader:
-    """Reads one encoded message from front to back. Every method raises WireFormatError if the bytes end early."""
+    """A sequential reader for one encoded message. Every method raises `WireFormatError` on truncated input."""
 
     __slots__ = ("_data", "_position")
 
@@ -98,7 +97,7 @@ class WireReader:
         return self._position >= len(self._data)
 
     def uvarint(self) -> int:
-        """Read a varint of at most 64 bits. Accepts a longer form than needed, as Go does."""
+        """Read a varint of at most 64 bits. Like Go, accept encodings that are longer than necessary."""
         data = self._data
         position = self._position
         value = shift = 0
@@ -125,11 +124,11 @@ class WireReader:
         return taken
 
     def chunk(self) -> bytes:
-        """Read a length, and that many bytes."""
+        """Read a length-delimited value."""
         return self.take(self.uvarint())
 
     def value(self, wire_type: int) -> int | bytes:
-        """Read a field's value: a number for a varint, bytes for everything else."""
+        """Read a field's value: an integer for a varint, or bytes for any other wire type."""
         match wire_type:
             case WireType.VARINT:
                 return self.uvarint()
