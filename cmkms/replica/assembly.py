@@ -1,6 +1,6 @@
-"""The composition root: builds a replica from its configuration, its keys and its ports.
+"""The composition root, which builds a replica from its configuration, keys and ports.
 
-The daemon and the simulator both call `build_replica`, so the simulation runs the wiring that production runs.
+The daemon and the simulator both call `build_replica`, so the simulation exercises the production wiring.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ from cmkms.signing.shares.sharing import Sharing
 from cmkms.signing.shares.store import ShareStore
 
 REPORT_SECONDS: Final = 1.0
-"""How often the status pages of the others receive this replica's requests."""
+"""How often this replica sends its recent requests to its peers, for display on their status pages."""
 _BOOT_BYTES: Final = 16
 
 
 class Keys(NamedTuple):
-    """The key material of a replica.
+    """A replica's key material.
 
     Attributes:
-        identity: Authenticates it to its peers.
+        identity: The identity key that authenticates the replica to its peers.
         loaded: The consensus keys.
-        shares: The key shares. A chain may have them without a loaded key, as before its key is generated.
-        never_signed: The keys that have signed nothing, as the operator states.
+        shares: The key share stores. A chain can have one without a loaded key, for example before the DKG has run.
+        never_signed: The keys that the operator has declared have never signed.
     """
 
     identity: Identity
@@ -50,7 +50,7 @@ class Keys(NamedTuple):
 
 
 class Assembly(NamedTuple):
-    """A replica with its peer network, which does not listen yet."""
+    """A replica and its peer network, which is not listening yet."""
 
     replica: Replica
     network: PeerNetwork
@@ -59,20 +59,20 @@ class Assembly(NamedTuple):
 def build_replica(
     config: NodeConfig, keys: Keys, ports: Ports, isolate: Callable[[KeyId], AbstractContextManager[object]]
 ) -> Assembly:
-    """Build a replica, open its guards, and schedule its timers.
+    """Build a replica, open its guards and schedule its timers.
 
-    Each key is opened inside `isolate(key_id)`, which may suppress its error so that the other chains start.
+    Each key is opened inside `isolate(key_id)`, which may suppress an error so that the other chains can still start.
     """
     members = tuple(HelloMember(peer.id, peer.pin or "") for peer in config.peers)
     identity, boot = hashlib.sha256(keys.identity.public_key).digest(), ports.random.randbytes(_BOOT_BYTES)
     info = ReplicaInfo(config.id, identity, members, config.default_ttl_seconds, boot, __version__)
 
-    # The network delivers to the replica, so it is created last. Until then there is no peer to send to.
+    # The network delivers messages to the replica, so it is created last. Until then there are no peers to send to.
     def send(member: str, message: Message) -> bool:
         return network.send(member, message)
 
     def set_members(identities: Mapping[str, frozenset[bytes]]) -> None:
-        # Not immediately, because it may close the connection that brought the change.
+        # Deferred, because this may close the connection that delivered the membership change.
         ports.environment.call_soon(lambda: network.set_signers(identities))
 
     replica = Replica(info, ports, PeerLinks(send, set_members, lambda: network.contacts), signs(keys.identity.seed))
@@ -85,7 +85,7 @@ def build_replica(
             with isolate(key_id):
                 replica.open_chain(loaded, never_signed=key_id in keys.never_signed)
         if key_id not in replica.chains and key_id in replica.sharings and replica.sharings[key_id].is_whole:
-            del replica.sharings[key_id]  # A key that is not served cannot be split.
+            del replica.sharings[key_id]  # Only a key that is being served can be split.
     replica.start(chain.id for chain in config.chains)
 
     network: PeerNetwork = ports.network(
@@ -100,7 +100,10 @@ def build_replica(
 def build_sharing(
     config: NodeConfig, key_id: KeyId, store: ShareStore, ports: Ports, send: Send, on_key: Callable[[bool], None]
 ) -> Sharing:
-    """Build the share management of one key, for the peer list in `config`. `on_key`: see `SharingPorts`."""
+    """Build the key share manager for one key, using the peer list in `config`.
+
+    See `SharingPorts` for the meaning of `on_key`.
+    """
     sharing_ports = SharingPorts(
         send=lambda member, data: send(member, Shares(key_id, data)),
         clock=ports.environment.clock,
@@ -122,7 +125,7 @@ def _key_generated(ports: Ports, key_id: KeyId, is_new: bool) -> None:
 
 
 def _authorities(config: NodeConfig, replica: Replica) -> tuple[Identity, ...]:
-    # A new machine has only the key in use, so that key's authority must come first and certify this replica.
+    # A newly added host has only the current key, so that key's authority must come first and certify this replica.
     in_use = [keys.in_use for chain in config.chain_ids if (keys := replica.key_rotation.keys(chain))]
     authorities = (authority_of(chain.key) for chain in dict.fromkeys([*in_use, *replica.chains.values()]))
     return tuple(authority for authority in authorities if authority is not None)

@@ -1,6 +1,6 @@
-"""Everything that a replica needs from outside: time, disk, network, RPC, and the process that runs it.
+"""The interfaces through which a replica reaches time, disk, network, RPC and its host process.
 
-The daemon provides real ones and the simulator fake ones. Both pass them to `assembly.build_replica`.
+The daemon supplies real implementations and the simulator supplies fakes. Both pass them to `assembly.build_replica`.
 """
 
 from __future__ import annotations
@@ -35,11 +35,16 @@ if TYPE_CHECKING:
     from cmkms.monitoring.metrics import Metrics
 
 NewKeyMaterial = WholeKey | KeyInShares | None
-"""A whole key, the public key of existing shares, or None for a key that the replicas have yet to generate."""
+"""A whole key, the public key of an existing share set, or None for a key that still needs a DKG."""
 
 
 class ReplicaInfo(Struct, frozen=True):
-    """`identity`: SHA-256 of the public identity key; `boot`: random for each process."""
+    """Static facts about this replica.
+
+    Attributes:
+        identity: The SHA-256 of its public identity key.
+        boot: A random ID for the current process.
+    """
 
     me: str
     identity: bytes
@@ -50,18 +55,18 @@ class ReplicaInfo(Struct, frozen=True):
 
     @property
     def ids(self) -> tuple[str, ...]:
-        """The ids of all members, in order."""
+        """The sorted IDs of all replicas in the peer list."""
         return tuple(sorted(member.id for member in self.members))
 
 
 class Environment(Struct, frozen=True):
-    """The clocks, event loop and log that all parts of a replica share.
+    """The clocks, event loop and log shared by all parts of a replica.
 
     Attributes:
-        clock: CLOCK_BOOTTIME.
-        wall: Unix seconds.
+        clock: Monotonic time in seconds (`CLOCK_BOOTTIME`).
+        wall: Unix time in seconds.
         timer: Runs a callback after a delay.
-        call_soon: Runs a callback after the messages sent so far have left.
+        call_soon: Runs a callback once the messages sent so far have gone out.
         log: The log.
     """
 
@@ -73,7 +78,7 @@ class Environment(Struct, frozen=True):
 
 
 Send = Callable[[str, Message], bool]
-"""Sends a message to a peer, and returns whether it is connected. No answer arrives before it returns."""
+"""Sends a message to a peer, and returns True if the peer is connected. A response is never synchronous."""
 
 
 class PeerLinks(Struct, frozen=True):
@@ -81,8 +86,8 @@ class PeerLinks(Struct, frozen=True):
 
     Attributes:
         send: See `Send`.
-        set_members: Receives the identities of all members, by id, whenever they change.
-        contacts: Returns the address and identity key of this replica and of those that it has authenticated.
+        set_members: Called with every member's identities, by ID, whenever they change.
+        contacts: Returns the address and identity key of this replica and of every peer it has authenticated.
     """
 
     send: Send
@@ -94,10 +99,10 @@ class NetworkSetup(Struct, frozen=True):
     """What the peer network needs from the replica.
 
     Attributes:
-        handlers: Receive the peers' messages.
-        boot: The random id of this process.
-        authorities: Certify replicas that have no fingerprint, the preferred one first.
-        has_shares: Whether any key is in shares, so that an operator must list each new machine.
+        handlers: The callbacks for peer messages.
+        boot: The random ID of this process.
+        authorities: The keys that certify replicas without a pinned fingerprint (TOFU), in order of preference.
+        has_shares: Whether any key is split into shares, in which case an operator must list each new replica.
     """
 
     handlers: PeerHandlers
@@ -107,12 +112,12 @@ class NetworkSetup(Struct, frozen=True):
 
 
 class RpcListener(Struct, frozen=True):
-    """Receives what the nodes in `rpc` answer about one key, each answer with the name of its node.
+    """Callbacks for the `rpc` endpoints' responses about one key. Each response comes with its endpoint's name.
 
     Attributes:
         report: Receives the result of a poll, with the sign-bytes and signatures of the key's recent precommits.
-        observe: Receives what a node shows of the votes at one height.
-        is_active: Whether the key is activated.
+        observe: Receives a node's view of the votes at one height.
+        is_active: Whether the key has been activated.
     """
 
     report: Callable[[str, OnChain, Iterable[tuple[bytes, bytes]]], None]
@@ -121,97 +126,97 @@ class RpcListener(Struct, frozen=True):
 
 
 class RpcNodes(Protocol):
-    """The nodes in the `rpc` setting of a chain, queried about one of its keys."""
+    """The endpoints in a chain's `rpc` setting, queried about one of its keys."""
 
     @property
     def names(self) -> Sequence[str]: ...
 
     def start(self, listener: RpcListener) -> None:
-        """Begin to poll the nodes."""
+        """Start polling the endpoints."""
 
     def ask(self, height: int, /) -> None:
-        """Ask the nodes now about the votes at this height or, for 0, about their newest blocks."""
+        """Query the endpoints for the votes at `height`, or for their latest blocks if `height` is 0."""
 
     def problems(self, *, is_awaited: bool) -> Sequence[Problem]:
-        """Return why nodes are of no use. `is_awaited`: a vote depends on them."""
+        """Return the problems with the endpoints. `is_awaited` is True if a vote is waiting on them."""
 
     def close(self) -> None:
-        """Stop querying."""
+        """Stop polling."""
 
 
 class NodeView(Protocol):
-    """The state of the connections to the validators' nodes."""
+    """The state of the connections to the validator nodes."""
 
     def count_served(self) -> int:
-        """Return how many connections are in use."""
+        """Return the number of connections in use."""
 
     def seen(self, chain_id: ChainId) -> tuple[NodeSeen, ...]:
-        """Return the state of each node of a chain."""
+        """Return the state of each of a chain's nodes."""
 
     def node_info(self) -> NodeInfo:
-        """Return the process's part of the report to the other replicas."""
+        """Return the process's part of the report to the peers."""
 
     def membership_changed(self) -> None:
-        """Reconsider which chains' nodes this replica may serve."""
+        """Re-evaluate which chains' nodes this replica may serve."""
 
 
 class KeyHome(Protocol):
-    """Stores keys and their states. A change takes effect later, and may be requested again until it has."""
+    """Stores keys and their states. Changes are asynchronous, and can be requested repeatedly until they apply."""
 
     @property
     def stored(self) -> Mapping[KeyId, RotatedKey]:
-        """The content of `keys.json`."""
+        """The contents of `keys.json`."""
 
     def add(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
-        """Store a key where the chain's other keys are, and serve it."""
+        """Store a key alongside the chain's other keys, and start serving it."""
 
     def discard(self, key_id: KeyId, reason: Problem, *, is_foreign: bool = False) -> None:
-        """Record that a key must not be offered again."""
+        """Record that a key must never be offered again."""
 
     def retire(self, key: LoadedKey, last_height: int, successor: KeyId) -> None:
         """Stop serving a key."""
 
     def rename(self, key: LoadedKey, key_id: KeyId) -> None:
-        """Serve a key whose guard was never activated under the id that the members use for it."""
+        """Move a never-activated key to the key ID that the members use for it."""
 
     def problem(self, chain: ChainId) -> Problem | None:
-        """Return why a key of this chain cannot be stored or loaded."""
+        """Return the reason, if any, why one of this chain's keys cannot be stored or loaded."""
 
 
 class Supervisor(Protocol):
-    """The requests that only the process can carry out, because they change its files or restart the replica."""
+    """Operations that only the host process can perform, because they change its files or restart the replica."""
 
     def save_peers(self, members: tuple[str, ...]) -> None:
-        """Store these members as the peer list of this machine. Raises CmkmsError."""
+        """Save `members` as this host's peer list. May raise `CmkmsError`."""
 
     def key_generated(self, key_id: KeyId, *, is_new: bool) -> None:
-        """Serve a key in shares whose public key is now known. `is_new`: it never existed as a whole."""
+        """Start serving a shared key whose public key is now known. `is_new` means that it never existed whole."""
 
     def renew_guard(self, key_id: KeyId, roster: Roster | None) -> None:
-        """Set a lost guard aside, and create one that waits to join this roster."""
+        """Set a lost guard aside, and create a new one that waits to join `roster`."""
 
     def note(self, text: str) -> None:
         """Add an entry to the history."""
 
 
 class Ports(Struct, frozen=True, kw_only=True):
-    """All I/O of one replica.
+    """All of one replica's I/O.
 
     Attributes:
-        environment: Clocks, event loop and log.
-        every: Runs a job at an interval, until the replica stops.
-        random: Must be cryptographically secure in production, because it also deals key shares.
-        disk: Holds the guards and the last signatures.
-        terms: Holds the election term.
-        liveness: Opens the note that tells a guard whether the machine has rebooted.
+        environment: The clocks, event loop and log.
+        every: Runs a job periodically until the replica stops.
+        random: The source of randomness. It generates key shares, so in production it must be a CSPRNG.
+        disk: Stores the guards and the last signatures.
+        terms: Stores the election term.
+        liveness: Opens the liveness marker, which tells a guard whether the host has rebooted.
         keys: Stores rotated keys.
-        network: Creates the connections to the peers.
+        network: Creates the peer network.
         rpc: Creates the RPC clients for a key.
-        nodes: The connections to the validators' nodes.
-        supervisor: The process.
-        metrics: Counters and histograms.
-        recent: The last requests at all replicas.
-        synced: Receives the duration of each write of a chain's guard.
+        nodes: The connections to the validator nodes.
+        supervisor: The host process.
+        metrics: The Prometheus counters and histograms.
+        recent: The recent requests on all replicas.
+        synced: Called with the duration of each guard write.
     """
 
     environment: Environment

@@ -1,1 +1,1 @@
-"""One chain at one replica: its guards, its signer and its members, put together in `chain.py`."""
+"""A replica's per-chain state: guards, signer and membership. `chain.py` assembles the parts."""

@@ -1,7 +1,8 @@
-"""Raises the own guard to signatures of this key that were made without it.
+"""Advance the local guard's watermark to cover signatures that were issued without it.
 
-The other replicas report such signatures, or an operator copies the state file of another signer into the home. Then
-the guard accepts nothing at or below that height. So a key can return from another signer while all replicas run.
+We learn of such signatures from peers, or when an operator copies another signer's state file into the home directory.
+The guard then accepts nothing new at or below that point, so a key can be migrated back from another signer without
+stopping any replica.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from cmkms.signing.released_signatures import Signatures
 
 
 class CatchUp:
-    """Raises the guard of one chain at one replica."""
+    """Keeps one key's local guard up to date with the last known signature."""
 
     def __init__(self, guards: GuardSet, disk: Disk, signatures: Signatures, log: Log) -> None:
         self._guards = guards
@@ -37,10 +38,10 @@ class CatchUp:
         self._logged = ""
 
     def raise_guard(self) -> None:
-        """Raise an armed guard to the last known signature. If its disk fails, the guard disables itself."""
+        """Raise an active guard to the last known signature. On a disk failure, the guard disables itself."""
         guard = self._guards.local
         record = guard.record
-        # A guard with another member list may not know that the watermark was lowered, and would raise it again.
+        # Signatures from another roster may predate a watermark reset, and applying them would undo it.
         signs = guard.phase is GuardPhase.ARMED and record and record.roster_id.number == self._signatures.roster_number
         try:
             self._look_for_a_state_file(guard, record if signs else None)
@@ -50,13 +51,13 @@ class CatchUp:
             if (released.hrs, released.sign_bytes) == (record.hrs, record.sign_bytes):
                 return
             if released.roster_number == record.roster_id.number:
-                # If the guard holds another vote there, which was never signed, this height is blocked.
+                # If the guard holds a different, never-signed vote at this HRS, the HRS becomes blocked.
                 guard.raise_to(released.hrs, released.sign_bytes)
         except DiskError:
             return
 
     def _look_for_a_state_file(self, guard: Guard, record: GuardRecord | None) -> None:
-        """Apply the state file, and rename it once most guards know its content. Otherwise report why not."""
+        """Apply the state file and rename it once a majority of guards reflect it, or report why we cannot."""
         event, self._guards.announcement.unapplied_state = "a state file was laid here", None
         why: Problem | None = None
         if not self._files.state_file.exists():
@@ -74,28 +75,28 @@ class CatchUp:
             else:
                 self._warn(event, str(set_state_file_aside(self._files, self._disk, guard.record or record) or ""))
         except OperatorError as error:
-            # The file may be incomplete, because somebody is copying it.
+            # The file may be incomplete because it is still being copied.
             event, why = "a state file was laid here that cannot be used", problem_of(error)
         if why:
-            # The other replicas report it, too, because an operator may ask any of them before starting a node.
+            # Announce this to the peers too, since an operator may check any replica before starting a node.
             self._guards.announcement.unapplied_state = StateUnapplied(why)
             self._warn(event, str(why))
 
     def _take_state(self, state: SignState, guard: Guard, record: GuardRecord) -> bool:
-        """Raise the own guard, and report it to the others. Returns whether most guards have it."""
+        """Raise the local guard to `state`, tell the peers, and return True once a majority of guards have it."""
         beyond = last_known_signature(self._files, record)
         if beyond != UNKNOWN:
             guard.raise_to(beyond.hrs, beyond.sign_bytes, elsewhere=True)
             self._log.warning(SIGNED_ELSEWHERE, chain=self._files.key_id, signed_at=str(beyond.hrs))
         record = guard.record or record
         if state.signature is not None and state.hrs == record.hrs:
-            # The others apply it like any signature, and raise their guards. This guard may have been raised before, at
-            # its start or when it was armed.
+            # Peers treat this like any other signature and raise their guards. Announce it even if our guard was
+            # already raised, which happens at startup or on activation.
             self._signatures.learn(replace(state, roster_number=record.roster_id.number))
         return self._majority_knows(state)
 
     def _majority_knows(self, state: SignState) -> bool:
-        """Return whether a majority of the guards accepts nothing that conflicts with this state."""
+        """Return True if a majority of guards would reject anything that conflicts with `state`."""
         if (roster := self._guards.roster) is None:
             return False
         claims = (guard.claim for guard in self._guards.all.values() if guard.member in roster.members)

@@ -1,6 +1,7 @@
-"""One key of a chain at one replica: its guards, its signer, its members and its RPC nodes.
+"""Everything a replica runs for one key of a chain: guards, signer, membership and RPC observers.
 
-The signer only asks the guards of one member list: the one of the own armed guard, or one with a proof in the home.
+The signer queries the guards of only one roster at a time: either the active local guard's roster, or one whose proof
+is stored in the home directory.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ from cmkms.signing.shares.sharing import Sharing
 from cmkms.signing.signer import REFUSE_AFTER_SECONDS, Signer
 
 _RPC_RANGE: Final = 1 << 40
-"""More questions than a quorum can ask, so that answers for two member lists are never confused."""
+"""Request IDs reserved per roster. No quorum can exhaust them, so responses for two rosters never collide."""
 
 
 _CONFIRMING: Final = Refused(RefusedBecause.NOT_READY, "another signer may use this key: the next blocks will show it")
@@ -69,19 +70,19 @@ _CHANGING: Final = "who signs is being changed"
 
 
 class ChainContext(Struct, frozen=True, kw_only=True):
-    """What all chains of a replica share.
+    """State and collaborators shared by all of a replica's chains.
 
     Attributes:
         info: The replica's identity and peer list.
-        ports: Its I/O.
-        send: Sends to a peer.
-        sign: Signs statements with the identity key.
-        others: The connected replicas.
-        first_rpc: The first request id, which is random for each process.
-        announce: Reports the status of all guards to the others.
-        on_roster: Called when a chain has a new roster.
-        on_disabled: Called with the key id, the reason, and whether the disk failed, when a guard is disabled.
-        guard_index: Finds the other guards of a chain when a new one is created.
+        ports: The replica's I/O.
+        send: Sends a message to a peer.
+        sign: Signs a statement with the identity key.
+        others: The connected peers.
+        first_rpc: The first request ID, chosen at random for each process.
+        announce: Broadcasts the status of all local guards.
+        on_roster: Called when a chain gets a new roster.
+        on_disabled: Called when a guard is disabled, with the key ID, the reason and whether the disk failed.
+        guard_index: Used to find a chain's existing guards when a new one is created.
     """
 
     info: ReplicaInfo
@@ -97,13 +98,13 @@ class ChainContext(Struct, frozen=True, kw_only=True):
 
 
 def open_chain(loaded: LoadedKey, context: ChainContext, sharing: Sharing | None, *, never_signed: bool) -> Chain:
-    """Open the guard of a key, and start to sign with it. If this raises, nothing stays open.
+    """Open a key's guard and start signing with the key. Nothing is left open if this raises.
 
     Args:
         loaded: The key.
-        context: The replica.
-        sharing: The key's shares, if it is split.
-        never_signed: The operator's statement that the key has signed nothing.
+        context: The state shared by the replica's chains.
+        sharing: The key share manager, if the key is split into shares.
+        never_signed: Whether the operator has declared that the key has never signed.
     """
     ports, rpc = context.ports, context.ports.rpc(loaded)
     host = ReplicaHost(
@@ -129,7 +130,7 @@ def open_chain(loaded: LoadedKey, context: ChainContext, sharing: Sharing | None
 
 
 class Chain:
-    """Everything that one replica does for one key of a chain, from `open_chain` to `close`."""
+    """The runtime state of one key of a chain, from `open_chain` until `close`."""
 
     def __init__(
         self,
@@ -162,9 +163,9 @@ class Chain:
             self.signatures.keep(opened.released)
         self._rosters = 0
         self.has_changed = True
-        """Whether another replica or its nodes reported something new about this chain."""
+        """Whether a peer or its nodes have reported an update for this chain since the last `check`."""
         self.next_check = 0
-        """The heartbeat at which it is checked at the latest."""
+        """The heartbeat by which the next `check` is due."""
         self._checked: tuple[GuardRecord | None, SignState | None] = None, None
 
         guards, signatures, in_shares = self.guards, self.signatures, sharing is not None
@@ -218,17 +219,17 @@ class Chain:
         self.report()
 
     def close(self) -> None:
-        """Stop signing, write the last signature, and release the guard."""
+        """Stop signing, save the last signature and release the guard."""
         self.signer.close()
         self.rpc.close()
         self.saved_signature.save()
         self.guard.close()
 
-    # -------------------------------------------------------------------------------------------------------- status
+    # ----------------------------------------------------------------------------------------------------------- status
 
     @property
     def roster(self) -> Roster | None:
-        """The current membership; None while the key is not active."""
+        """The current roster, or None while the key is inactive."""
         return self.guards.membership.roster
 
     @property
@@ -242,35 +243,35 @@ class Chain:
 
     @property
     def key_notice(self) -> Problem | None:
-        """The problem with the consensus key, which may be able to sign all the same."""
+        """Any problem with the consensus key. It does not necessarily prevent signing."""
         rejection = self.key.rejection if is_async(self.key) else None
         return trouble_of(self.key) or rejection or (Verbatim(self.loaded.notice) if self.loaded.notice else None)
 
     @property
     def key_silent_since(self) -> float | None:
-        """Since when the consensus key cannot sign here (Unix time); None if it can."""
+        """The Unix time at which the consensus key stopped working on this replica, or None if it works."""
         return self.key.trouble_since if is_async(self.key) and self.key.trouble else None
 
     @property
     def activation_progress(self) -> ActivationProgress | None:
-        """Until the chain is active: whose guards start, and the height that a node requests."""
+        """The guards being activated and the HRS that a node is requesting, or None once the key is active."""
         if self.is_active:
             return None
         return ActivationProgress(self.key_id, self.activation.members, self.asked_now)
 
     def handle_activation_progress(self, reported: ActivationProgress) -> None:
-        """Another replica reports its progress."""
+        """Handle a peer's report of its activation progress."""
         self.activation.begin_with(reported.members)
         self.asked.note(reported.asked.height)
 
     @property
     def asked_now(self) -> HRS:
-        """The highest vote that nodes requested here, while one of them waits for an answer; else `NEVER`."""
+        """The highest HRS that local nodes have requested, or `NEVER` if no request is pending."""
         return self.signer.asked if self.signer.waiting else NEVER
 
     @property
     def situation(self) -> ChainView:
-        """Whether the replicas can sign for this chain, as far as this one knows. Ignores what nodes request."""
+        """This replica's view of whether the cluster can sign for the chain, regardless of node requests."""
         availability = self.availability
         now = ChainView(
             availability.shown,
@@ -285,8 +286,8 @@ class Chain:
                 able = self.is_able and self.signer.majority is not None
                 return replace(now, is_able=able, key=trouble_of(self.key))
             case ViaPeer(member=member, leader=leader):
-                # What counts is which replicas the leader reaches. If it does not report that, use the view of this
-                # replica, or of the one that forwards our requests.
+                # What matters is which replicas the leader can reach. If the leader has not reported that, fall back on
+                # our own view or that of the peer that forwards our requests.
                 reported = self.guards.others.is_able(leader, self.key_id)
                 able = (
                     (self.is_able or bool(self.guards.others.is_able(member, self.key_id)))
@@ -300,7 +301,7 @@ class Chain:
 
     @property
     def _precondition(self) -> Problem | None:
-        """What must happen before anything can be signed."""
+        """The condition, if any, that must be resolved before anything can be signed."""
         if self.guards.is_closed:
             return ChangeWaits(why) if (why := self.roster_change.why) else Changing()
         if not self.is_active:
@@ -311,12 +312,12 @@ class Chain:
 
     @property
     def nodes(self) -> dict[str, tuple[NodeSeen, ...]]:
-        """How each replica sees the nodes of this chain; empty if an older release does not report them."""
+        """Each replica's view of this chain's nodes. Empty if an earlier release does not report them."""
         return self.guards.others.nodes(self.chain_id, self._context.ports.nodes.seen(self.chain_id))
 
     @property
     def _passed(self) -> HRS:
-        """The highest vote that so many guards have passed that nothing can be signed there any more."""
+        """The highest HRS that a quorum of guards has reached, below which nothing can be signed anymore."""
         if self.roster is None:
             return NEVER
         stand = sorted(guard.claim.hrs for guard in self.guards.all.values() if guard.claim.answers_for(self.roster.id))
@@ -325,69 +326,69 @@ class Chain:
 
     @property
     def waiting_for(self) -> Problem | None:
-        """Why the replicas do not sign for this chain, as far as this replica knows."""
+        """Why the cluster cannot sign for this chain, as far as this replica can tell."""
         return evaluate(self.situation).obstacle
 
     @property
     def is_able(self) -> bool:
-        """Whether this replica has a working key or share, and reaches enough guards."""
+        """Whether this replica has a working key or key share and can reach a quorum of guards."""
         if trouble_of(self.key) or (self.sharing is not None and self.sharing.current is None):
             return False
         return self.is_active and self.availability.suffices and not self.key_handover.is_exported
 
     @property
     def can_sign(self) -> bool:
-        """Whether the replicas would sign for this chain now, as far as this replica knows."""
+        """Whether the cluster can currently sign for this chain, as far as this replica can tell."""
         return self.waiting_for is None
 
     @property
     def healthy(self) -> bool:
-        """Whether the own guard works, so that this replica may lead."""
+        """Whether the local guard is usable, which makes this replica eligible to lead."""
         return self.guard.phase is not GuardPhase.REFUSED and self.guard.phase is not GuardPhase.FUSED
 
     @property
     def is_left_out(self) -> bool:
-        """Whether this replica was a member and was removed."""
+        """Whether this replica has been removed from the membership."""
         return self.roster is not None and self.roster.member(self.files.member_id) is None
 
     @property
     def has_lost_its_guard(self) -> bool:
-        """Whether the own guard can never answer again: it is missing, disabled, or from before a change of members."""
+        """Whether the local guard is permanently unusable: missing, disabled or superseded."""
         if self.guard.refused:
             return not self.files.path.exists()
         if self.guard.phase is GuardPhase.FUSED:
             return True
-        # It was replaced by a change that gave this replica a new guard.
+        # The guard is superseded if a membership change gave this replica a different guard file.
         roster = self.roster
         former = None if roster is None else roster.member(self.files.member_id)
         return former is not None and former.nonce != self.guards.own.claim.nonce
 
-    # ---------------------------------------------------------------------------------------------------- activation
+    # ------------------------------------------------------------------------------------------------------- activation
 
     def continue_activation(self, predecessor: Guard | None) -> bool:
-        """Continue the activation as far as the others' reports allow. Returns whether the local status changed."""
+        """Advance the activation as far as the peers' reports allow. Return True if the local status changed."""
         return not self.is_active and self.activation.step(predecessor)
 
     def _activated(self) -> None:
-        """The own guard is armed. Ask it and the other members from now on."""
+        """Start querying the members' guards, now that the local guard is active."""
         guard = self.guard
         if self.is_active or guard.record is None:
             raise BrokenInvariantError(f"the guards of {self.key_id} are activated twice, or without this one")
         roster_id = guard.record.roster_id
         self._apply_roster(roster_of(self.files, ExpectedGuard(roster_id, NO_ROSTER.hash, guard.members), ()))
-        # It may be armed above a new state file that the others do not have. They need to know.
+        # The guard may have been activated above a new state file that the peers do not have, so tell them.
         self._catch_up.raise_guard()
 
     def _restore_roster(self, marker: ExpectedGuard | None) -> None:
-        """Decide which guards to ask, by the files of this home.
+        """Determine from the files in the home directory which guards to query.
 
-        The first that applies counts:
+        The first matching case applies:
 
-        1. The home names the members. They are asked even if the own guard does not answer or is no member any more. So
-           requests that arrive here are still answered.
-        2. A new guard has replaced one that may have signed. It must not take part in an activation, because it would
-           start below those signatures. It waits for a member list that names it.
-        3. The guard is not activated yet, and starts together with the others.
+        1. The home records a membership. We query those members even if the local guard is unusable or no longer a
+           member, so that requests arriving here are still served.
+        2. The guard is new and replaces one that may have signed. It must not take part in an activation, because it
+           would start below those signatures, so it waits for a roster that includes it.
+        3. The guard has not been activated yet, and is activated together with the others.
         """
         guard = self.guard
         record = guard.record
@@ -397,10 +398,10 @@ class Chain:
             marker = ExpectedGuard(record.roster_id, NO_ROSTER.hash, guard.members)
         if marker is not None:
             known = roster_of(self.files, marker, proofs)
-            # The marker has the last member list of the own guard. The others may have a later one without it.
+            # The marker holds the local guard's last roster. The cluster may have moved on to one that excludes it.
             self._apply_roster(known if newest is None or newest.number < known.number else newest)
             if record is not None and record.armed:
-                # Others may not be armed in this activation yet, and would start below the height of this guard.
+                # Peers may not have finished this activation yet, and would otherwise start below this guard's height.
                 with suppress(OperatorError):
                     state = home_state(self.files)
                     self.guards.announcement.beyond = UNKNOWN if state is None else initial_watermark(state)
@@ -411,24 +412,24 @@ class Chain:
                 self._apply_roster(newest)
             self.activation.report(LocalGuardIsNew(self.files.member_id), progress=False)
         else:
-            # Before anything is reported, because the next guard that is armed depends on it.
+            # Do this before sending any report, because the next guard to be activated depends on it.
             self.activation.read_home(guard)
 
     @property
     def has_news(self) -> bool:
-        """Whether this chain has changed since the last `check`, or has something in progress."""
+        """Whether this chain has changed since the last `check` or has work in progress."""
         return (
             self.has_changed
             or not self.is_active
             or (self.guard.record, self.signatures.last) != self._checked
             or self.guard.doubts.waits_at > 0
-            or os.access(self.files.state_file, os.F_OK)  # `Path.exists` raises and catches an exception.
+            or os.access(self.files.state_file, os.F_OK)  # Cheaper than `Path.exists`, which raises internally.
             or self.guard.closed is not None
             or bool(self.roster_change.why)
         )
 
     def check(self) -> None:
-        """Continue what is in progress, and update `reported` and `was_able`."""
+        """Advance any work in progress, and update `reported` and `was_able`."""
         self.has_changed = False
         self.catch_up()
         self.roster_change.step()
@@ -436,11 +437,11 @@ class Chain:
         self._checked = self.guard.record, self.signatures.last
 
     def report(self) -> None:
-        """Store the status of the guard, and whether this replica could sign, as the others receive them."""
+        """Snapshot the guard's status and this replica's ability to sign, for the next report to the peers."""
         self.reported, self.was_able = self.guards.claim, self.is_able
 
     def catch_up(self) -> None:
-        """Raise the own guard to signatures that were made without it, and handle what depends on time."""
+        """Raise the local guard to signatures issued without it, and run the time-dependent checks."""
         if not self.is_active:
             self.asked.note(self.asked_now.height)
         if self.is_active and not self.guard.refused and not self.guards.is_closed:
@@ -451,10 +452,10 @@ class Chain:
             self.rivals.check_for_rivals()
 
     def _others_would_reject(self, hrs: HRS, sign_bytes: bytes, leader: str) -> bool:
-        """Whether others than the refusing leader also object to this vote.
+        """Return True if a leader's rejection of this vote is corroborated by another source.
 
-        That is a later signature, the own guard, most guards including the leader's, or so many guards that skip this
-        height that the rest is no majority.
+        Any of these will do: a later signature, the local guard, a majority of guards (counting the leader's), or
+        enough guards skipping this height that the rest cannot form a quorum.
         """
         record = self.guard.record
         if self.roster is None or self.signatures.is_past(hrs):
@@ -469,7 +470,7 @@ class Chain:
         return is_skipped or len({*barred, leader}) >= majority(len(self.roster.members))
 
     def _completed(self, roster: Roster) -> Roster:
-        """Add what the hash of a first member list lacks: with key shares, how many replicas sign together."""
+        """Fill in the key share threshold, which the hash of a first roster does not cover."""
         if self.sharing is None or roster.begins is not None or roster.epoch:
             return roster
         needed = self.sharing.needed_at_first(tuple(member.id for member in roster.members))
@@ -501,7 +502,7 @@ class Chain:
         self.signer.restart_pending()
 
     def lead(self, term: int | None) -> None:
-        """Ask the guards in this term from now on. None: another replica leads."""
+        """Query the guards as the leader of `term`, or step down if `term` is None."""
         quorum = self.transport.quorum
         if quorum is not None and term is not None and quorum.term != term:
             quorum.lead(term)
@@ -513,7 +514,7 @@ class Chain:
         self.signer.pause(str(reason))
 
     def _follow(self, roster: Roster) -> None:
-        """Ask the members of this roster from now on."""
+        """Switch to a new roster after a membership change."""
         self.activation.cancel()
         self._apply_roster(roster)
         self._context.on_roster()
@@ -523,10 +524,10 @@ class Chain:
             return Refused(RefusedBecause.NOT_READY, str(why))
         return _CONFIRMING if self.on_chain.is_confirming else None
 
-    # ------------------------------------------------------------------------------------------------ other replicas
+    # ------------------------------------------------------------------------------------------------------------ peers
 
     def claim_changed(self, member: str) -> None:
-        """A replica reports a change of its guard. If it answers for this member list now, it is asked immediately."""
+        """Handle a change in a peer's guard status, retrying the guard at once if it was failing."""
         self.has_changed = True
         if self.transport.quorum is not None and member in self.transport.quorum.troubles:
             self.transport.quorum.peer_up(member)

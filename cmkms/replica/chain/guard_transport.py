@@ -1,7 +1,7 @@
-"""Sends the leader's questions to the guards of one chain, and answers for the own guard.
+"""Carry the leader's requests to a chain's guards, and respond on behalf of the local guard.
 
-With key shares each question also requests signature shares, and the answers contain them
-(`signing/shares/signing.py`).
+With key shares, each request also asks for a FROST signature share, which the response carries. See
+`signing/shares/signing.py`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from cmkms.signing.shares.signing import SharedKey
 
 
 class GuardTransport:
-    """Carries requests and answers between the quorum of one key and its guards."""
+    """Carries requests and responses between one key's quorum and its guards."""
 
     def __init__(
         self,
@@ -42,14 +42,14 @@ class GuardTransport:
         self._own = own
         self._queued_for_own_guard = 0
         self.quorum: MajorityQuorum | None = None
-        """Counts the answers of the current members; None until the key is active."""
+        """Counts the current members' responses. None until the key is active."""
         self._shared: SharedKey | None = None
         if sharing is not None:
             self._shared = SharedKey(
                 self._me, sharing, files.verify, self._send, self._order, environment.timer, self._blame
             )
         self.key: Final[SigningKey] = self._shared or UnsharedKey(loaded.key)
-        """Makes the signature after a majority of the guards has accepted."""
+        """Produces the signature once a quorum of guards has accepted the vote."""
         key_id = key_id_of(config.chain_id, 1) if config.is_rotated else config.id
         self.raw_bytes: Final = RawBytes(key_id, config.raw_bytes, self.key)
         self._cosigning: CosigningGuard | None = None
@@ -64,18 +64,18 @@ class GuardTransport:
         return () if self.quorum is None else self.quorum.order
 
     def unanswered(self) -> Mapping[str, str]:
-        """Return why guards do not answer, while this replica leads."""
+        """Return the reason why each failing guard is not responding. Empty unless this replica is the leader."""
         return {} if self.quorum is None or self.quorum.term is None else self.quorum.troubles
 
     def ask(self, member: str, question: Accept | Peek) -> bool:
-        """Ask the guard of a replica, or the own one. It never answers before this returns."""
+        """Send a request to a member's guard, which may be the local one. The response is never synchronous."""
         return self._send(member, question if self._shared is None else self._shared.question(member, question))
 
     def _send(self, member: str, question: Accept | Peek | Cosign) -> bool:
-        """Send a question to a guard. The own guard answers after the messages before it have left.
+        """Send a request to a guard, preserving the order of local and remote requests.
 
-        Later ones are sent after the own guard has written. A majority does not need them, and the own disk is the
-        slowest part.
+        The local guard's disk write is the slowest step, so it runs only after the earlier messages have gone out.
+        Later messages wait until that write is done, since the quorum does not need them.
         """
         if member == self._me:
             self._queued_for_own_guard += 1
@@ -97,7 +97,11 @@ class GuardTransport:
             self.answered(self._me, self._identity, answer)
 
     def answer(self, leader: str, question: Accept | Peek | Cosign) -> Answered | Peeked | Cosigned | None:
-        """Let the own guard answer a leader. Raises SignBytesError for bytes that are no vote or proposal."""
+        """Return the local guard's response to a leader's request.
+
+        Raises:
+            SignBytesError: If the sign-bytes are not a vote or a proposal.
+        """
         if self._cosigning is not None:
             return self._cosigning.answer(leader, question)
         match question:
@@ -106,10 +110,10 @@ class GuardTransport:
             case Peek():
                 return self._own.peek(question)
             case Cosign():
-                return None  # This replica has the whole key.
+                return None  # This replica holds the whole key.
 
     def answered(self, member: str, identity: bytes, answer: Answered | Peeked | Cosigned) -> None:
-        """Pass on the answer of a guard. The connection has proven `member` and `identity`."""
+        """Pass a guard's response to the quorum. The connection has authenticated `member` and `identity`."""
         if isinstance(answer, Cosigned):
             reported = None if self._shared is None else self._shared.take(member, answer)
         else:
@@ -124,7 +128,7 @@ class GuardTransport:
             self.quorum.peer_up(member)
 
     def peer_down(self, member: str) -> None:
-        """A replica is disconnected. Its questions are void, and others replace it."""
+        """Handle a peer's disconnection by dropping its requests and letting other members take its place."""
         if self.quorum is not None:
             self.quorum.peer_down(member)
         if self._cosigning is not None:

@@ -1,8 +1,7 @@
-"""Moves the key of one chain to another signer and back. After an export of the state, the replicas sign nothing until
-the key returns.
+"""Export a key to another signer and reclaim it. While a key is exported, the cluster does not sign.
 
-An operator exports the state at one replica. The others follow only while no node is connected to any replica. So a
-hostile replica cannot stop a validator that signs.
+The operator runs the export on one replica. The others follow suit only while no node is connected to any replica, so a
+malicious replica cannot use an export to stop a validator that is signing.
 """
 
 from __future__ import annotations
@@ -19,11 +18,14 @@ from cmkms.monitoring.logs import Log
 from cmkms.replica.membership.guard_set import GuardSet
 
 _RETURN_SECONDS: Final = 1.0
-"""How long a return is announced at least, because a member may be following the export at that very moment."""
+"""Minimum time to announce a reclaim, in case a member is just then acting on the export."""
 
 
 class KeyHandover:
-    """Whether another signer has the key of one chain. `seen` returns the state of a chain's nodes."""
+    """Tracks whether a key has been exported to another signer.
+
+    `seen` returns the connection state of a chain's nodes.
+    """
 
     def __init__(self, guards: GuardSet, seen: Callable[[ChainId], tuple[NodeSeen, ...]], log: Log) -> None:
         self._guards = guards
@@ -32,27 +34,27 @@ class KeyHandover:
         self._seen = seen
         self._log = log
         self._changed_at = 0.0
-        """When the key last left or returned here."""
+        """When the key was last exported or reclaimed on this replica."""
 
     @property
     def is_exported(self) -> bool:
-        """Whether the own guard signs nothing any more."""
+        """Whether the local guard has stopped signing because the key was exported."""
         record = self._guards.local.record
         return record is not None and record.armed and record.is_exported
 
     @property
     def is_served(self) -> bool:
-        """Whether a node of this chain is connected to any replica."""
+        """Whether any replica is connected to one of this chain's nodes."""
         return self._is_served_here or self.is_served_elsewhere
 
     @property
     def is_served_elsewhere(self) -> bool:
-        """Whether a node of this chain is connected to another replica."""
+        """Whether a peer is connected to one of this chain's nodes."""
         return bool(self._others.serving(self._guards.chain_id))
 
     @property
     def served(self) -> str:
-        """The replicas that a node is connected to, as text; empty if there is none."""
+        """A comma-separated list of the replicas that are connected to a node, which may be empty."""
         here = [self._others.me] if self._is_served_here else []
         return ", ".join([*here, *self._others.serving(self._guards.chain_id)])
 
@@ -62,18 +64,18 @@ class KeyHandover:
 
     @property
     def gone(self) -> int:
-        """Number of member guards that sign nothing any more."""
+        """The number of members whose guards have stopped signing because of an export."""
         return self.is_exported + sum(claim.is_exported for claim in self._claims)
 
     @property
     def may_still_sign(self) -> bool:
-        """Whether the members that are not known to have stopped are enough for a signature."""
+        """Whether the members that are not known to have stopped could still form a quorum."""
         roster = self._guards.roster
         return roster is not None and len(roster.members) - self.gone >= roster.needed
 
     @property
     def needs_second_return(self) -> bool:
-        """Whether the others will resume only after an operator has taken the key back on a second replica."""
+        """Whether an operator must reclaim the key on a second replica before the peers resume signing."""
         roster, returns = (
             self._guards.roster,
             self._said.has_returned + sum(claim.has_returned for claim in self._claims),
@@ -82,12 +84,12 @@ class KeyHandover:
 
     @property
     def is_return_announced(self) -> bool:
-        """Whether another member still announces the last return, which would undo an export from here."""
+        """Whether a peer is still announcing the last reclaim, which would undo an export from this replica."""
         return not self.is_exported and any(claim.has_returned for claim in self._claims)
 
     @property
     def _is_return_known(self) -> bool:
-        """Whether every member is connected and has had time to learn of the return."""
+        """Whether every member is connected and has had time to learn of the reclaim."""
         roster = self._guards.roster
         are_all_connected = roster is not None and len(self._claims) + 1 >= len(roster.members)
         return are_all_connected and self._others.clock() >= self._changed_at + _RETURN_SECONDS
@@ -99,19 +101,26 @@ class KeyHandover:
         return [claim for claim in claims if roster is not None and claim.answers_for(roster.id)]
 
     def give_away(self) -> None:
-        """Sign nothing from now on. A command must check `served` before. Raises OperatorError."""
+        """Export the key, so that the local guard stops signing. Commands must check `served` first.
+
+        Raises:
+            OperatorError: If this replica has no guard or the write fails.
+        """
         if not self.is_exported:
             self._hand_over(gone=True)
 
     def try_give_away(self) -> None:
-        """Like `give_away`, for callers with no operator to tell. A guard that fails here cannot sign anyway."""
+        """Call `give_away` and ignore its errors, since a guard that fails here cannot sign anyway."""
         with suppress(OperatorError):
             self.give_away()
 
     def take_back(self) -> None:
-        """Sign again, even if only other members have stopped so far. Raises OperatorError.
+        """Reclaim the key and resume signing, even if so far only other members have stopped.
 
-        The guard is in doubt then, because the other signer may have signed more than it knows.
+        The guard becomes unverified, because the other signer may have signed past its watermark.
+
+        Raises:
+            OperatorError: If this replica has no guard or the write fails.
         """
         if self.is_exported or (self._guards.is_active and self.gone):
             self._hand_over(gone=False)
@@ -133,7 +142,7 @@ class KeyHandover:
         self._log.warning(event, chain=self._guards.key_id)
 
     def follow(self) -> None:
-        """Follow the order of an operator at another replica."""
+        """Follow an export or reclaim that an operator ran on another replica."""
         claims, roster = self._claims, self._guards.roster
         if self.is_exported:
             if roster is not None and sum(claim.has_returned for claim in claims) >= roster.believes:

@@ -1,8 +1,9 @@
-"""Compares the signatures of this key in the chain's blocks with those that the replicas made.
+"""Detect a conflicting signer by comparing this key's on-chain signatures with the cluster's own.
 
-Each signature is verified, whichever replica reports it. If the replicas did not make it, the guard is raised. Another
-signer uses the key if the replicas signed something else there, or if most guards are still below and in no doubt.
-After two such heights this replica signs nothing until an operator decides.
+Every signature is verified, no matter which replica reports it. If the cluster did not issue it, the guard's watermark
+is raised. We conclude that another signer is using the key if the cluster signed something different at that HRS, or if
+a majority of guards are verified but still below it. After two such heights, this replica stops signing until an
+operator intervenes.
 """
 
 from __future__ import annotations
@@ -29,21 +30,21 @@ from cmkms.replica.ports import Environment, Send
 from cmkms.signing.released_signatures import Signatures
 
 WARNING_SECONDS: Final = 600.0
-"""How long the warning about another signer lasts after its last signature. The RPC is polled every minute or less."""
+"""How long the conflicting-signer warning lasts after the last sighting. RPC is polled at least once a minute."""
 SETTLED_SECONDS: Final = 1.0
-"""Within this time the others report the watermarks of their guards, or their silent connections are closed."""
+"""Time for peers to report their guards' watermarks, or for their idle connections to be closed."""
 CONFIRMING_SECONDS: Final = 10
-"""After a first such height votes wait for this time, and the next blocks are checked."""
+"""How long votes are held after the first conflicting height, while we check the next blocks."""
 _AGAIN_SECONDS: Final = 2
 _MAX_UNCHECKED: Final = 64
 _JAIL_DELAY: Final = 2
-"""A jailed validator stays in the set for the next block, so only a vote after that proves an unjail."""
+"""A jailed validator stays in the set for one more block, so only a later vote proves it was unjailed."""
 HEIGHTS: Final = 2
-"""Another signer soon makes a second signature. A false alarm would stop the validator, and would need two, too."""
+"""Conflicting heights that stop signing. A real second signer soon signs twice; one false alarm does not stop us."""
 
 
 class _Sighting(NamedTuple):
-    """A precommit in a block, when this replica saw it, and the roster that was in force then."""
+    """A precommit found in a block, with the time we saw it and the roster in effect at that time."""
 
     hrs: HRS
     sign_bytes: bytes
@@ -52,7 +53,7 @@ class _Sighting(NamedTuple):
 
 
 class OnChainSignatures:
-    """The signatures of this key on the chain, as one replica sees them."""
+    """One replica's view of this key's on-chain signatures."""
 
     def __init__(
         self,
@@ -65,7 +66,7 @@ class OnChainSignatures:
         *,
         in_shares: bool,
     ) -> None:
-        """`ask_nodes`: see `RpcNodes.ask`."""
+        """Initialize the tracker. See `RpcNodes.ask` for the meaning of `ask_nodes`."""
         self._guards = guards
         self._signatures = signatures
         self._key_handover = key_handover
@@ -76,25 +77,25 @@ class OnChainSignatures:
         self._in_shares = in_shares
         self._reports: dict[str, OnChain] = {}
         self._last_record = OnChain()
-        """The last report that showed whether the validator is jailed."""
+        """The most recent report that included the validator's jail status."""
         self._unchecked: deque[_Sighting] = deque(maxlen=_MAX_UNCHECKED)
-        """The precommits of this key in blocks that have not been compared with the guards yet, the lowest first."""
+        """This key's on-chain precommits that have yet to be compared with the guards, lowest first."""
         self._elsewhere: set[int] = set()
-        """Heights at which another signer has signed."""
+        """Heights signed by another signer."""
         self._seen_at = 0.0
         self._stopped_at = 0
         self._confirming_until = 0.0
 
     @property
     def newest_report(self) -> OnChain | None:
-        """The report of the node with the highest block; None if no node is asked."""
+        """The report from the node with the highest block, or None if no node has been polled."""
         newest = max(self._reports.values(), key=lambda reported: (not reported.trouble, reported.height), default=None)
         if newest is None or not (newest.trouble or newest.is_outside):
             return newest
         voted, last = self._guards.own.claim.hrs.height, self._last_record
         if newest.is_outside and voted > newest.height:
-            newest = replace(newest, is_outside=False)  # Its node has asked for votes since, so the key is in the set.
-        # A node that cannot tell does not release the validator from jail. A later vote does, or a reset of the chain.
+            newest = replace(newest, is_outside=False)  # We have voted since, so the key is in the set.
+        # A report without a jail status must not clear the last known one. Only a later vote or a chain reset does.
         was_reset = not newest.trouble and newest.height < last.height
         if newest.has_record or was_reset or voted >= last.height + _JAIL_DELAY:
             return newest
@@ -104,11 +105,11 @@ class OnChainSignatures:
 
     @property
     def penalties(self) -> tuple[bool, bool]:
-        """Whether the validator was jailed, and tombstoned, when a node last knew. Cheaper than `newest_report`."""
+        """The last known `(is_jailed, is_tombstoned)` status. Cheaper to compute than `newest_report`."""
         return self._last_record.is_jailed, self._last_record.is_tombstoned
 
     def observe_node(self, node: str, reported: OnChain, precommits: Iterable[tuple[bytes, bytes]]) -> None:
-        """Store a node's report, with the sign-bytes and signatures of this key's precommits in the last blocks."""
+        """Record a node's report and this key's recent precommits, given as `(sign_bytes, signature)` pairs."""
         self._reports[node] = reported
         if reported.has_record:
             self._last_record = reported
@@ -119,7 +120,7 @@ class OnChainSignatures:
                     self._send_to(other.member, ObservedPrecommit(self._guards.key_id, sign_bytes, signature))
 
     def observe(self, sign_bytes: bytes, signature: bytes) -> None:
-        """Handle such a precommit, from another replica."""
+        """Handle an on-chain precommit reported by a peer."""
         if self._guards.files.verify(sign_bytes, signature):
             self._observe_verified(sign_bytes)
 
@@ -139,20 +140,20 @@ class OnChainSignatures:
             self._unchecked.append(_Sighting(hrs, sign_bytes, self._others.clock(), self._guards.roster))
 
     def _is_from_before(self, hrs: HRS) -> bool:
-        """Whether it is from before the current member list. All guards may have been lowered since."""
+        """Return True if `hrs` predates the current roster, in which case the watermarks may have been reset."""
         signatures = self._signatures
         last = signatures.last
         return last is not None and last.hrs >= hrs and last.roster_number < signatures.roster_number
 
     def _was_reset(self, sign_bytes: bytes) -> bool:
-        """Whether it is from the chain before a reset, for which the guards were lowered."""
+        """Return True if the precommit predates a chain reset for which the watermarks were reset."""
         roster, record = self._guards.roster, self._guards.local.record
         if roster is None or not roster.lowered or record is None:
             return False
         return parse_sign_bytes(sign_bytes).timestamp.seconds <= record.accepted_at
 
     def recheck(self) -> None:
-        """Check whether the guards know the newest signature about which they have had time to report."""
+        """Compare the guards' watermarks with the newest precommit that they have had time to report."""
         guards, roster, now = self._guards, self._guards.roster, self._others.clock()
         settled = [sighting for sighting in self._unchecked if now >= sighting.seen_at + SETTLED_SECONDS]
         if not settled or roster is None:
@@ -160,7 +161,8 @@ class OnChainSignatures:
         hrs, sign_bytes, _, seen_under = settled[-1]
         claims = [guard.claim for guard in guards.all.values() if guard.claim.answers_for(roster.id)]
         sure, needed = [claim for claim in claims if claim.is_sure], majority(len(roster.members))
-        # If so many guards have not accepted it, the others are too few. With key shares one of them may lie.
+        # If this many guards have not accepted the vote, the rest cannot form a quorum. With key shares, allow for one
+        # that lies.
         denying = len(roster.members) - roster.needed + (2 if self._in_shares else 1)
         if len(claims) < needed:
             return
@@ -173,7 +175,7 @@ class OnChainSignatures:
             self._found_elsewhere(hrs)
         record = guards.local.record
         if record is not None and record.armed and hrs > record.hrs:
-            with suppress(DiskError):  # The guard is disabled then, and reports it.
+            with suppress(DiskError):  # The guard disables itself and reports the failure.
                 guards.local.raise_to(hrs, sign_bytes, elsewhere=True)
 
     def _found_elsewhere(self, hrs: HRS) -> None:
@@ -194,11 +196,11 @@ class OnChainSignatures:
 
     @property
     def is_confirming(self) -> bool:
-        """Whether votes wait, because the next block may show another signature by another signer."""
+        """Whether votes are being held while we check the next blocks for a second conflicting signature."""
         return self._confirming_until > 0 and self._others.clock() < self._confirming_until
 
     @property
     def signed_elsewhere(self) -> int:
-        """The height of the last signature that another signer made; 0 if there was none lately."""
+        """The last height signed by another signer, or 0 if none was seen recently."""
         is_recent = self._others.clock() < self._seen_at + WARNING_SECONDS
         return max(self._elsewhere, default=0) if is_recent else 0

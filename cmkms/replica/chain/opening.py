@@ -1,4 +1,4 @@
-"""Open the guard of a key that a running replica serves, and log the state that it is in."""
+"""Open a key's guard for a running replica, and log its state."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from cmkms.signing.released_signatures import Signatures
 
 
 class ReplicaHost(Struct, frozen=True):
-    """The `GuardHost` of a running replica."""
+    """The `GuardHost` implementation for a running replica."""
 
     key_id: KeyId
     others: OtherReplicas
@@ -59,7 +59,7 @@ class ReplicaHost(Struct, frozen=True):
 
 
 class OpenedGuard(NamedTuple):
-    """A guard, which may be refused, with its marker and the last signature in its home."""
+    """An opened (or refused) guard, with its marker and the last signature stored in the home directory."""
 
     guard: VotingGuard
     marker: ExpectedGuard | None
@@ -69,10 +69,10 @@ class OpenedGuard(NamedTuple):
 def open_for_replica(
     loaded: LoadedKey, host: GuardHost, ports: Ports, index: GuardIndex, *, never_signed: bool
 ) -> OpenedGuard:
-    """Open the guard of a key. If this raises, the guard is closed, so a later attempt can lock it."""
+    """Open a key's guard. If this raises, the guard is closed so that a later attempt can take its lock."""
     files, disk, environment = loaded.files, ports.disk, ports.environment
     key_id, log = files.key_id, environment.log
-    # Raises what the operator has to know before a node is connected.
+    # Called only for its errors, which the operator should see before any node connects.
     noise_identity(loaded.config, files.home, loaded.key)
     released = load_released(files)
     if loaded.config.is_rotated:
@@ -91,7 +91,7 @@ def open_for_replica(
         marker = readable_expected_guard(files.marker_file)
         if files.alone or marker is None or not marker.is_of(files):
             raise
-        # The other replicas may sign without this guard; requests that arrive here are forwarded to them.
+        # The peers may be able to sign without this guard, so keep running and forward requests to them.
         log.critical(
             "this replica's guard cannot be used: the other replicas sign without it", chain=key_id, why=str(error)
         )
@@ -108,9 +108,9 @@ def open_for_replica(
             _log_guard(guard, files, log)
             _log_members(guard, files, log)
             if released is not None and guard.record is not None and released.hrs < guard.record.hrs:
-                # The process was killed before it wrote the newest one. Old requests are not answered any more.
+                # The process was killed before it saved its last signature, and older requests are no longer served.
                 released = None
-        # A guard that was stopped during a membership change needs its marker, too, to finish that change.
+        # A guard that was stopped during a membership change also needs its marker to finish the change.
         return OpenedGuard(guard, readable_expected_guard(files.marker_file), released)
     except BaseException:
         guard.close()
@@ -148,9 +148,9 @@ def _log_guard(guard: Guard, files: GuardFiles, log: Log) -> None:
 
 
 def _log_members(guard: Guard, files: GuardFiles, log: Log) -> None:
-    """Log a warning if the peer list names a replica that is not a member: a membership change has begun or is due.
+    """Warn if the peer list includes a non-member, which means a membership change is under way or due.
 
-    Members that the list does not name are no reason for it: they were added at another replica.
+    Members missing from the peer list do not trigger the warning, since they were added from another replica.
     """
     members = tuple(member.id for member in guard.members)
     if members and {*files.members} - {*members}:

@@ -1,4 +1,4 @@
-"""Finds out which replicas can take part in a signature for one chain, and why others cannot."""
+"""Determine which replicas are available to sign for a chain, and why the others are not."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from cmkms.signing.shares.sharing import Sharing
 
 
 class Availability:
-    """Evaluates the reports of the members, or of the peer list before there are members."""
+    """Evaluates the reports of the members or, before activation, of the replicas in the peer list."""
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class Availability:
         unanswered: Callable[[], Mapping[str, str]],
         log: Log,
     ) -> None:
-        """`unanswered` returns why guards do not answer, while this replica leads."""
+        """Initialize the evaluator. On the leader, `unanswered` returns why each failing guard is not responding."""
         self._guards = guards
         self._key = key
         self._sharing = sharing
@@ -51,11 +51,11 @@ class Availability:
         self._logged: dict[str, Problem | None] = {}
         self._flaps: dict[str, RepeatFilter] = {}
         self._seen: dict[str, OtherReplica] = {}
-        """All replicas that were ever connected, with their last reports."""
+        """The last report of every peer that has ever connected."""
 
     @property
     def suffices(self) -> bool:
-        """Whether enough replicas would take part in a signature."""
+        """Whether enough replicas are available to sign."""
         roster, reported = self._guards.roster, self._unanswered()
         if roster is None:
             return False
@@ -67,7 +67,7 @@ class Availability:
 
     @property
     def needed(self) -> int:
-        """How many members must take part. Right after a split, the shares may need more than the guards do."""
+        """The number of members needed to sign. Just after a key split, the threshold may exceed the quorum size."""
         roster, sharing = self._guards.roster, self._sharing
         if roster is None:
             return majority(len(self._others.members))
@@ -75,7 +75,7 @@ class Availability:
 
     @property
     def parts(self) -> tuple[Participant, ...]:
-        """The state of each replica, and what it cannot contribute."""
+        """The state of each replica, including anything that keeps it from signing."""
         roster, reported = self._guards.roster, self._unanswered()
         ids = self._others.members if roster is None else [member.id for member in roster.members]
         return tuple(
@@ -91,15 +91,15 @@ class Availability:
 
     @property
     def shown(self) -> tuple[Participant, ...]:
-        """The same for the status, which shows a replica that only another one reaches as that one reports it."""
+        """Like `parts`, but for display: a replica that we cannot reach appears as another peer reports it."""
         return tuple(map(self._as_relayed, self.parts))
 
     def log_change_of(self, other: OtherReplica) -> None:
-        """Log once that the guard of a connected replica does not count, because one fewer replica may fail then."""
+        """Log when a connected peer's guard stops or resumes counting, since that changes the fault tolerance."""
         self._seen[other.member] = other
         claim = other.guards.get(self._guards.key_id)
         if self._guards.roster is None or claim is None:
-            return  # Activations and differences of configuration are reported elsewhere.
+            return  # Activation and configuration mismatches are reported elsewhere.
         changes = claim.phase in {GuardPhase.BOUND, GuardPhase.ARMED} and not claim.reason
         member, why = other.member, None if changes else self._trouble(other.member)
         if why == self._logged.get(member):
@@ -113,12 +113,12 @@ class Availability:
             self._log.info("a replica's guard counts again", chain=self._guards.key_id, peer=member)
 
     def _left_recently(self, member: str) -> bool:
-        """Whether a replica disconnected a moment ago."""
+        """Return True if the replica disconnected only a moment ago."""
         seen = None if self._others.get(member) else self._seen.get(member)
         return seen is not None and self._others.clock() - seen.heard < ELSEWHERE_SECONDS
 
     def _why_unavailable(self, member: str) -> Problem | None:
-        """Return why a replica could not sign, or give its share, apart from its guard."""
+        """Return the problem, if any, with a replica's key or key share."""
         if self._sharing is not None:
             return NoShare() if self._sharing.lacks(member) else None
         if member == self._others.me:
@@ -128,7 +128,7 @@ class Availability:
         return _verbatim(next((key.why for key in failing if key.chain_id == self._guards.key_id), None))
 
     def _trouble(self, member: str) -> Problem | None:
-        """Return why the guard of a replica does not count."""
+        """Return the reason, if any, why a replica's guard does not count toward the quorum."""
         others, key_id = self._others, self._guards.key_id
         if member == others.me:
             return self._guards.refusal or self._objection(member, self._guards.claim)
@@ -157,7 +157,7 @@ class Availability:
             return Inactive() if roster is None else GuardIsNew(member)
         if claim.phase is GuardPhase.FUSED:
             return PeerGuardDisabled(member, claim.reason)
-        # The members may have a later list with another guard of this replica.
+        # The cluster may have moved on to a roster that lists a different guard file for this replica.
         left = roster is not None and all(member.nonce != claim.nonce for member in roster.members)
         if not claim.reason and (left or claim.phase is GuardPhase.ARMED):
             return PeerHomeOutdated(member)
@@ -165,5 +165,5 @@ class Availability:
 
 
 def _verbatim(reported: str | None) -> Problem | None:
-    """Return the problem that a peer reports as text."""
+    """Wrap a peer's error text in a `Problem`."""
     return Verbatim(reported) if reported else None

@@ -1,8 +1,8 @@
-"""Detects other replicas that sign with the same key in another cluster.
+"""Detect split brain: peers that sign with the same key as part of a different cluster.
 
-Each member list follows from the one before. If another guard has a list that does not follow from the own one, both
-clusters may sign different votes. Both report that. A replica that signs alone stops, because no other guard prevents a
-double signature.
+Each roster descends from the previous one. If a peer's guard has a roster outside our lineage, the two clusters could
+sign conflicting votes, so both report the problem. A standalone replica also stops signing, because it has no other
+guard to prevent a double-sign.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from cmkms.replica.membership.change import RosterChange
 from cmkms.replica.membership.guard_set import GuardSet
 
 PATIENCE_SECONDS: Final = 3.0
-"""Within this time a replica that missed a new member list receives it."""
+"""Grace period for a replica that missed a membership change to receive the new roster."""
 
 
 class RivalSigners:
-    """The replicas of other clusters that are connected to this one."""
+    """Tracks connected peers that belong to a different cluster."""
 
     def __init__(self, guards: GuardSet, change: RosterChange, key_handover: KeyHandover) -> None:
         self._guards = guards
@@ -33,13 +33,16 @@ class RivalSigners:
 
     @property
     def why_stopped(self) -> Problem | None:
-        """Why this replica signs nothing for now."""
+        """The conflict, if any, that currently keeps this replica from signing."""
         roster = self._guards.membership.roster
         is_alone = roster is not None and roster.needed == 1 and roster.member(self._others.me) is not None
         return RivalSigns(tuple(heard)) if is_alone and (heard := self._heard) else None
 
     def check_for_rivals(self) -> None:
-        """Update `names`. A replica that signs alone stops permanently: after a restart it may not reach them."""
+        """Update `names`, and stop a standalone replica that has a conflicting signer.
+
+        The stop is persistent, because the replica may not reach that signer again after a restart.
+        """
         heard, now = self._heard, self._others.clock()
         if not heard:
             self._since, self.names = None, ()
@@ -62,7 +65,7 @@ class RivalSigners:
         if self._guards.is_closed or change.under_way:
             return False
         if change.is_followed_by(member, roster):
-            return False  # A change removed its guard, and it still reports the former member list.
+            return False  # A membership change removed its guard, which still reports the old roster.
         before = {(proof.before.number, proof.before.id.hash) for proof in change.proofs}
         known = {*before, *((proof.roster.number, proof.roster.id.hash) for proof in change.proofs)}
         known |= {(roster.number, roster.id.hash), (roster.number - 1, roster.previous)}

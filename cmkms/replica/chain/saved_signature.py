@@ -1,4 +1,4 @@
-"""Keep a key's last signature on disk, where it answers a repeated request after a restart."""
+"""Persist a key's last signature, so that a repeated request can be answered after a restart."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from cmkms.signing.released_signatures import Signatures
 
 
 class SavedSignature:
-    """The file with the last signature of one key. No vote waits for it."""
+    """The file that holds a key's last signature. Signing never waits for it to be written."""
 
     def __init__(self, guards: GuardSet, signatures: Signatures, disk: Disk, environment: Environment) -> None:
         self._guards = guards
@@ -24,16 +24,17 @@ class SavedSignature:
         self.attempted_at = 0.0
         """When `save` was last called, so that chains can take turns."""
         self._failures = RepeatFilter()
-        """Limits the log, because a disk stays full for hours and the log may be on it."""
+        """Rate-limits the warning, because a disk can stay full for hours and may also hold the log."""
 
     @property
     def is_outdated(self) -> bool:
         return self._signatures.last is not self._on_disk
 
     def save(self) -> None:
-        """Write the last signature. Blocks."""
+        """Write the last signature to disk. This call blocks."""
         last, self.attempted_at = self._signatures.last, self._environment.clock()
-        # An unbound guard knows only the other members' signatures, and would be refused for them at its next start.
+        # An unbound guard has seen only other members' signatures. Saving one would get the guard refused at its next
+        # start.
         if last is None or self._guards.local.phase is GuardPhase.UNBOUND:
             return
         try:

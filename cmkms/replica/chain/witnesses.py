@@ -1,6 +1,6 @@
-"""Heights that guards skip, or at which a vote waits, and who can confirm that nothing was signed there.
+"""Track heights that unverified guards skip or hold, and confirmations that nothing was signed there.
 
-`core/guard/doubts.py` defines when a doubt begins and ends.
+`core/guard/doubts.py` defines when a guard becomes unverified and how it is verified.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Send
 
 STANDING_SECONDS: Final = 15.0
-"""A chain that continues requests the next height within this time, and that one is signed."""
+"""How long before we assume a chain is halted. A live chain requests the next, signable height sooner."""
 
 
 class Witnesses:
-    """An operator's statements that nothing was signed at a height, and whether one is needed."""
+    """Collects confirmations that a height is unsigned, and reports when an operator must give one."""
 
     def __init__(self, guards: GuardSet, send: Send) -> None:
         self._guards = guards
@@ -31,18 +31,22 @@ class Witnesses:
         self._reported: dict[str, UnsignedHeight] = {}
 
     def open(self, height: int) -> None:
-        """Sign this height, because an operator confirmed it. Raises OperatorError unless the guards skip it."""
+        """Allow signing at `height`, which an operator has confirmed is unsigned.
+
+        Raises:
+            OperatorError: If the guards are not skipping that height.
+        """
         if not height or height != self.last:
             raise OperatorError(f"the guards skip {f'height {self.last}' if self.last else 'no height'}, not {height}")
         self._report(UnsignedHeight(self._guards.key_id, height, by_operator=True))
 
     def needs_second_opening(self, height: int) -> bool:
-        """Return whether the others will sign this height only after an operator has opened it on a second replica."""
+        """Return True if an operator must open `height` on a second replica before the peers will sign it."""
         roster, opened = self._guards.roster, UnsignedHeight(self._guards.key_id, height, by_operator=True)
         return roster is not None and 1 + list(self._reported.values()).count(opened) < roster.believes
 
     def asked_again(self, height: int) -> None:
-        """A node repeats its last request, which is signed, at this height."""
+        """Handle a node that repeats its last request, which was already signed at `height`."""
         if not all(guard.claim.is_sure for guard in self._guards.all.values()):
             self._report(UnsignedHeight(self._guards.key_id, height + 1))
 
@@ -52,7 +56,7 @@ class Witnesses:
             self._send_to(other.member, unsigned)
 
     def observe_remote(self, member: str, unsigned: UnsignedHeight) -> None:
-        """Another replica reports the same. It counts after so many reports that one of them is honest."""
+        """Record a peer's confirmation. It takes effect once enough peers agree that one must be honest."""
         self._reported[member] = unsigned
         roster = self._guards.roster
         if roster is not None and list(self._reported.values()).count(unsigned) >= roster.believes:
@@ -66,20 +70,20 @@ class Witnesses:
 
     @property
     def waiting(self) -> Problem | None:
-        """The sentries that a vote waits for here."""
+        """The problem that names the unresponsive sentries for which a vote is being held, if any."""
         record = self._guards.local.record
         silent = [] if record is None else self._doubts.silent(record)
         return SentriesSilent(tuple(silent), self._doubts.waits_at) if silent else None
 
     @property
     def last(self) -> int:
-        """The last height that a member's guard skips and could still sign, or at which a vote waits; 0 for none."""
+        """The highest height that a member's guard is skipping or holding but could still sign, or 0."""
         skipped = (0 if guard.claim.is_exported else guard.claim.skipped for guard in self._guards.all.values())
         return max(self._doubts.waits_at, *skipped)
 
     @property
     def blocking_height(self) -> int:
-        """The skipped height, if the chain seems to wait there; else 0."""
+        """The skipped height if the chain appears to be halted there, otherwise 0."""
         last, now = self.last, self._others.clock()
         if last != self._standing[0]:
             self._standing = last, now

@@ -1,1 +1,1 @@
-"""The handlers of the control requests that operators send to a running replica."""
+"""Handlers for the control requests that operators send to a running replica."""

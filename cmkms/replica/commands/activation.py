@@ -1,4 +1,4 @@
-"""Handlers that activate a key. An operator can never start a key below a watermark that any replica knows."""
+"""Handlers for key activation. A key can never be activated below a watermark known to any replica."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def _key_history(context: Context, chain: Chain) -> KeyHistory:
         node_count=sum(other.status.nodes for other in others if other.status is not None) + replica.count_nodes(),
         chain_node_count=sum(node.state == "served" for nodes in chain.nodes.values() for node in nodes),
         foreign_node=node_served_elsewhere(chain.nodes, 0) or "",
-        # A signature on the chain implies that the node now requests the next height.
+        # An on-chain signature implies that the node has moved on to the next height.
         requested_height=max(chain.asked.height, on_chain.signed + 1 if on_chain.signed else 0),
         is_requesting=any(requested),
         latest_block=on_chain.height,

@@ -1,8 +1,8 @@
-"""Compares each machine's approved list with the membership of a key.
+"""Compare each host's list of approved replicas with a key's membership.
 
-Key shares go only to the replicas whose fingerprints an operator entered on each machine: its peer list. The roster
-cannot take that list's place, because a single stolen replica can change the roster of a whole key. The two drift apart
-whenever the membership is changed on another machine, so a command that deals shares compares them first.
+Key shares are dealt only to replicas whose fingerprints an operator has entered in each host's peer list. The roster is
+no substitute for that list, because with an unsplit key a single compromised replica can change the roster. The two
+drift apart whenever the membership is changed from another host, so commands that deal shares compare them first.
 """
 
 from __future__ import annotations
@@ -30,18 +30,18 @@ _OUTDATED: Final = (
     "membership change. Compare each fingerprint below with the one on its own machine, update them, and try again:"
 )
 _SHELL_WORD: Final = re.compile(r"[\w.:=#\[\]-]+")
-"""An address may come from another replica, and operators paste the line into a shell."""
+"""Matches shell-safe peer lines. An address may come from a peer, and operators paste the line into a shell."""
 
 
 class ListDifference(Struct, frozen=True):
-    """How the approved list of one machine differs from the membership.
+    """The difference between one host's approved list and the membership.
 
     Attributes:
-        replica: The replica on that machine.
-        is_local: Whether it is this replica.
-        unapproved: Members that the list lacks, or has without their fingerprint.
-        surplus: Replicas in the list that are not members.
-        lines: The other members' lines, which approve them there.
+        replica: The replica that runs on that host.
+        is_local: Whether that is this replica.
+        unapproved: Members that are missing from the list, or listed without their fingerprint.
+        surplus: Listed replicas that are not members.
+        lines: The peer lines that approve the other members on that host.
     """
 
     replica: str
@@ -58,16 +58,17 @@ class ListDifference(Struct, frozen=True):
 
 
 def list_differences(replica: Replica, chain: Chain) -> list[ListDifference]:
-    """Return the members whose approved list is not the membership of this key, the local one first.
+    """Return the members whose approved list differs from this key's membership, the local one first.
 
-    Other members are judged by their own reports, so offline ones are omitted. A key that is not active has no
-    membership to differ from.
+    The comparison relies on each peer's own report, so offline peers are omitted. An inactive key has no membership,
+    and therefore no differences.
     """
     if chain.roster is None:
         return []
     members, me, lists = chain.roster.members, replica.others.me, _peer_lists(replica)
     if chain.sharing is not None:
-        # A membership change updates these lists in place, whereas the others date from the last connection.
+        # A membership change updates these lists in place, whereas the others are only as recent as the last
+        # connection.
         lists |= {me: chain.sharing.listed.typed, **chain.sharing.listed.lists}
     lines = {member.id: _line_of(member, replica.links.contacts()) for member in members}
     differences: list[ListDifference] = []
@@ -82,19 +83,19 @@ def list_differences(replica: Replica, chain: Chain) -> list[ListDifference]:
 
 
 def explain_differences(differences: Iterable[ListDifference]) -> str:
-    """Return the refusal of a command that deals shares, with one remedy for each machine."""
+    """Return the error message for a command that cannot deal shares, with a remedy for each host."""
     return "\n  ".join((_NOT_APPROVED, *map(str, differences)))
 
 
 def explain_outdated(differences: Iterable[ListDifference]) -> str:
-    """Return why a further chain cannot be activated, with one remedy for each machine."""
+    """Return the error message for a new chain that cannot be activated, with a remedy for each host."""
     return "\n  ".join((_OUTDATED, *map(str, differences)))
 
 
 def outdated_lists(replica: Replica) -> list[ListDifference]:
-    """Return the peer lists to update if membership changes have left the machines with different ones.
+    """Return the peer lists that need updating because membership changes have made them diverge.
 
-    A new chain has no roster yet, so the peer lists decide who activates it.
+    A new chain has no roster yet, so the peer lists determine which replicas activate it.
     """
     active = next((key for key in reversed(replica.chains.values()) if key.roster is not None), None)
     if active is None or active.roster is None:

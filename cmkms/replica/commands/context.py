@@ -1,4 +1,4 @@
-"""What the handlers of control requests work with: the replica, and the process around it."""
+"""The context passed to control request handlers: the replica and the process that hosts it."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from cmkms.replica.replica import Replica
 
 
 class NodeProblems(NamedTuple):
-    """Why the nodes of a chain are unreachable, by the privval connection and by RPC."""
+    """Why a chain's nodes are unreachable, over privval connections and over RPC."""
 
     connections: tuple[str, ...] = ()
     rpc: tuple[str, ...] = ()
 
 
 class Process(Protocol):
-    """The services of the process that hosts a replica."""
+    """The services provided by the process that hosts a replica."""
 
     @property
     def config(self) -> NodeConfig:
@@ -47,12 +47,16 @@ class Process(Protocol):
     def node_problems(self, chain_id: ChainId) -> NodeProblems: ...
 
     def reload(self, removed: str | None) -> None:
-        """Schedule a reload of `config.toml`, from which the chain `removed` was deleted on purpose."""
+        """Schedule a reload of `config.toml`. `removed` names a chain that was deliberately deleted from it."""
 
     def restart_soon(self) -> None: ...
 
     def save_peers(self, lines: Sequence[str]) -> bool:
-        """Store a peer list, and return whether the replica restarts to load it. Raises CmkmsError."""
+        """Save a peer list, and return True if the replica will restart to load it.
+
+        Raises:
+            CmkmsError: If the list cannot be saved.
+        """
 
 
 class Context(Struct, frozen=True):
@@ -62,7 +66,11 @@ class Context(Struct, frozen=True):
     process: Process
 
     def key(self, request: AnyRequest) -> Chain:
-        """Return the key that a request addresses. Raises OperatorError if it is not served."""
+        """Return the key that a request refers to.
+
+        Raises:
+            OperatorError: If this replica does not serve that key.
+        """
         chains, named = self.replica.chains, request.chain
         if named is None and len(chains) == 1:
             (named,) = chains
@@ -74,5 +82,5 @@ class Context(Struct, frozen=True):
 
 
 def list_chains(key_ids: Iterable[KeyId]) -> str:
-    """Return the chains of these keys, for a refusal."""
+    """Return a comma-separated list of the chains that these keys belong to, for error messages."""
     return ", ".join(dict.fromkeys(map(chain_of, key_ids))) or "no chain"

@@ -1,4 +1,4 @@
-"""Routes each control request to its handler. The daemon and the simulator both go through `dispatch`."""
+"""Route each control request to its handler. The daemon and the simulator both use `dispatch`."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ _Reply = TypeVar("_Reply", bound=Struct)
 
 
 class Route(NamedTuple):
-    """A request type and its handler, which returns the reply or raises OperatorError to refuse."""
+    """A request type and its handler, which either returns the reply or raises `OperatorError`."""
 
     request_type: type[AnyRequest]
     handler: Callable[[Context, Any], Struct]
 
 
 def _route(request_type: type[_Request], handler: Callable[[Context, _Request], Struct]) -> Route:
-    """Pair the two, so that the type checker verifies that the handler accepts the request."""
+    """Build a `Route` in a way that lets the type checker verify that the handler accepts the request."""
     return Route(request_type, handler)
 
 
@@ -63,14 +63,18 @@ _HANDLERS: Final = dict(ROUTES)
 
 
 def dispatch(context: Context, request: Request[_Reply]) -> _Reply:
-    """Carry out a request. Raises OperatorError if it is refused."""
+    """Execute a request and return its reply.
+
+    Raises:
+        OperatorError: If the request is refused.
+    """
     if not request.is_exact:
         request = replace(request, chain=_key_in_use(context, request.chain))
     return cast("_Reply", _HANDLERS[type(request)](context, request))
 
 
 def _key_in_use(context: Context, named: str | None) -> str | None:
-    """Translate a chain id to the id of its key in use. Any other name is left for the handler to resolve."""
+    """Map a chain ID to the ID of its current key. Any other name is left for the handler to resolve."""
     in_use = context.process.keys_in_use()
     if named is None:
         return next(iter(in_use.values())) if len(in_use) == 1 else None

@@ -1,4 +1,4 @@
-"""Handlers that stop signing for another signer, and resume afterwards. Each acts on all keys of a chain."""
+"""Handlers that export a chain's keys to another signer and reclaim them. Each acts on all of the keys."""
 
 from __future__ import annotations
 
@@ -51,7 +51,12 @@ def open_height(context: Context, request: OpenHeight) -> SigningState:
 
 
 class _ChainKeys:
-    """The keys of one chain: `current` sign or may come to sign, and `usable` adds every other healthy, active key."""
+    """The keys of one chain.
+
+    Attributes:
+        current: The keys that are signing or may start to.
+        usable: The current keys, plus every other healthy, active key.
+    """
 
     def __init__(self, replica: Replica, in_use: Chain) -> None:
         self._replica = replica
@@ -62,7 +67,7 @@ class _ChainKeys:
         ]
 
     def apply(self, keys: Iterable[Chain], action: Callable[[Chain], None]) -> None:
-        """Apply an action to every key even if it fails for some, inform the peers, and raise the first failure."""
+        """Apply `action` to every key despite any failures, notify the peers, and raise the first failure."""
         failures: list[OperatorError] = []
         for key in keys:
             try:

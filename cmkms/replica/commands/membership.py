@@ -1,4 +1,4 @@
-"""Handlers that report and change the membership of a key."""
+"""Handlers that report and change a key's membership."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def get_progress(context: Context, request: GetProgress) -> Progress:
 
 def renew_guard(context: Context, request: RenewGuard) -> RenewGuardReply:
     if request.chain is None or request.member != context.replica.others.me:
-        # Only its own operator may give up a guard, so the protocol has no request that renews another replica's.
+        # Only a replica's own operator may discard its guard, so the protocol has no request to renew a peer's.
         raise UnknownRequestError(quote_value(request.__struct_config__.tag))
     return RenewGuardReply(context.replica.renew_guard(key_named(request.chain)))
 
@@ -79,7 +79,7 @@ def plan(context: Context, request: Plan) -> PlanReply:
 
 
 def change(context: Context, request: Change) -> Progress:
-    """Approve a change for this replica's operator. With key shares it also becomes this machine's list."""
+    """Record the local operator's approval of a change. With key shares, also update this host's approved list."""
     chain = context.key(request)
     planned = plan_change(context.replica, chain, request.as_plan())
     summary = planned.summary

@@ -1,4 +1,4 @@
-"""Computes the effect of a membership change, and refuses one that cannot succeed. Pure."""
+"""Plan a membership change: compute its effect, and refuse it if it cannot succeed. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _MALFORMED_MEMBERS: Final = "expected a list of replica ids, each once, and iden
 
 
 class PlannedChange(Struct, frozen=True):
-    """A valid change: the members afterwards, the watermark if it is reset, and the summary for the operator."""
+    """A validated change: the new members, the new watermark (for a reset) and a summary for the operator."""
 
     machines: tuple[Machine, ...]
     lowers_to: HRS | None
@@ -38,7 +38,7 @@ class PlannedChange(Struct, frozen=True):
 
 
 class _Role(Enum):
-    """How a machine would take part in the next roster."""
+    """The part that a replica would play in the next roster."""
 
     KEPT = auto()
     NEW = auto()
@@ -46,10 +46,11 @@ class _Role(Enum):
 
 
 def plan_change(replica: Replica, chain: Chain, request: Plan) -> PlannedChange:
-    """Return the effect of a change, and on how many replicas it has to be approved.
+    """Return the effect of a change, including the number of replicas on which it must be approved.
 
     Raises:
-        OperatorError: The change is impossible, or it has no effect on a whole key and the request does not allow that.
+        OperatorError: If the change is impossible, or if it would have no effect on an unsplit key and the request does
+            not allow that.
     """
     if request.lower_to is not None:
         check_may_lower(chain.files.state_file)
@@ -63,7 +64,8 @@ def plan_change(replica: Replica, chain: Chain, request: Plan) -> PlannedChange:
     new, away = ([member for member in roles if roles[member] is role] for role in (_Role.NEW, _Role.AWAY))
     dropped = [member.id for member in roster.members if member.id not in roles]
     has_effect = bool(new or dropped or needed != roster.needed or lowers_to is not None)
-    # With key shares the command also writes the list of this machine, even if the others have finished the change.
+    # With key shares, the command also updates this host's approved list, even if the peers have already completed the
+    # change.
     if not has_effect and chain.sharing is None and not request.allow_no_effect:
         gone = f"; {', '.join(away)} cannot be used or reached, and would stay so" if away else ""
         unlisted = " ".join(member for member in away if member not in replica.listed)
@@ -95,7 +97,7 @@ def plan_change(replica: Replica, chain: Chain, request: Plan) -> PlannedChange:
 
 
 def _current_roster(chain: Chain) -> Roster:
-    """Return the roster to change. Raises OperatorError if this replica cannot change it."""
+    """Return the current roster, or raise `OperatorError` if this replica cannot change it."""
     if chain.roster is None:
         armed = [member.member_id for member in chain.guards.all.values() if member.claim.phase is GuardPhase.ARMED]
         if armed:
@@ -115,7 +117,7 @@ def _lowers_to(request: Plan) -> HRS | None:
 
 
 def _roles(replica: Replica, chain: Chain, roster: Roster, machines: Iterable[Machine]) -> dict[str, _Role]:
-    """Return the role of each machine. Raises OperatorError, which names every machine that cannot take part."""
+    """Return each replica's role, or raise an `OperatorError` that names every one that cannot take part."""
     connected = {Machine(other.member, other.identity) for other in replica.others}
     roles: dict[str, _Role] = {}
     unfit: list[str] = []
@@ -141,7 +143,7 @@ def _role(machine: Machine, chain: Chain, roster: Roster, *, is_connected: bool)
     if guard is None and former is None and is_connected:
         if chain.sharing is None:
             raise OperatorError(f"{machine.id} is connected, but lacks the key {chain.key.address}")
-        return _Role.NEW  # With key shares it creates its guard only after the change has given it a share.
+        return _Role.NEW  # With key shares, it creates its guard only after receiving a share.
     if guard is None or guard.identity != machine.identity:
         if former:
             return _Role.AWAY
@@ -157,9 +159,13 @@ def _role(machine: Machine, chain: Chain, roster: Roster, *, is_connected: bool)
 
 
 def _machines(replica: Replica, chain: Chain, roster: Roster, request: Plan) -> tuple[Machine, ...]:
-    """Return the requested members with their identities. Raises OperatorError if an identity is unknown.
+    """Return the requested members with their identities.
 
-    A member keeps its identity, unless an operator entered another one here: in the peer list, or in the request.
+    A member keeps its identity unless an operator entered a different one on this host, either in the peer list or in
+    the request.
+
+    Raises:
+        OperatorError: If an identity is unknown.
     """
     present = {member.id: member.identity for member in roster.members}
     wanted, typed = _member_ids(replica, chain, present, request), _identities(request)
@@ -169,7 +175,7 @@ def _machines(replica: Replica, chain: Chain, roster: Roster, request: Plan) -> 
         if given := typed.get(member):
             return given
         if chain.sharing is not None:
-            # It gets a share, so only an identity counts that was typed on this machine.
+            # The member will receive a share, so trust only an identity that was entered on this host.
             return chain.sharing.listed.identity_of(member) or listed.get(member, b"")
         connected = guards[member].identity if member in guards else b""
         is_listed = bool(connected) and member in listed and listed[member] in {connected, b""}
@@ -185,7 +191,7 @@ def _machines(replica: Replica, chain: Chain, roster: Roster, request: Plan) -> 
 
 
 def _member_ids(replica: Replica, chain: Chain, present: Iterable[str], request: Plan) -> set[str]:
-    """Resolve `Plan.members`."""
+    """Resolve `Plan.members` to a set of replica IDs."""
     named = request.members
     if request.lower_to is not None:
         return {*present}

@@ -1,4 +1,4 @@
-"""Handlers for the requests that concern the whole process rather than one key."""
+"""Handlers for requests that apply to the whole process rather than to one key."""
 
 from __future__ import annotations
 

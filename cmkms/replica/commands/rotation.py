@@ -1,4 +1,4 @@
-"""Handlers for `cmkms key rotate`."""
+"""Handlers for key rotation (`cmkms key rotate`)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def plan_rotation(context: Context, request: PlanRotation) -> RotationPlanReply:
 
 def rotate_key(context: Context, request: RotateKey) -> RotationProgress:
     rotation, keys = context.replica.key_rotation, _keys(context.replica, request)
-    plan = rotation.plan(keys, shares=request.in_shares)  # Also with a pinned key, because planning checks the chain.
+    plan = rotation.plan(keys, shares=request.in_shares)  # Plan even for a pinned key, to validate the chain.
     key_id = request.key_id or plan.key_id
     obstacle, new = rotation.advance(keys, key_id, shares=request.in_shares), keys.served.get(key_id)
     return RotationProgress(

@@ -1,4 +1,4 @@
-"""The keys that a replica serves for a chain, so that a command which names the chain reaches all of them."""
+"""List the keys that a replica serves for a chain, so that a command on the chain can apply to all of them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def served_keys(replica: Replica, in_use: Chain) -> list[ServedKey]:
-    """Return the live keys of a chain: the one in use, then the others, the oldest first."""
+    """Return a chain's live keys: the current key first, then the rest from oldest to newest."""
     others = (key for key in replica.keys_of(in_use.chain_id) if key is not in_use)
     keys = replica.key_rotation.keys(in_use.chain_id)
     signing = [] if keys is None else keys.having(KeyState.SIGNING)
@@ -31,12 +31,12 @@ def served_keys(replica: Replica, in_use: Chain) -> list[ServedKey]:
 
 
 def current_keys(replica: Replica, in_use: Chain) -> list[Chain]:
-    """Return the key in use, and the activated keys that may follow it."""
+    """Return the current key and any activated keys that may succeed it."""
     return [in_use, *(replica.chains[key.id] for key in served_keys(replica, in_use)[1:] if key.is_current)]
 
 
 def _is_abandoned(key: Chain) -> bool:
-    """Return whether a key was deleted on so many members that it cannot sign."""
+    """Return True if so many members have deleted the key that it can no longer reach a quorum."""
     if key.roster is None:
         return False
     peers = (key.guards.others.get(member.id) for member in key.roster.members)

@@ -1,4 +1,4 @@
-"""Handlers for key shares. They also accept a key whose chain is not served yet, because it has no share."""
+"""Handlers for key shares. They also work for a key that is not being served because it has no share yet."""
 
 from __future__ import annotations
 
@@ -70,10 +70,10 @@ def split_key(context: Context, request: SplitKey) -> SharesReply:
 
 
 def _find(replica: Replica, request: AnyRequest) -> Sharing | Chain:
-    """Return the shares of the addressed key, or the key itself if it is whole and not ready to be split.
+    """Return the requested key's `Sharing`, or its `Chain` if the key is whole and not ready to be split.
 
     Raises:
-        OperatorError: The key is unknown, or can never be split.
+        OperatorError: If the key is unknown or can never be split.
     """
     named, known = request.chain, [*replica.chains, *replica.sharings]
     key_id = known[0] if named is None and len({*known}) == 1 else key_named(named or "")

@@ -1,6 +1,6 @@
-"""The control socket, through which operator commands reach the running replica of a home.
+"""The control socket, a Unix socket through which operator commands reach a running replica.
 
-Only the owner of the home can connect. Every command that changes something uses it, whereas HTTP is read-only. A
-request and its reply are one line of JSON each. `requests.py` and `replies.py` define the messages, and `compat.py`
-adapts them to earlier releases.
+Only root and the owner of the home directory can connect. Every command that modifies a running replica uses this
+socket; the HTTP interface is read-only. Each request and each reply is one line of JSON. `requests.py` and `replies.py`
+define the messages, and `compat.py` adapts them to earlier releases.
 """

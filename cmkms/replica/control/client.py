@@ -1,4 +1,4 @@
-"""Sends a request to the running replica of a home, through its control socket. Limited in size and time."""
+"""Client for a running replica's control socket, with a timeout and a limit on the reply size."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from cmkms.replica.control.requests import AnyRequest, Request
 from cmkms.replica.control.socket_path import short_name
 
 TIMEOUT_SECONDS: Final = 5.0
-"""A replica answers within milliseconds, unless its disk hangs."""
+"""Socket timeout. A replica replies within milliseconds unless its disk hangs."""
 MAX_ANSWER_BYTES: Final = 4 * 1024 * 1024
-"""A status of a thousand chains has about 2 MiB."""
+"""Upper bound on a reply. The status of 1,000 chains takes about 2 MiB."""
 _CHUNK: Final = 65536
 _RETRY_SECONDS: Final = 0.05
 
@@ -29,7 +29,11 @@ _Reply = TypeVar("_Reply", bound=Struct)
 
 
 def _connect(sock: socket.socket, name: str) -> None:
-    """Connect to the socket file, and wait for a replica that is restarting within its process. Raises OSError."""
+    """Connect to the socket file, retrying during an in-process restart of the replica.
+
+    Raises:
+        OSError: If the connection fails.
+    """
     try:
         sock.connect(name)
     except ConnectionRefusedError:
@@ -54,17 +58,17 @@ def _exchange(path: Path, request: AnyRequest) -> bytes:
 
 
 def call(path: Path, request: Request[_Reply]) -> _Reply:
-    """Send a request to the socket at `path`, and return the reply.
+    """Send a request to the socket at `path` and return the reply.
 
     Raises:
-        OperatorError: The replica refused the request.
-        UnavailableError: No replica responded, or its reply is unusable.
+        OperatorError: If the replica refuses the request.
+        UnavailableError: If no replica responds, or the reply is unusable.
     """
     try:
         try:
             answer = _exchange(path, request)
         except (ConnectionResetError, BrokenPipeError):
-            answer = _exchange(path, request)  # The replica closed the socket without reading, as when it restarts.
+            answer = _exchange(path, request)  # The replica hung up without reading, as in a restart.
     except (FileNotFoundError, ConnectionRefusedError):
         raise NotRunningError(
             f"no replica is running in this home directory, or its release is too old ({path} does not answer). Run "

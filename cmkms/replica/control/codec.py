@@ -1,6 +1,6 @@
-"""Converts control messages to and from lines of JSON.
+"""Encode and decode control messages as JSON lines.
 
-It uses the standard `json` module, because paths and arguments may contain lone surrogates, which msgspec rejects.
+We use the standard `json` module because paths and arguments may contain lone surrogates, which msgspec rejects.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from cmkms.replica.control.replies import Refusal
 from cmkms.replica.control.requests import REQUEST_TYPES, AnyRequest
 
 _MAX_QUOTED: Final = 80
-"""How many characters of a request a refusal repeats."""
+"""Maximum number of characters of a request to quote in an error message."""
 
 _Reply = TypeVar("_Reply", bound=Struct)
 
@@ -29,7 +29,7 @@ def encode_line(document: Mapping[str, object]) -> bytes:
 
 
 def parse_line(line: bytes) -> Mapping[str, object] | None:
-    """Return the JSON object in a line, or None if it has none."""
+    """Parse a line as a JSON object, or return None if it is not one."""
     try:
         found: object = read_json(line)
     except ValueError:
@@ -38,7 +38,7 @@ def parse_line(line: bytes) -> Mapping[str, object] | None:
 
 
 def quote_value(value: object) -> str:
-    """Return part of a request as JSON, shortened for a refusal."""
+    """Return part of a request as JSON, truncated for use in an error message."""
     return json.dumps(value)[:_MAX_QUOTED]
 
 
@@ -50,8 +50,8 @@ def decode_request(line: bytes) -> AnyRequest:
     """Parse a request.
 
     Raises:
-        UnknownRequestError: The tag is unknown. The message is the quoted tag.
-        OperatorError: The request is malformed.
+        UnknownRequestError: If the tag is unknown. The message is the quoted tag.
+        OperatorError: If the request is malformed.
     """
     document = parse_line(line)
     if document is None:
@@ -68,7 +68,7 @@ def decode_request(line: bytes) -> AnyRequest:
 
 
 def reply_document(reply: Struct) -> Mapping[str, object]:
-    """Return a reply or refusal as the JSON object that goes on the wire."""
+    """Return the wire representation of a reply or refusal, as a JSON object."""
     return {"ok": not isinstance(reply, Refusal), **to_builtins(reply)}
 
 
@@ -77,12 +77,12 @@ def encode_reply(reply: Struct) -> bytes:
 
 
 def decode_reply(line: bytes, reply_type: type[_Reply]) -> _Reply:
-    """Parse the reply of a replica of this or an earlier release.
+    """Parse a reply from a replica that runs this release or an earlier one.
 
     Raises:
-        OperatorError: The replica refused the request.
-        UnavailableError: Its release does not report a required field.
-        ValueError: The line is not a reply of this type.
+        OperatorError: If the replica refused the request.
+        UnavailableError: If the replica's release does not report a required field.
+        ValueError: If the line is not a valid `reply_type`.
     """
     document = parse_line(line)
     if document is None:

@@ -1,7 +1,7 @@
-"""Adapts the control protocol to earlier releases, so that no other code has to know about them.
+"""Backward compatibility for the control protocol, kept here so that no other code has to deal with it.
 
-A CLI may be newer or older than the replica it talks to. An earlier replica omits the reply fields that were added
-since, and does not know the newer requests.
+The CLI may be newer or older than the replica it talks to. An older replica omits the reply fields that were added
+after its release, and does not recognize newer requests.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from cmkms.replica.control.replies import (
 from cmkms.replica.control.requests import CheckApprovals, GetKeys, GetStatus, Request
 
 UNKNOWN_REQUEST: Final = "unknown-request"
-"""The `code` of the refusal of an unknown request."""
+"""The `Refusal.code` for an unknown request."""
 _UNKNOWN_SUFFIX: Final = "is nothing that this release does"
-"""The earliest releases have no `code`, and send or expect this sentence instead. It must not change."""
+"""The earliest releases have no `code` and send or expect this text instead, so it must not change."""
 _OTHER_RELEASE: Final = "the running replica is of another release, and"
 _REMEDY: Final = "Use the cmkms that started it, or restart it with this one"
 
@@ -60,14 +60,18 @@ _ADDED_FIELDS: Final[Mapping[type[Struct], Mapping[str, object]]] = {
     SharesReply: {"overdue": 0, "keeps_old": False, "splitting": False},
     RotationProgress: {"needs_operator": False},
 }
-"""What the absence of a field means, by reply and JSON name. Any other missing field makes the reply unusable."""
+"""Defaults for fields that earlier releases omit, by reply type and JSON name. All other fields are required."""
 
 
 def upgrade_reply(reply_type: type[Struct], received: Mapping[str, object]) -> Mapping[str, object]:
-    """Add the fields that an earlier release omits. Raises UnavailableError if one of them has no safe substitute."""
+    """Fill in the fields that an earlier release omits.
+
+    Raises:
+        UnavailableError: If a missing field has no safe default.
+    """
     upgraded = {**_ADDED_FIELDS.get(reply_type, {}), **received}
     if reply_type is KeyHistory:
-        upgraded.setdefault("served", upgraded.get("nodes"))  # Nodes used to be counted across all chains only.
+        upgraded.setdefault("served", upgraded.get("nodes"))  # Earlier releases report only the total for all chains.
     elif reply_type is SharesReply and isinstance(holders := upgraded.get("holders"), dict):
         upgraded.setdefault("shares", len(holders) if upgraded.get("epoch") else 0)
     for expected in fields(reply_type):
@@ -77,22 +81,22 @@ def upgrade_reply(reply_type: type[Struct], received: Mapping[str, object]) -> M
 
 
 def refuse_unknown(quoted_tag: str) -> Refusal:
-    """Return the refusal of an unknown request, in a form that the CLI of every release recognises."""
+    """Return the refusal for an unknown request, in a form that every release of the CLI recognizes."""
     return Refusal(f"{quoted_tag} {_UNKNOWN_SUFFIX}", UNKNOWN_REQUEST)
 
 
 def error_for(refusal: Refusal) -> OperatorError:
-    """Return the exception for a refusal from a replica of any release."""
+    """Convert a refusal from any release into an exception."""
     if refusal.code == UNKNOWN_REQUEST or refusal.reason.endswith(_UNKNOWN_SUFFIX):
         return UnknownRequestError(f"{_OTHER_RELEASE} does not know this command. {_REMEDY}")
     return OperatorError(refusal.reason)
 
 
-# -------------------------------------------------------------------------------------- requests that need a fallback
+# ---------------------------------------------------------------------------------------- requests that need a fallback
 
 
 class Caller(Protocol):
-    """Sends requests to one replica."""
+    """A client that sends requests to one replica."""
 
     def call(self, request: Request[_Reply]) -> _Reply: ...
 
@@ -105,11 +109,11 @@ class _SingleKey(Struct, frozen=True):
 
 
 class _GetSingleKey(Request[_SingleKey], tag="progress", frozen=True, kw_only=True):
-    """`GetProgress` with a reply that every release can provide."""
+    """A variant of `GetProgress` whose reply every release can provide."""
 
 
 def served_keys(replica: Caller) -> list[ServedKey]:
-    """Return the live keys of a chain. An earlier release accepts commands for the key in use only."""
+    """Return a chain's live keys. Earlier releases accept commands only for the current key."""
     try:
         return replica.call(GetKeys()).keys
     except UnknownRequestError:
@@ -118,7 +122,7 @@ def served_keys(replica: Caller) -> list[ServedKey]:
 
 
 def check_approvals(replica: Caller, request: CheckApprovals) -> None:
-    """Send the request if the replica knows it. An earlier release detects the problem when it deals the shares."""
+    """Send the request if the replica supports it. Earlier releases detect the problem when dealing shares."""
     with suppress(UnknownRequestError):
         replica.call(request)
 
@@ -136,5 +140,5 @@ class _StatusSummary(Struct, frozen=True):
 
 
 def configured_chains(replica: Caller) -> tuple[ChainSummary, ...]:
-    """Return the chains of a replica, even if its release has another status format."""
+    """Return a replica's chains, even if its release uses a different status format."""
     return read_json_as(replica.call(GetStatus()).document, _StatusSummary).chains

@@ -1,4 +1,4 @@
-"""The failures of a control request that callers tell apart."""
+"""Control request failures that callers need to distinguish."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from cmkms.core.errors import OperatorError, UnavailableError
 
 
 class NotRunningError(UnavailableError):
-    """No replica listens on the control socket, as opposed to one that does not respond."""
+    """Nothing is listening on the control socket, as opposed to a replica that is unresponsive."""
 
 
 class UnknownRequestError(OperatorError):
-    """The running replica is of a release that does not know the request."""
+    """The running replica's release does not support the request."""

@@ -1,7 +1,7 @@
-"""The replies of the control protocol.
+"""Reply types of the control protocol.
 
-The JSON names are shared with earlier releases and must not change. A new field needs an entry in `compat.py`, unless
-it has a default and is omitted with it.
+The JSON field names are shared with earlier releases and must not change. A new field needs an entry in `compat.py`,
+unless it has a default and is omitted when set to that default.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from cmkms.signing.shares.status import SharesStatus
 
 
 class Refusal(Struct, frozen=True, omit_defaults=True):
-    """Sent in place of any reply when a request fails. `code` identifies the failures that clients act on."""
+    """The reply to any request that fails. `code` identifies the failures that clients handle specially."""
 
     reason: str = field(name="why", default="the replica refused, and gave no reason")
     code: str | None = None
@@ -26,52 +26,52 @@ class Done(Struct, frozen=True):
     """Acknowledges a request that has no result."""
 
 
-# ---------------------------------------------------------------------------------------------------------- the process
+# -------------------------------------------------------------------------------------------------------------- process
 
 
 class StatusReply(Struct, frozen=True):
-    """The document that `/status` serves, as JSON text."""
+    """The status document served at `/status`, as JSON text."""
 
     document: str = field(name="status")
 
 
 class ReloadReply(Struct, frozen=True):
-    """Acknowledges a reload. `reason` is always empty, and remains part of the wire format."""
+    """Acknowledges a reload. `reason` is always empty and is kept only for wire compatibility."""
 
     reason: str = field(name="why", default="")
 
 
 class SettingsReply(Struct, frozen=True):
-    """The settings that came from flags or the environment: the value and its source, by variable name."""
+    """Settings from flags or the environment, as `(value, source)` pairs keyed by variable name."""
 
     settings: dict[str, tuple[str, str]]
 
 
 class MaintenanceReply(Struct, frozen=True):
-    """The end of the maintenance window in RFC 3339; empty if there is no window."""
+    """The end of the maintenance window as an RFC 3339 timestamp, or empty if there is no window."""
 
     until: str
 
 
 class SetPeersReply(Struct, frozen=True):
-    """Whether the replica restarts to load the new peer list."""
+    """Whether the replica is restarting to load the new peer list."""
 
     is_restarting: bool = field(name="anew")
 
 
-# ------------------------------------------------------------------------------------------------------------- the keys
+# ----------------------------------------------------------------------------------------------------------------- keys
 
 
 class ServedKey(Struct, frozen=True):
-    """One live key, as the control socket reports it.
+    """A live key, as reported over the control socket.
 
     Attributes:
-        id: The key id.
-        is_outgoing: Whether the key is on its way out, so that no command waits for it.
-        is_active: Whether it has members.
-        in_shares: Whether it is in key shares.
-        is_exported: Whether a member has stopped signing with it for another signer.
-        height: The highest height that a guard reports for it.
+        id: The key ID.
+        is_outgoing: Whether the key is being phased out, in which case commands do not wait for it.
+        is_active: Whether the key has been activated.
+        in_shares: Whether the key is split into shares.
+        is_exported: Whether any member has stopped signing because the key was exported.
+        height: The highest height reported by any of the key's guards.
     """
 
     id: KeyId
@@ -87,45 +87,46 @@ class ServedKey(Struct, frozen=True):
 
     @property
     def is_current(self) -> bool:
-        """Whether the key signs now, or will as soon as its transaction is in a block."""
+        """Whether the key is signing, or will be as soon as its rotation transaction is included in a block."""
         return self.is_active and not self.is_outgoing
 
 
 class KeysReply(Struct, frozen=True):
-    """The live keys of a chain, starting with the one in use."""
+    """A chain's live keys, starting with the current one."""
 
     keys: list[ServedKey]
 
 
 class KeyHistory(Struct, frozen=True, kw_only=True):
-    """What a replica knows about the past use of a key, and how far its activation has come.
+    """A replica's record of how a key has been used, and the progress of the key's activation.
 
     Attributes:
-        key_id: The key.
+        key_id: The key ID.
         is_active: Whether any guard has been activated.
         signers: The members, once the key is active.
-        waiting_for: What keeps the key from signing, for display; empty if nothing does.
-        pub_key: The public key in hex.
-        members: The replicas that would activate the key.
-        peer_list_error: Why the peer lists cannot activate a further chain, with the remedy; empty if they can.
-        absent: The reason for each replica whose guard is unknown.
-        node_count: The connected nodes of all chains.
-        chain_node_count: The connected nodes of this chain.
-        foreign_node: The address of a node that accepts connections but uses no replica; empty if there is none.
-        requested_height: A height that the chain has reached: a node requested it, or the key signed the one below.
+        waiting_for: Why the key cannot sign, for display. Empty if it can.
+        pub_key: The hex-encoded public key.
+        members: The replicas that would take part in the activation.
+        peer_list_error: Why the peer lists prevent activating another chain, with the remedy. Empty if they do not.
+        absent: The replicas whose guard status is unknown, each with the reason.
+        node_count: The number of connected nodes across all chains.
+        chain_node_count: The number of connected nodes for this chain.
+        foreign_node: The address of a node that accepts connections but uses none of our replicas, if any.
+        requested_height: A height that the chain has reached, because a node requested it or the key signed the
+            previous one.
         is_requesting: Whether a node is waiting for a vote. Only then is `requested_height` the current height.
-        latest_block: The latest block according to the RPC. It can raise the starting height, but cannot set it.
-        rpc_responds: Whether an RPC endpoint responds, so that the guards can query what the key has signed.
+        latest_block: The latest block according to RPC. It can raise the starting height but cannot establish it.
+        rpc_responds: Whether an RPC endpoint is responding, so that the guards can check what the key has signed.
         has_rpc: Whether `rpc` is configured at all.
-        rpc_lag: Why the RPC node lacks the latest blocks; empty if it is current.
+        rpc_lag: Why the RPC node is considered to be behind. Empty if it is up to date.
         request_age: Seconds since a node first requested `requested_height`.
-        initial_watermarks: The initial watermark that each replica found in its home.
-        guard_errors: The reason for each guard that refuses to start.
-        highest_vote: The highest vote that a guard has accepted.
-        state_file: Where this replica looks for another signer's state.
-        skipped_height: The last height that the guards skip because another signer may have signed it; 0 for none.
-        is_exported: Whether the key was exported to another signer, so that the replicas sign nothing.
-        node_problems: The reason for each node of this chain that this replica is not connected to.
+        initial_watermarks: The initial watermark that each replica found in its home directory.
+        guard_errors: The guards that refuse to start, each with the reason.
+        highest_vote: The highest vote that any guard has accepted.
+        state_file: The path at which this replica looks for another signer's state file.
+        skipped_height: The last height that the guards skip because another signer may have signed it, or 0.
+        is_exported: Whether the key has been exported to another signer, so that the cluster does not sign.
+        node_problems: Why this replica is not connected, for each of this chain's disconnected nodes.
         rpc_problems: The cause and remedy for each failing RPC endpoint.
     """
 
@@ -162,19 +163,19 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
 
     @property
     def states(self) -> dict[str, InitialWatermark]:
-        """The state files that replicas have in their homes."""
+        """The initial watermarks that come from state files, by replica."""
         found = self.initial_watermarks.items()
         return {member: state for member, state in found if state.kind is WatermarkKind.STATE}
 
 
 class SigningState(Struct, frozen=True, kw_only=True):
-    """Whether the guards of a chain still sign, after a request to export, to reclaim or to open a height.
+    """Whether a chain's guards are signing, after a request to export, reclaim or open a height.
 
     Attributes:
-        stopped: How many members have stopped signing with the key in use.
-        needs_second_replica: Whether the request takes effect only once it is repeated on another replica.
+        stopped: The number of members that have stopped signing with the current key.
+        needs_second_replica: Whether the request must be repeated on another replica to take effect.
         can_sign: Whether enough members remain to sign with any current key.
-        highest_vote: The highest vote that a guard has accepted for any key of the chain.
+        highest_vote: The highest vote that any guard has accepted, across all of the chain's keys.
     """
 
     stopped: int = field(name="left")
@@ -184,11 +185,11 @@ class SigningState(Struct, frozen=True, kw_only=True):
 
 
 class ExportReply(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The fields of `SigningState` after an export. If the export is postponed, only `stopped` and the cause are set.
+    """The fields of `SigningState` after an export. A postponed export sets only `stopped` and the cause.
 
     Attributes:
-        serving: The replicas that a node is still connected to, for display.
-        is_returning: Whether a member still announces the last reclaim, which would undo the export.
+        serving: The replicas that are still connected to a node, for display.
+        is_returning: Whether a member is still announcing the last reclaim, which would undo the export.
     """
 
     stopped: int = field(name="left")
@@ -199,23 +200,23 @@ class ExportReply(Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_returning: bool = False
 
 
-# ------------------------------------------------------------------------------------------------------- the membership
+# ----------------------------------------------------------------------------------------------------------- membership
 
 
 class MachinesReply(Struct, frozen=True, kw_only=True):
-    """The replicas of the cluster, as one of them sees them.
+    """One replica's view of the cluster.
 
     Attributes:
-        me: The replica that replies.
-        members: For each active key, the identity of each member in hex.
-        guard_problems: For each key, the problem of each member whose guard is unusable.
-        peers: The lines of the local peer list.
+        me: The ID of the responding replica.
+        members: The hex-encoded identity of each member, for each active key.
+        guard_problems: The problem with each unusable guard, by key and member.
+        peers: The entries of the local peer list.
         lines: The peer line of every known replica.
-        outdated: The replicas that run a release too old for membership changes.
-        is_catching_up: Whether this replica is still connecting, or fetching keys.
-        is_cut_off: Whether it reaches too few replicas to know the current membership.
+        outdated: The replicas whose release is too old for membership changes.
+        is_catching_up: Whether this replica is still connecting or fetching keys.
+        is_cut_off: Whether this replica reaches too few peers to be sure of the current membership.
         others_sign: Whether another replica has an active guard.
-        unreachable: The reason for each replica that is not connected.
+        unreachable: The disconnected replicas, each with the reason.
     """
 
     me: str
@@ -231,7 +232,7 @@ class MachinesReply(Struct, frozen=True, kw_only=True):
 
 
 class RenewGuardReply(Struct, frozen=True):
-    """Whether the local guard was lost, and is now being replaced."""
+    """Whether the local guard was lost and is being replaced."""
 
     is_renewing: bool = field(name="asked")
 
@@ -240,18 +241,18 @@ class PlanReply(Struct, frozen=True, kw_only=True):
     """The effect that a membership change would have.
 
     Attributes:
-        key_id: The key.
+        key_id: The key ID.
         has_effect: Whether anything would change.
         generation: The number of the roster that the plan is based on.
-        members: The members afterwards.
-        identities: Their identities in hex.
-        former_members: The members before.
+        members: The members after the change.
+        identities: Their hex-encoded identities.
+        former_members: The members before the change.
         new: The members that get a new guard.
-        away: The members that stay, although they are offline or their guard is unusable.
-        dropped: The members that leave.
-        quorum_size: How many guards must accept a vote afterwards.
-        approvals: On how many replicas an operator has to approve the change.
-        lowers_to: The watermark after a reset, for display; None for any other change.
+        away: The members that are kept even though they are offline or their guard is unusable.
+        dropped: The members that are removed.
+        quorum_size: The number of guards that must accept a vote after the change.
+        approvals: The number of replicas on which an operator must approve the change.
+        lowers_to: The watermark after a reset, for display. None for any other change.
         watermark: The highest watermark of any guard, for display.
     """
 
@@ -271,19 +272,19 @@ class PlanReply(Struct, frozen=True, kw_only=True):
 
 
 class Progress(Struct, frozen=True, kw_only=True):
-    """The current membership of a key, and the state of a change to it.
+    """A key's current membership and the progress of any change to it.
 
     Attributes:
-        key_id: The key.
+        key_id: The key ID.
         is_under_way: Whether a change has been approved or is being voted on.
-        waiting_for: What delays the change, for display; empty if nothing does.
-        generation: The number of the current roster; 0 if the key is inactive.
+        waiting_for: What is delaying the change, for display. Empty if nothing is.
+        generation: The number of the current roster, or 0 if the key is inactive.
         members: The current members.
-        quorum_size: How many guards must accept a vote.
-        lagging: The members that have not adopted the roster, and former members that still hold a share.
-        in_shares: Whether the key is in key shares.
+        quorum_size: The number of guards that must accept a vote.
+        lagging: Members that have not adopted the roster, and former members that still hold a share.
+        in_shares: Whether the key is split into shares.
         guards: The state of each connected guard, for display.
-        lower_to: The height of an approved watermark reset.
+        lower_to: The target height of an approved watermark reset.
         approved_by: The replicas on which the pending change has been approved.
     """
 
@@ -304,11 +305,11 @@ class Progress(Struct, frozen=True, kw_only=True):
 
 
 class SharesReply(SharesStatus, frozen=True, kw_only=True, omit_defaults=True):
-    """The state of a key's shares and, for a whole key, what prevents a split.
+    """The state of a key's shares or, for an unsplit key, what prevents a split.
 
     Attributes:
-        needs_reopening: Whether the replica has to reopen its keys first.
-        is_external: Whether the key is in a store or device that gives the replica no copy.
+        needs_reopening: Whether the replica must reopen its keys first.
+        is_external: Whether the key is in a key store or HSM that does not give the replica a copy.
     """
 
     needs_reopening: bool = False
@@ -319,11 +320,13 @@ class RotationPlan(Struct, frozen=True):
     """What `cmkms key rotate` is about to do.
 
     Attributes:
-        key_id: The key to offer, which is created unless it is pending already.
-        in_shares: Whether a key that is created will be in shares.
-        signing: The id of the key in use, with its `address` and the `height` of its last vote.
-        rpc: The nodes that this replica asks which key votes.
-        states: The states of the keys that exist.
+        key_id: The new key, which is created unless it is already pending.
+        in_shares: Whether a newly created key will be generated as shares.
+        signing: The ID of the current key.
+        address: The address of the current key.
+        height: The height of the current key's last vote.
+        rpc: The RPC endpoints that this replica queries to find out which key is voting.
+        states: The state of each existing key.
     """
 
     key_id: KeyId
@@ -336,19 +339,19 @@ class RotationPlan(Struct, frozen=True):
 
 
 class RotationPlanReply(Struct, frozen=True):
-    """Carries a `RotationPlan`."""
+    """The reply to `PlanRotation`."""
 
     plan: RotationPlan
 
 
 class RotationProgress(Struct, frozen=True, kw_only=True):
-    """How far the new key of a rotation has come.
+    """The progress of a key rotation.
 
     Attributes:
-        key_id: The new key.
-        pub_key: Its public key in hex; empty until it has been generated.
-        waiting_for: Why it is not ready, for display; empty once it is.
-        needs_operator: Whether waiting will not help.
+        key_id: The ID of the new key.
+        pub_key: The hex-encoded public key. Empty until the key has been generated.
+        waiting_for: Why the key is not ready, for display. Empty once it is.
+        needs_operator: Whether an operator must intervene, so that waiting will not help.
     """
 
     key_id: KeyId = field(name="chain")
@@ -358,7 +361,7 @@ class RotationProgress(Struct, frozen=True, kw_only=True):
 
 
 class AbortRotationReply(Struct, frozen=True):
-    """The key to discard, and the connected members on which it is still pending."""
+    """The key being discarded, and the connected members on which it is still pending."""
 
     key_id: KeyId = field(name="key")
     pending_on: list[str]

@@ -1,7 +1,7 @@
-"""The requests of the control protocol.
+"""Request types of the control protocol.
 
-The tags and JSON names are shared with earlier releases and must not change. Unknown fields are ignored, and fields at
-their default are omitted.
+The tags and JSON field names are shared with earlier releases and must not change. Unknown fields are ignored, and
+fields set to their default are omitted.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ ReplyT_co = TypeVar("ReplyT_co", bound=Struct, covariant=True)
 
 
 class Request(Struct, Generic[ReplyT_co], tag_field="do", frozen=True, kw_only=True, omit_defaults=True):
-    """A control request, generic in the type of its reply.
+    """A control request, generic in its reply type.
 
     Attributes:
-        chain: The chain whose key in use is addressed. May be omitted if the replica serves only one.
-        is_exact: Whether `chain` is a key id, and addresses that key even if another one is in use.
+        chain: The chain whose current key the request applies to. Optional if the replica serves only one chain.
+        is_exact: Whether `chain` is a key ID, which selects that key even if another one is current.
     """
 
     chain: str | None = None
@@ -57,7 +57,7 @@ class Request(Struct, Generic[ReplyT_co], tag_field="do", frozen=True, kw_only=T
 AnyRequest = Request[Struct]
 
 
-# ---------------------------------------------------------------------------------------------------------- the process
+# -------------------------------------------------------------------------------------------------------------- process
 
 
 class GetStatus(Request[StatusReply], tag="status", frozen=True, kw_only=True):
@@ -65,17 +65,17 @@ class GetStatus(Request[StatusReply], tag="status", frozen=True, kw_only=True):
 
 
 class GetSettings(Request[SettingsReply], tag="settings", frozen=True, kw_only=True):
-    """Fetch the settings that the replica was given outside `config.toml`."""
+    """Fetch the settings that the replica received from outside `config.toml`."""
 
 
 class Reload(Request[ReloadReply], tag="load", frozen=True, kw_only=True):
-    """Reload `config.toml` now. `removed` names a chain that the operator removed on purpose."""
+    """Reload `config.toml` immediately. `removed` names a chain that the operator deliberately removed."""
 
     removed: str | None = None
 
 
 class Reopen(Request[Done], tag="reopen", frozen=True, kw_only=True):
-    """Restart within the process, which reopens all keys."""
+    """Perform an in-process restart, which reopens all keys."""
 
 
 class SetPeers(Request[SetPeersReply], tag="list replicas", frozen=True, kw_only=True):
@@ -85,26 +85,26 @@ class SetPeers(Request[SetPeersReply], tag="list replicas", frozen=True, kw_only
 
 
 class AnnounceMaintenance(Request[MaintenanceReply], tag="maintenance", frozen=True, kw_only=True):
-    """Start a maintenance window of this length, or end the current one with 0."""
+    """Start a maintenance window that lasts `seconds`, or end the current one if `seconds` is 0."""
 
     seconds: int
 
 
 class HandOver(Request[Done], tag="hand over", frozen=True, kw_only=True):
-    """Transfer the leadership to a replica; by default to the best one."""
+    """Transfer leadership to the given replica or, by default, to the best candidate."""
 
     to: str | None = None
 
 
-# ------------------------------------------------------------------------------------------------------------- the keys
+# ----------------------------------------------------------------------------------------------------------------- keys
 
 
 class GetKeys(Request[KeysReply], tag="keys", frozen=True, kw_only=True):
-    """List the live keys of a chain."""
+    """List a chain's live keys."""
 
 
 class GetKeyHistory(Request[KeyHistory], tag="known", frozen=True, kw_only=True):
-    """Fetch what is known about the past use of a key."""
+    """Fetch the replica's record of how a key has been used."""
 
 
 class Activate(Request[KeyHistory], tag="begin", frozen=True, kw_only=True):
@@ -115,28 +115,28 @@ class Activate(Request[KeyHistory], tag="begin", frozen=True, kw_only=True):
 
 
 class OpenHeight(Request[SigningState], tag="open", frozen=True, kw_only=True):
-    """Allow a height that the guards skip, because the operator confirms that nothing was signed there."""
+    """Allow signing at a height that the guards skip, because the operator confirms that it is unsigned."""
 
     height: int
 
 
 class ExportKey(Request[ExportReply], tag="leave", frozen=True, kw_only=True):
-    """Stop signing with all keys of a chain, so that another signer can take over."""
+    """Stop signing with all of a chain's keys, so that another signer can take over."""
 
 
 class ReclaimKey(Request[SigningState], tag="come back", frozen=True, kw_only=True):
     """Resume signing after an export."""
 
 
-# ------------------------------------------------------------------------------------------------------- the membership
+# ----------------------------------------------------------------------------------------------------------- membership
 
 
 class GetMachines(Request[MachinesReply], tag="machines", frozen=True, kw_only=True):
-    """List the replicas of the cluster, and the members of each key."""
+    """List the cluster's replicas and each key's members."""
 
 
 class GetProgress(Request[Progress], tag="progress", frozen=True, kw_only=True):
-    """Fetch the membership of a key, and the state of a change to it."""
+    """Fetch a key's membership and the progress of any change to it."""
 
 
 class RenewGuard(Request[RenewGuardReply], tag="renew guard", frozen=True, kw_only=True):
@@ -146,10 +146,10 @@ class RenewGuard(Request[RenewGuardReply], tag="renew guard", frozen=True, kw_on
 
 
 class CheckApprovals(Request[Done], tag="check approvals", frozen=True, kw_only=True):
-    """Fail, with the remedy, unless the members of a key are approved to hold its shares.
+    """Check that a key's members are approved to hold its shares, and fail with a remedy if not.
 
-    A membership change rewrites the local list, and names in `changing` the replicas that it adds or removes. It only
-    needs this machine's approval of the other members.
+    A membership change rewrites the local approved list, so it passes the replicas that it adds or removes in
+    `changing`. In that case, only this host's approval of the remaining members is checked.
     """
 
     changing: list[str] | None = None
@@ -159,12 +159,12 @@ class Plan(Request[PlanReply], tag="plan", frozen=True, kw_only=True):
     """Compute the effect of a membership change without approving it.
 
     Attributes:
-        members: The members afterwards, or `+ID` and `!ID` to add to and remove from the current ones. By default, the
-            current members and every replica in the peer list that was never removed.
-        identities: Identities in hex that the operator entered, by replica id.
-        threshold: How many guards must accept a vote afterwards.
-        lower_to: Reset all watermarks to this height, instead of changing the members.
-        allow_no_effect: Return a plan that changes nothing, instead of refusing it.
+        members: The new members, or `+ID` and `!ID` entries that add to and remove from the current ones. Defaults to
+            the current members plus every replica in the peer list that has never been removed.
+        identities: Hex-encoded identities entered by the operator, by replica ID.
+        threshold: The number of guards that must accept a vote after the change.
+        lower_to: Reset all watermarks to this height instead of changing the members.
+        allow_no_effect: Return a plan that changes nothing instead of refusing it.
     """
 
     members: list[str] | None = None
@@ -175,7 +175,7 @@ class Plan(Request[PlanReply], tag="plan", frozen=True, kw_only=True):
 
 
 class Change(Request[Progress], tag="change", frozen=True, kw_only=True):
-    """Approve a planned change, provided that the roster is still at `generation`. See `Plan` for the other fields."""
+    """Approve a planned change if the roster is still at `generation`. See `Plan` for the other fields."""
 
     members: list[str] | None = None
     identities: dict[str, str] | None = None
@@ -205,26 +205,26 @@ class GetShares(Request[SharesReply], tag="shares", frozen=True, kw_only=True):
 
 
 class RenewShares(Request[SharesReply], tag="renew shares", frozen=True, kw_only=True):
-    """Start dealing new shares now."""
+    """Start a resharing immediately."""
 
 
 class SetThreshold(Request[SharesReply], tag="set threshold", frozen=True, kw_only=True):
-    """Set the threshold of the next shares; 0 selects the default."""
+    """Set the threshold for the next share set. A value of 0 selects the default."""
 
     threshold: int
     reason: str = field(name="why")
 
 
 class SplitKey(Request[SharesReply], tag="share the key", frozen=True, kw_only=True):
-    """Order this replica to split its whole key into shares."""
+    """Tell this replica to split its whole key into shares."""
 
 
 class DeleteOldShares(Request[SharesReply], tag="delete old shares", frozen=True, kw_only=True):
-    """Delete the share that this replica has retained from before the last change."""
+    """Delete the share that this replica retained from before the last change."""
 
 
 class PlanRotation(Request[RotationPlanReply], tag="plan rotation", frozen=True, kw_only=True):
-    """Choose the key that a rotation would offer, without creating it."""
+    """Determine which key a rotation would use, without creating it."""
 
     in_shares: bool = field(name="shares", default=False)
 
@@ -232,7 +232,7 @@ class PlanRotation(Request[RotationPlanReply], tag="plan rotation", frozen=True,
 class RotateKey(Request[RotationProgress], tag="rotate key", frozen=True, kw_only=True):
     """Create and distribute a new key. Clients repeat the request until the key is ready.
 
-    `key_id` pins the planned key, so that a repetition never acts on a later one.
+    `key_id` pins the planned key, so that a retry never acts on a later one.
     """
 
     key_id: KeyId | None = field(name="key", default=None)
@@ -248,4 +248,4 @@ class AbortRotation(Request[AbortRotationReply], tag="abort rotation", frozen=Tr
 REQUEST_TYPES: Final = MappingProxyType(
     {str(request.__struct_config__.tag): cast("type[AnyRequest]", request) for request in Request.__subclasses__()}
 )
-"""The requests of this module by tag."""
+"""All request types, by tag."""

@@ -1,6 +1,7 @@
-"""The control socket of a running replica: one request and one answer, each a line of JSON.
+"""Server side of the control socket. Each connection carries one JSON request and one JSON reply.
 
-Limited in size, time and number. `replica/commands/dispatch.py` routes the requests to their handlers.
+Request size, duration and concurrency are all bounded. `replica/commands/dispatch.py` routes requests to their
+handlers.
 """
 
 from __future__ import annotations
@@ -25,23 +26,23 @@ from cmkms.replica.control.requests import AnyRequest
 from cmkms.replica.control.socket_path import short_name
 
 MAX_LINE_BYTES: Final = 64 * 1024
-"""A plan of five members has 2 KiB."""
+"""Upper bound on a request. A plan for five members takes 2 KiB."""
 EXCHANGE_SECONDS: Final = 5.0
-"""A command sends its request immediately, and reads the answer immediately."""
+"""Time limit for a whole exchange. Clients send their request and read the reply without delay."""
 MAX_CONNECTIONS: Final = 8
 BACKLOG: Final = 8
 _UCRED: Final = struct.Struct("iII")
-"""struct ucred of unix(7): pid, uid, gid."""
+"""`struct ucred` from unix(7): pid, uid, gid."""
 
 
 Handle = Callable[[AnyRequest], Struct]
-"""Carries out a request without blocking. Raises OperatorError to refuse it."""
+"""Executes a request without blocking, or raises `OperatorError` to refuse it."""
 ReportFailure = Callable[[AnyRequest, Exception], Exception]
-"""Reports an unexpected error in a handler, and returns the form of it that the client may see."""
+"""Reports an unexpected handler error, and returns a version of it that is safe to show the client."""
 
 
 def respond(line: bytes, handle: Handle, report: ReportFailure) -> bytes:
-    """Return the reply to one line from a client. Every error becomes a refusal, so no request can end the process."""
+    """Return the reply to a request line. Every error becomes a refusal, so no request can crash the process."""
     try:
         request = decode_request(line)
     except OperatorError as error:
@@ -50,7 +51,7 @@ def respond(line: bytes, handle: Handle, report: ReportFailure) -> bytes:
         return encode_reply(handle(request))
     except OperatorError as error:
         return _refuse(error)
-    except Exception as error:  # noqa: BLE001 - a command must not end the process
+    except Exception as error:  # noqa: BLE001 - a command must not crash the process
         return _refuse(report(request, error))
 
 
@@ -59,7 +60,7 @@ def _refuse(error: Exception) -> bytes:
 
 
 class ControlServer:
-    """Listens from `start` to `stop`."""
+    """Serves the control socket between `start` and `stop`."""
 
     def __init__(self, path: Path, handle: Handle, report: ReportFailure) -> None:
         self._path = path
@@ -69,23 +70,27 @@ class ControlServer:
         self._open = 0
 
     async def start(self) -> None:
-        """Start to listen. Replaces a file that an earlier process left, because the home is locked. Raises OSError."""
+        """Start listening. We hold the home directory's lock, so any existing socket file is stale and is replaced.
+
+        Raises:
+            OSError: If the socket cannot be created.
+        """
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             with short_name(self._path) as name:
                 self._path.unlink(missing_ok=True)
                 sock.bind(name)
             self._path.chmod(0o600)
-            os.utime(self._path, (0, 0))  # See `stop`: if this process is killed, nobody is to wait for it.
+            os.utime(self._path, (0, 0))  # If we are killed, clients must not wait for a restart; see `stop`.
             sock.listen(BACKLOG)
-            sock.setblocking(False)  # noqa: FBT003 - the socket's own interface
+            sock.setblocking(False)  # noqa: FBT003 - the socket API takes it positionally
             self._server = await asyncio.start_unix_server(self._serve, sock=sock, limit=MAX_LINE_BYTES)
         except BaseException:
             sock.close()
             raise
 
     async def stop(self, *, is_restarting: bool = False) -> None:
-        """Stop listening. A restart within the process leaves a fresh socket file, so that clients wait for it."""
+        """Stop listening. For an in-process restart, touch the socket file so that clients wait for us."""
         with contextlib.suppress(OSError):
             if is_restarting:
                 os.utime(self._path)

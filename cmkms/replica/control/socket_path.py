@@ -1,4 +1,4 @@
-"""Addresses a Unix socket whose path may be too long for `sockaddr_un`."""
+"""Work around the length limit on Unix socket paths in `sockaddr_un`."""
 
 from __future__ import annotations
 
@@ -10,10 +10,13 @@ from pathlib import Path
 
 @contextmanager
 def short_name(path: Path) -> Generator[str]:
-    """Provide a name for `path` that fits into a socket address, for as long as this context lasts.
+    """Yield an alias for `path` that fits in a socket address and is valid until the context exits.
 
-    sockaddr_un of unix(7) holds 107 bytes. A path by the descriptor of the directory takes 30 and the file name. Raises
-    OSError if the directory cannot be opened.
+    `sockaddr_un` holds only 107 bytes; see unix(7). A path through the directory's file descriptor needs just 30 bytes
+    plus the file name.
+
+    Raises:
+        OSError: If the directory cannot be opened.
     """
     directory = os.open(path.parent, os.O_PATH | os.O_DIRECTORY)
     try:

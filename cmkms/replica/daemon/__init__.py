@@ -1,1 +1,1 @@
-"""The process that signs: its parts put together, started and stopped."""
+"""The signer daemon: wiring, startup, config reload and graceful shutdown."""

@@ -1,4 +1,7 @@
-"""The connections to the nodes of one chain. All keys of the validator share them, so a new key interrupts none."""
+"""Manage the privval connections to one chain's nodes.
+
+All of the validator's keys share these connections, so a key rotation does not interrupt them.
+"""
 
 from __future__ import annotations
 
@@ -30,11 +33,11 @@ from cmkms.replica.home.key_loading import noise_identity
 from cmkms.replica.rotation.rotation import KeyRotation
 
 REACHED_SECONDS: Final = 5
-"""A node that keeps a connection for this long without a request has another signer already."""
+"""A node that holds a connection open this long without sending a request already has another signer."""
 
 
 class NodeServices(Struct, frozen=True):
-    """What the connections of all chains share."""
+    """Services shared by the node connections of all chains."""
 
     identity: Identity
     journal: Journal
@@ -44,7 +47,7 @@ class NodeServices(Struct, frozen=True):
 
 
 class _RequestRecorder:
-    """The `RequestObserver` of one key."""
+    """The `RequestObserver` implementation for one key."""
 
     def __init__(self, chain: Chain, services: NodeServices) -> None:
         self._chain = chain
@@ -63,7 +66,7 @@ class _RequestRecorder:
 
 
 class ChainNodes:
-    """Keeps the connections, and observes them (`ConnectionObserver`)."""
+    """Maintains a chain's node connections, and acts as their `ConnectionObserver`."""
 
     def __init__(self, chain_id: ChainId, rotation: KeyRotation, services: NodeServices) -> None:
         self._chain_id = chain_id
@@ -71,23 +74,23 @@ class ChainNodes:
         self._services = services
         self._keys = ChainKeys(services.log)
         self.served: tuple[Chain, ...] = ()
-        """The keys of the chain, the oldest first."""
+        """The chain's keys, oldest first."""
         self._recorders: dict[Chain, _RequestRecorder] = {}
         self._job: asyncio.Task[None] | None = None
         self._former: list[asyncio.Task[None]] = []
         self.links: tuple[Link, ...] = ()
         self.roster_changed: Final = asyncio.Event()
-        """Set when the members have changed, or this replica has found that it lacks a key."""
+        """Set when the membership changes, or when this replica discovers that it is missing a key."""
 
     def use(self, served: Sequence[Chain]) -> None:
-        """Serve these keys from now on, the oldest first."""
+        """Replace the keys being served. `served` must be ordered oldest first."""
         self.served = tuple(served)
         self._recorders = {key: self._recorders.get(key) or _RequestRecorder(key, self._services) for key in served}
         self._keys.use([self._signing_context(key) for key in served], served[0].config.rpc if served else ())
 
     def _signing_context(self, chain: Chain) -> SigningContext:
         def observe(node: str, shown: ChainObservation) -> None:
-            chain.guard.doubts.observe(node, replace(shown, is_own=True))  # A relay runs beside its node.
+            chain.guard.doubts.observe(node, replace(shown, is_own=True))  # A relay runs on its node's host.
 
         standing = partial(self._rotation.retirement.standing, chain)
         return SigningContext(
@@ -95,25 +98,25 @@ class ChainNodes:
         )
 
     def refusals(self, chain: Chain) -> dict[str, int]:
-        """Return how many requests a key has refused, by reason."""
+        """Return the number of requests that a key has refused, by reason."""
         return dict(sorted(self._recorders[chain].refusals.items()))
 
     def connect(self) -> None:
-        """Keep a connection to each node from now on, unless that is already so."""
+        """Start maintaining a connection to each node. Does nothing if already started."""
         self._job = self._job or self._services.faults.start(self._chain_id, self._keep)
 
     def disconnect(self) -> list[asyncio.Task[None]]:
-        """Return the job that keeps the connections, for `end_jobs`."""
+        """Detach and return the job that maintains the connections, for the caller to pass to `end_jobs`."""
         job, self._job = self._job, None
         return [] if job is None else [job]
 
     @property
     def _is_left_out(self) -> bool:
-        """Whether the other replicas sign without this one. Soon it may reach none, and nodes would wait."""
+        """Whether the cluster signs without this replica, which may soon lose its peers and stall the nodes."""
         return self._chain_id in self._rotation.ineligible or all(chain.is_left_out for chain in self.served)
 
     async def _keep(self) -> None:
-        """Keep a connection to each node, except while the other replicas sign the chain without this one."""
+        """Maintain a connection to each node, except while the cluster signs the chain without this replica."""
         while True:
             left_out = self._is_left_out
             jobs = [] if left_out else self._dial()
@@ -143,19 +146,19 @@ class ChainNodes:
         return jobs
 
     def connection(self, event: ConnectionEvent) -> None:
-        """See `ConnectionObserver.connection`. A node that was away for a moment may have used another signer."""
+        """Implement `ConnectionObserver.connection`. A briefly disconnected node may have used another signer."""
         self._services.journal.connection(event)
         if event.state != "dialling":
             return
-        # The check cannot be deferred until a dial succeeds: the node may connect to another replica first, whose
-        # requests reach this guard.
+        # We cannot defer this check until a dial succeeds, because the node may first connect to another replica, whose
+        # requests would reach this guard.
         is_served_here = any(link.is_served for link in self.links)
         for served in self.served:
             served.guard.check_for_doubt(is_served=is_served_here or served.key_handover.is_served_elsewhere)
 
     @property
     def why_former(self) -> Problem | None:
-        """Why nodes are served that are no longer in the configuration."""
+        """The warning, if any, that we still serve nodes that were removed from the configuration."""
         if not self.served or not (former := self.served[0].loaded.former_nodes):
             return None
         listed = self.served[0].config.validator_addrs
@@ -163,7 +166,7 @@ class ChainNodes:
 
     @property
     def troubles(self) -> list[str]:
-        """The errors of the connections to nodes."""
+        """The current errors on the node connections."""
         links = (link.status() for link in self.links)
         return [
             f"{link.address}: {link.detail}" for link in links if link.state in {"dialling", "refused"} and link.detail
@@ -171,11 +174,14 @@ class ChainNodes:
 
     @property
     def rpc_problems(self) -> list[Problem]:
-        """What is wrong with the nodes in `rpc`, which all keys share."""
+        """The problems with the `rpc` endpoints, which all keys share."""
         return list(dict.fromkeys(problem for served in self.served for problem in served.rpc_problems))
 
     def leave_former(self) -> None:
-        """Disconnect former nodes once a configured one is reached. It may wait: a node serves one signer."""
+        """Disconnect from removed nodes once a configured node is reachable.
+
+        A connection that is merely waiting counts as reachable, because a node serves only one signer at a time.
+        """
         own = [link.seen for link in self.links[: len(self.links) - len(self._former)]]
         if self._former and any(
             node.state == "served" or (node.state == "waits" and node.seconds >= REACHED_SECONDS) for node in own

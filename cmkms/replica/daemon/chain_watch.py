@@ -1,4 +1,4 @@
-"""Keep a validator's on-chain figures current, whichever of its keys the chain uses."""
+"""Keep a validator's on-chain statistics up to date across all of its keys."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from cmkms.replica.rotation.retirement import Retirement
 
 
 def validator_report(in_use: Chain, keys: Sequence[Chain], retirement: Retirement) -> OnChain | None:
-    """Return how the validator stands on its chain; None before a node has been read."""
+    """Return the validator's on-chain status, or None if no node has been polled yet."""
     if (report := in_use.on_chain.newest_report) is None:
         return None
     others = (key for key in keys if key is not in_use and not retirement.standing(key).is_foreign)
@@ -20,7 +20,7 @@ def validator_report(in_use: Chain, keys: Sequence[Chain], retirement: Retiremen
 
 
 class ChainWatch:
-    """Polls the nodes of one chain when the schedule says so, and counts the heights that they show as missed."""
+    """Polls one chain's RPC endpoints on a schedule, and counts the heights that they report as missed."""
 
     def __init__(self, votes: MissedVotes, retirement: Retirement) -> None:
         self._retirement = retirement
@@ -33,7 +33,7 @@ class ChainWatch:
             return
         height = max((last.hrs.height for key in keys if (last := key.signatures.last)), default=0)
         if self._seen == (report, height) and now < self._schedule.quiet_until:
-            return  # Most ticks bring no news, and there may be a hundred chains.
+            return  # Nothing changes on most ticks, and there may be a hundred chains.
         self._seen = report, height
         self._votes.observe_chain(report, height)
         is_served = in_use.key_handover.is_served

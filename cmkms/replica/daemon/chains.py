@@ -1,6 +1,6 @@
-"""Serve the chains of a running replica to their nodes, and open and close them as the configuration changes.
+"""Serve a running replica's chains to their nodes, opening and closing chains on config reload.
 
-An error in one chain never affects another one.
+An error in one chain never affects another.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from cmkms.replica.ports import Ports
 from cmkms.replica.rotation.keys import ValidatorKeys
 
 RELEASED_EVERY_SECONDS: Final = 1.0
-"""How often the last released signature is written: off the signing path, and an old one costs nothing."""
+"""Interval for saving last signatures. This is off the signing path, and a stale file is harmless."""
 _RELEASED_AT_ONCE: Final = 2
-"""Chains whose file is written at a time; they take turns. Each file takes the disk as long as several votes."""
+"""Files saved per interval, with chains taking turns. Each write costs as much disk time as several votes."""
 
 
 class ServedChains:
-    """Connects each open chain of a replica to its nodes."""
+    """Connects each of a replica's open chains to its nodes."""
 
     def __init__(
         self,
@@ -55,19 +55,19 @@ class ServedChains:
         self._services = services
         self._watches: dict[ChainId, ChainWatch] = {}
         self.unlisted: Sequence[KeyId] = ()
-        """The keys that are served although config.toml no longer has them."""
+        """Keys that are still being served although they are no longer in `config.toml`."""
 
-    # ---------------------------------------------------------------------------------------------- from start to end
+    # -------------------------------------------------------------------------------------------------------- lifecycle
 
     async def start(self, errors: ChainErrors) -> None:
-        """Serve the chains that were opened at the start. `errors` has those that could not be."""
+        """Serve the chains that were opened at startup. `errors` holds the ones that failed to open."""
         for chain in tuple(self._replica.chains.values()):
             with errors.catching(chain.key_id):
                 await self._serve(chain)
         self._errors.update(errors, self._replica.chains)
 
     async def _serve(self, chain: Chain) -> None:
-        """Connect an open chain to its nodes. If this raises, the chain is closed."""
+        """Connect an open chain to its nodes. The chain is closed if this raises."""
         chain_id, rotation = chain.chain_id, self._replica.key_rotation
         try:
             if is_async(chain.key):
@@ -83,7 +83,7 @@ class ServedChains:
             raise
 
     async def _close(self, chain: Chain, next_key: ConsensusKey | None = None) -> None:
-        """Close a chain, however far `_serve` got. `next_key` is about to replace its key."""
+        """Close a chain, however far `_serve` got. `next_key` is the key that is about to replace it, if any."""
         if (nodes := self._nodes.get(chain.chain_id)) is not None:
             others = [key for key in nodes.served if key is not chain]
             if next_key is not None or not others:  # Otherwise the nodes keep using the other keys.
@@ -94,25 +94,25 @@ class ServedChains:
             chain.key.end()
 
     async def disconnect(self) -> None:
-        """Serve no node any more."""
+        """Disconnect from all nodes."""
         await end_jobs([job for nodes in self._nodes.values() for job in nodes.disconnect()])
 
     def keys_of(self, chain_id: ChainId) -> tuple[Chain, ...]:
-        """Return the served keys of one chain, the oldest first."""
+        """Return the keys being served for a chain, oldest first."""
         nodes = self._nodes.get(chain_id)
         return () if nodes is None else nodes.served
 
     @property
     def in_use(self) -> tuple[Chain, ...]:
-        """One key of each chain: the one that signed last."""
+        """The current key of each chain, which is the one that signed last."""
         return tuple(self._key_in_use(nodes.served) for nodes in self._nodes.values() if nodes.served)
 
     def _key_in_use(self, keys: Sequence[Chain]) -> Chain:
-        # Every status and command asks this for every chain, and most chains have one key.
+        # Fast path: every status and command calls this for every chain, and most chains have only one key.
         return keys[0] if len(keys) == 1 else ValidatorKeys(keys, self._ports.keys.stored).in_use
 
     async def keep_released(self) -> None:
-        """Write the last signatures, for as long as this runs."""
+        """Periodically save the last signatures to disk, until canceled."""
         while True:
             await asyncio.sleep(RELEASED_EVERY_SECONDS)
             for nodes in self._nodes.values():
@@ -124,20 +124,20 @@ class ServedChains:
                 await asyncio.to_thread(file.save)
 
     async def keep_watching(self) -> None:
-        """Keep the on-chain figures current, for as long as this runs."""
+        """Keep the on-chain statistics up to date, until canceled."""
         while True:
             await asyncio.sleep(TICK_SECONDS)
             for chain_id, watch in self._watches.items():
                 if (keys := self._nodes[chain_id].served) and keys[0].config.rpc:
                     try:
                         watch.tick(time.monotonic(), self._key_in_use(keys), keys)
-                    except Exception as error:  # noqa: BLE001 - the other chains are still watched
+                    except Exception as error:  # noqa: BLE001 - keep watching the other chains
                         self._services.faults.report(chain_id, error)
 
-    # --------------------------------------------------------------------------------------------------------- reload
+    # ----------------------------------------------------------------------------------------------------------- reload
 
     def running(self, removed: Iterable[str]) -> Running:
-        """Return what a reload starts from. `removed`: the chains that an operator has removed."""
+        """Return the state that a reload starts from. `removed` lists the chains that an operator removed."""
         chains = self._replica.chains
         return Running(
             self._config.current,
@@ -148,9 +148,10 @@ class ServedChains:
         )
 
     async def apply(self, plan: ReloadPlan, *, retry_all: bool) -> bool:
-        """Carry out a reload. `retry_all` includes the keys that failed a moment ago.
+        """Apply a reload plan. With `retry_all`, also retry keys that are backing off after a failure.
 
-        Returns whether the replica has to restart instead, as after a change to a key in shares.
+        Returns:
+            True if the replica must restart instead, for example because a key that is split into shares has changed.
         """
         chains, sharings = self._replica.chains, self._replica.sharings
         self.unlisted = plan.unlisted
@@ -175,13 +176,13 @@ class ServedChains:
             await self._close(chains[key_id])
             sharings.pop(key_id, None)
         for key in loaded:
-            await asyncio.sleep(0)  # Votes of the other chains go first.
+            await asyncio.sleep(0)  # Yield to the other chains' votes.
             await self._replace(key, errors)
         self._config.use_chains(
             plan.in_effect([*(key.config for key in loaded), *(one.config for one in chains.values())])
         )
         self._errors.update(errors, chains)
-        # A guard is not closed again and again to see whether it opens with other settings.
+        # Do not keep closing a working guard just to see whether it opens with the new settings.
         for key_id in {key.config.id for key in loaded} & errors.keys() & plan.old.served.keys():
             self._errors.stop_retrying(key_id)
         return False
@@ -193,9 +194,9 @@ class ServedChains:
         return is_first or any(key_id in sharings and not sharings[key_id].is_whole for key_id in changed)
 
     def _load(self, config: NodeConfig, chain: ChainConfig) -> LoadedKey:
-        """Load a key while its former version signs. Also raises if only the former one can sign at the moment."""
+        """Load a key while its previous version keeps signing. Raises if only the previous version can sign."""
         if chain.id not in self._replica.sharings:
-            open_shares(config, chain.id)  # Serving them reopens all chains, so first make sure that they open.
+            open_shares(config, chain.id)  # Serving shares reopens all chains, so check first that they load.
         served = self._replica.chains.get(chain.id)
         signs = served is not None and not trouble_of(served.key)
         loaded = load_key(config, chain, self._services.log, waits=False, former=served.loaded if served else None)
@@ -204,9 +205,9 @@ class ServedChains:
         return loaded
 
     async def _generate_in_shares(self, config: NodeConfig, key_id: KeyId) -> None:
-        """Generate a chain's next key together with the other replicas, while the current key signs."""
+        """Start the DKG for a chain's next key, while the current key keeps signing."""
         if (store := await asyncio.to_thread(open_shares, config, key_id)) is not None:
-            live = self._config  # Its peer list may have changed since the start.
+            live = self._config  # Its peer list may have changed since startup.
             self._replica.add_sharing(
                 build_sharing(
                     live.current, key_id, store, self._ports, self._network.send, lambda _: live.reload_wanted.set()
@@ -214,7 +215,7 @@ class ServedChains:
             )
 
     async def _replace(self, loaded: LoadedKey, errors: ChainErrors) -> None:
-        """Serve a key in place of its current version. On failure, record why and restore that version."""
+        """Replace the served version of a key. On failure, record the error and restore the previous version."""
         key_id, chain_id = loaded.config.id, loaded.config.chain_id
         served = self._replica.chains.get(key_id)
         if served is not None:
@@ -225,7 +226,7 @@ class ServedChains:
         never_signed = served is not None and served.never_signed and not served.is_active
         for version in (loaded, *([served.loaded] if served is not None else [])):
             with errors.catching(key_id):
-                # Not in a thread: if the replica restarted meanwhile, the guard would stay open and locked.
+                # Not run in a thread, because a restart in the meantime would leave the guard open and locked.
                 await self._serve(self._replica.add_chain(version, never_signed=never_signed))
                 break
         if self.keys_of(chain_id):

@@ -1,4 +1,4 @@
-"""Connects the handlers of control requests to the running process."""
+"""Connect the control request handlers to the running daemon."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ COMMANDS = "serving commands"
 
 
 class Commands:
-    """The daemon's implementation of `Process`, and the two callbacks of its control server."""
+    """The daemon's `Process` implementation, which also supplies the control server's two callbacks."""
 
-    def __init__(  # noqa: PLR0913 - one argument for each collaborator
+    def __init__(  # noqa: PLR0913 - one argument per collaborator
         self,
         config: LiveConfig,
         assembly: Assembly,
@@ -56,7 +56,7 @@ class Commands:
         return dispatch(Context(self._replica, self), request)
 
     def failed(self, request: AnyRequest, error: Exception) -> CmkmsError:
-        """Report an error as a problem of the chain that the request named, if any, and return its public form."""
+        """Report an error against the chain named in the request, if any, and return a client-safe version."""
         chain = chain_named(request.chain or "")
         return self._faults.report(chain if chain in self._nodes else COMMANDS, error)
 

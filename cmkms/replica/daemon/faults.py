@@ -1,8 +1,8 @@
-"""Fault isolation: keep an error in one chain, command or background job from ending the process.
+"""Fault isolation: keep an error in one chain, command or background job from crashing the process.
 
-The process signs for other chains too, and an error that recurs at every start would stop them all. So such an error is
-logged and shown in the status, and the work is retried. The exception is a broken safety invariant, after which only
-the state on disk can be trusted.
+The process also signs for other chains, and a crash loop would stop them all. We therefore log such errors, show them
+in the status and retry the work. The exception is a broken safety invariant, after which only the state on disk can be
+trusted.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from cmkms.problems import Problem, problem_of
 from cmkms.problems.machine import JobFailed
 
 RESTART_SECONDS: Final = 2.0
-"""The pause before a failed job is restarted."""
+"""Delay before a failed job is restarted."""
 SHOWN_SECONDS: Final = 60.0
-"""How long the status shows an error that does not recur."""
+"""How long an error stays in the status after its last occurrence."""
 
 
 class InternalError(UnavailableError):
-    """Stands in for an unexpected exception. It names only the type, because the text could contain a secret."""
+    """Wraps an unexpected exception. Only the type is shown, because the message could contain a secret."""
 
     def __init__(self, cause: BaseException) -> None:
         super().__init__(f"internal error ({type(cause).__name__}); please report it with the traceback from the log")
@@ -40,23 +40,23 @@ def _presentable(error: BaseException) -> CmkmsError:
 
 
 class ChainErrors(dict[KeyId, CmkmsError]):
-    """The errors that keep chains from being loaded, by chain."""
+    """The errors that prevented keys from loading, by key ID."""
 
     @contextmanager
     def catching(self, key_id: KeyId) -> Iterator[None]:
-        """Record a chain's first error instead of raising it. The block must release what it has opened."""
+        """Record a key's first error instead of raising it. The block must release anything it has opened."""
         try:
             yield
         except BrokenInvariantError:
             raise
-        except Exception as error:  # noqa: BLE001 - see the module's docstring
+        except Exception as error:  # noqa: BLE001 - see the module docstring
             self.setdefault(key_id, _presentable(error))
 
 
 class Faults:
-    """The recent errors of a running replica, by subject: a chain, or a part of the process.
+    """A running replica's recent errors, by subject (a chain or a component of the process).
 
-    `fatal` ends the process.
+    `fatal` is the callback that terminates the process.
     """
 
     def __init__(self, log: Log, fatal: Callable[[BaseException], None]) -> None:
@@ -66,10 +66,14 @@ class Faults:
         self._repeats: dict[str, RepeatFilter] = {}
 
     def report(self, subject: str, error: BaseException) -> CmkmsError:
-        """Log an error and show it in the status, or end the process if it affects safety. Returns its public form."""
+        """Log an error and show it in the status, or terminate the process if safety is at stake.
+
+        Returns:
+            A version of the error that is safe to display.
+        """
         shown = _presentable(error)
         reason, now = problem_of(shown), time.monotonic()
-        # A guard raises its own errors only between writes, but any other exception may have interrupted one.
+        # A guard raises its own errors only between writes, but any other exception may have interrupted a write.
         if isinstance(error, BrokenInvariantError) or (not isinstance(error, CmkmsError) and raised_in_guard(error)):
             self._fatal(error)
             return shown
@@ -79,7 +83,7 @@ class Faults:
         return shown
 
     def reporter(self, subject: str) -> Callable[[BaseException], None]:
-        """Return a callback that reports errors of this subject."""
+        """Return a callback that reports errors for `subject`."""
 
         def report(error: BaseException) -> None:
             self.report(subject, error)
@@ -93,7 +97,7 @@ class Faults:
             while True:
                 try:
                     return await job()
-                except Exception as error:  # noqa: BLE001 - see the module's docstring
+                except Exception as error:  # noqa: BLE001 - see the module docstring
                     self.report(subject, error)
                 await asyncio.sleep(RESTART_SECONDS)
 

@@ -1,4 +1,4 @@
-"""Record what changes in the status of a replica, and write it to the history file."""
+"""Record changes in a replica's status, and write them to the history file."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from cmkms.replica.ports import Ports
 from cmkms.replica.replica import Replica
 
 HISTORY_SECONDS: Final = 2.0
-"""How often the history compares the status with the one before."""
+"""How often the status is sampled for changes."""
 STEADY_HISTORY_SECONDS: Final = 10.0
-"""The same while the history is steady and nothing happens. The status of 100 chains delays votes by 30 ms."""
+"""The sampling interval while nothing is changing. Building the status of 100 chains delays votes by 30 ms."""
 
 
 class HistoryKeeper:
-    """Feeds the history of one run."""
+    """Feeds the history during one run of the replica."""
 
     def __init__(self, history: History, replica: Replica, status: Callable[[], NodeStatus], ports: Ports) -> None:
         self._history = history
@@ -35,10 +35,10 @@ class HistoryKeeper:
         self._steady_until = 0.0
 
     async def run(self) -> None:
-        """Write what changes into the history. A disk that hangs delays nothing else."""
+        """Record changes until canceled. Disk I/O runs in a thread, so a hung disk delays nothing else."""
         history, reported = self._history, RepeatFilter()
         if not self._is_loaded:
-            self._is_loaded = True  # After a failure, this job restarts without loading the file again.
+            self._is_loaded = True  # Do not load the file again if this job restarts after a failure.
             await asyncio.to_thread(history.load)
             history.note("note", f"{self._replica.others.me} was started (cmkms {__version__})")
         while True:
@@ -52,7 +52,7 @@ class HistoryKeeper:
             await asyncio.sleep(HISTORY_SECONDS)
 
     def sample(self, now: float) -> None:
-        """Pass the status to the history. It is expensive, so a steady one is rebuilt only if something changes."""
+        """Pass the status to the history. Building it is expensive, so skip that while nothing is changing."""
         history, replica = self._history, self._replica
         for other in replica.others:
             if other.node_info is not None:

@@ -1,4 +1,4 @@
-"""The daemon's `KeyHome`: it writes keys and their states in threads, and then has the chains reloaded."""
+"""Store rotated keys and their states from worker threads, and then trigger a config reload."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ from cmkms.replica.rotation.files import store_key, store_renamed_key, store_ret
 
 _RETRY_SECONDS: Final = 2.0
 _CREDENTIAL_RETRY_SECONDS: Final = 600.0
-"""A store locks out a client that keeps presenting a wrong credential."""
+"""Retry delay after a credential error. Key stores lock out clients that keep presenting a bad credential."""
 _LOAD_SECONDS: Final = 5.0
 _SHOWN_SECONDS: Final = 5.0
-"""How long a failure is reported after its retry was due. By then the write has failed again or is not needed."""
+"""How long a failure is reported past its retry time. By then the write has failed again or is not needed."""
 
 
 class _Failure(NamedTuple):
@@ -39,7 +39,7 @@ class _Failure(NamedTuple):
 
 
 class KeyKeeper:
-    """See `KeyHome`."""
+    """The daemon's `KeyHome` implementation."""
 
     def __init__(self, config: LiveConfig, load_errors: LoadErrors, log: Log, history: History, faults: Faults) -> None:
         self._config = config
@@ -57,20 +57,22 @@ class KeyKeeper:
     def stored(self) -> Mapping[KeyId, RotatedKey]:
         home = self._config.started.home
         if (state := file_state(home.rotated_keys_file)) != self._file_state:
-            with suppress(ConfigError):  # Reloading the configuration reports it.
+            with suppress(ConfigError):  # The config reload reports this error.
                 self._stored, self._file_state = read_rotated_keys(home), state
         return self._stored
 
     def add(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
         known, now = self.stored.get(key_id), time.monotonic()
-        # A listed key is written again if it stays unserved: its file may be lost, or its shares lack their public key.
+        # Rewrite a listed key that is still not being served, since its file may have been lost or its shares may be
+        # missing their public key.
         if known is None or known.has_ended or (key is not None and now > self._added.get(key_id, 0) + _LOAD_SECONDS):
             self._added[key_id] = now
             event = f"the validator has a new key: {key.address}" if key else "the replicas make a new key in shares"
             self._write(key_id, event, partial(self._store, key_id, key, entry))
 
     def _store(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
-        # Until `key move` has been reloaded, the running configuration would put the new key into a plain file.
+        # Until a `key move` has been picked up by a reload, the running configuration would put the new key in a plain
+        # file.
         config = self._config.with_saved_chains()
         if not config.keys_of(chain_of(key_id)):
             raise ConfigError(f"{config.home.config_file}: chain {chain_of(key_id)} is missing, or has a mistake")

@@ -1,4 +1,4 @@
-"""How one run of a replica ends: by a signal, by a bug, or to restart within the process."""
+"""Coordinate the end of a run: graceful shutdown on a signal, exit on a bug, or an in-process restart."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from cmkms.monitoring.logs import Log
 
 
 class Lifecycle:
-    """The end of a run, and what the next one has to know.
+    """Signals the end of a run, and carries the state that the next run needs.
 
     Attributes:
-        ended: Set when the run has to end.
-        started: Set when the start has nothing more to wait for.
+        ended: Set when the run must stop.
+        started: Set when startup has nothing left to wait for.
         exit_code: 0 after a signal, 1 after a bug.
-        is_restarting: Whether everything has to be opened again, as for a new key or another peer list.
-        lost_guards: The keys for which an operator has asked for a new guard, each with the roster that it is to join.
-        generated_keys: The keys that the replicas have generated during this run, which have signed nothing.
+        is_restarting: Whether everything must be reopened, for example for a new key or peer list.
+        lost_guards: The keys for which an operator requested a new guard, each with the roster it should join.
+        generated_keys: The keys that the cluster generated during this run, which have never signed.
     """
 
     def __init__(self, log: Log) -> None:
@@ -41,11 +41,11 @@ class Lifecycle:
         self._end()
 
     def restart_soon(self) -> None:
-        """Restart after the current command has been answered."""
+        """Restart once the current command has received its reply."""
         asyncio.get_running_loop().call_soon(self.restart)
 
     def fatal(self, error: BaseException) -> None:
-        """End the process because of a bug. The next one starts from what is on disk."""
+        """Terminate the process because of a bug. The next process recovers from the state on disk."""
         if why := explain_limit(error):
             self._log.critical("a limit ends this process", reason=f"{error}{why}")
         else:
@@ -55,4 +55,4 @@ class Lifecycle:
 
     def _end(self) -> None:
         self.ended.set()
-        self.started.set()  # The name of the HTTP address may take long to resolve.
+        self.started.set()  # Startup may be stuck resolving the HTTP address.

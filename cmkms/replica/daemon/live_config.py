@@ -1,4 +1,4 @@
-"""The configuration of a running replica, whose chains and peer list can change without a new process."""
+"""A running replica's configuration, whose chains and peer list can change without a new process."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from cmkms.config.model import NodeConfig
 
 
 def with_chains(config: NodeConfig, other: NodeConfig) -> NodeConfig:
-    """Return a configuration with the chains and key stores of another one."""
+    """Return `config` with the chains and key stores of `other`."""
     return dataclasses.replace(config, chains=other.chains, faulty=other.faulty, key_stores=other.key_stores)
 
 
 class LiveConfig:
-    """The settings in effect, and the way to newer ones.
+    """The effective configuration, and the means to reload it.
 
     Attributes:
-        started: The configuration at the start of this run. Its peer list is the one that the network uses.
-        current: The same with the chains that are served now, and with any peer list that was saved for the next run.
-        read: Reads the configuration from disk. Blocks, and raises CmkmsError.
-        reload_wanted: Set when the files must be read at once.
-        removed: The chains that an operator has removed since the files were last read.
+        started: The configuration at the start of this run. The network uses its peer list.
+        current: `started`, updated with the chains being served and any peer list saved for the next run.
+        read: Reads the configuration from disk. It blocks and may raise `CmkmsError`.
+        reload_wanted: Set to request an immediate reload.
+        removed: The chains that an operator has removed since the last reload.
     """
 
     def __init__(self, config: NodeConfig, read: Callable[[], NodeConfig]) -> None:
@@ -38,16 +38,16 @@ class LiveConfig:
         self.current = with_chains(self.current, config)
 
     def with_saved_chains(self) -> NodeConfig:
-        """Return `current` with the chains and key stores on disk, which may be newer. Raises as `read`."""
+        """Return `current` with the possibly newer chains and key stores on disk. May raise `CmkmsError`."""
         return with_chains(self.current, self.read())
 
     def save_peer_lines(self, lines: Sequence[str]) -> bool:
-        """Save a peer list. Returns whether it needs a restart to take effect. Raises CmkmsError."""
+        """Save a peer list, and return True if it needs a restart to take effect. May raise `CmkmsError`."""
         self.current = save_peer_list(self.current, lines)
         return self.current.peers != self.started.peers
 
     def save_members(self, members: tuple[str, ...]) -> None:
-        """Save these members as the peer list, with the addresses that were entered here. Raises CmkmsError."""
+        """Save `members` as the peer list, using the addresses entered on this host. May raise `CmkmsError`."""
         config = self.current
         lines = {peer.id: str(peer) for peer in (*config.peer_setting, *self.started.peers, *config.peers)}
         wanted = [lines[member] for member in sorted({*members, config.id}) if member in lines]

@@ -1,4 +1,4 @@
-"""Why chains could not be opened, or not with their new settings, and when each is tried again."""
+"""Track chains that failed to load or to apply new settings, and schedule retries with backoff."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from cmkms.replica.daemon.faults import InternalError
 from cmkms.replica.home.key_loading import KeyToComeError
 
 AGAIN_SECONDS: Final = 5.0
-"""After which a chain is tried again that could not be opened, or not with its new settings."""
+"""Retry delay for a chain that failed to load or to apply new settings."""
 REFUSED_AGAIN_SECONDS: Final = 600.0
-"""The same where a store refuses its key: whoever asks more often may be shut out."""
+"""Retry delay when a key store refuses the key, since it may lock out a client that retries more often."""
 NOT_SERVED: Final = "nothing is signed for this chain here"
 _FORMER_USED: Final = "the new settings of this chain cannot be used yet: it is signed with the former ones"
 
 
 class LoadErrors:
-    """The errors of the last start or reload.
+    """The errors from the last startup or reload.
 
     Attributes:
-        refused: Those of the keys that are not served.
-        outdated: Those of the keys that are served with their former settings.
+        refused: Errors for keys that are not being served.
+        outdated: Errors for keys that are still being served with their previous settings.
     """
 
     def __init__(self, log: Log) -> None:
@@ -37,7 +37,7 @@ class LoadErrors:
         self._retry_at: dict[KeyId, float] = {}
 
     def update(self, errors: Mapping[KeyId, CmkmsError], served: Container[KeyId]) -> None:
-        """Replace the errors, and log those that are new."""
+        """Replace the recorded errors, and log any new ones."""
         now, before = time.monotonic(), {**self.refused, **self.outdated}
         self.refused = {key_id: error for key_id, error in errors.items() if key_id not in served}
         self.outdated = {key_id: error for key_id, error in errors.items() if key_id in served}
@@ -52,11 +52,11 @@ class LoadErrors:
                 log(_FORMER_USED if key_id in served else NOT_SERVED, chain=key_id, reason=str(error), exc_info=cause)
 
     def stop_retrying(self, key_id: KeyId) -> None:
-        """Try this key again only when the configuration changes."""
+        """Stop retrying this key until the configuration changes."""
         self._retry_at[key_id] = math.inf
 
     def backing_off(self, key_id: KeyId) -> CmkmsError | None:
-        """Return the last error of a key if it is too early to try again."""
+        """Return a key's last error if it is too early to retry, otherwise None."""
         is_early = self._retry_at.get(key_id, 0.0) > time.monotonic()
         return (self.refused.get(key_id) or self.outdated.get(key_id)) if is_early else None
 
@@ -65,13 +65,13 @@ class LoadErrors:
         return min(self._retry_at.values(), default=math.inf) <= time.monotonic()
 
     def of_chain(self, chain: ChainId) -> Problem | None:
-        """Return why a key of this chain cannot be loaded. One that is still being generated does not count."""
+        """Return the reason, if any, why one of a chain's keys cannot be loaded. Keys awaiting a DKG are ignored."""
         errors = (self.refused[key_id] for key_id in keys_of(chain, self.refused))
         return next((problem_of(error) for error in errors if not isinstance(error, KeyToComeError)), None)
 
 
 def _pause_after(error: CmkmsError) -> float:
-    """Return the seconds until the next attempt. A store locks out a client that it keeps refusing."""
+    """Return the retry delay in seconds. Key stores lock out clients that they repeatedly refuse."""
     if isinstance(error, CredentialError):
         return math.inf
     return REFUSED_AGAIN_SECONDS if isinstance(error, RefusedError) else AGAIN_SECONDS

@@ -1,4 +1,4 @@
-"""The connections to the nodes of all chains: the daemon's `NodeView`."""
+"""A view of the node connections across all chains."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from cmkms.replica.daemon.chain_nodes import ChainNodes
 
 
 class NodeConnections:
-    """See `NodeView`."""
+    """The daemon's `NodeView` implementation."""
 
     def __init__(self, config: NodeConfig, history: History) -> None:
         self.by_chain: Final[dict[ChainId, ChainNodes]] = {}
@@ -24,7 +24,7 @@ class NodeConnections:
         if address.is_every_interface:
             address = HostPort(config.own_peer.addr.host, address.port)
         self._page = "" if address.is_loopback else str(address)
-        """The address of the status page, if other machines can reach it."""
+        """The address of the status page, or empty if other hosts cannot reach it."""
 
     def _links(self) -> Iterator[Link]:
         return (link for nodes in self.by_chain.values() for link in nodes.links)

@@ -1,7 +1,7 @@
-"""Query the nodes from the `rpc` setting in the background, and hand their answers to the event loop.
+"""Poll the endpoints in the `rpc` setting from background threads, and pass the results to the event loop.
 
-Two threads share each node, so that a vote never waits behind the poll for the status. Nothing waits for either thread,
-nor for its end.
+Each endpoint gets two threads, so that a query for a vote never queues behind a status poll. Nothing ever blocks on
+these threads or joins them.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.ports import RpcListener
 
 _PAUSE_SECONDS: Final = 0.1
-"""The shortest pause between two rounds of requests."""
+"""Minimum delay between two rounds of requests."""
 _MAX_BACKOFF_SECONDS: Final = 0.8
-"""The pause doubles up to this while the node fails. A vote waits only 3 s for a sentry, unless the chain is halted."""
+"""Cap on the exponential backoff. It is low because a vote waits only 3 s for a sentry unless the chain is halted."""
 _THROTTLED_POLL_SECONDS: Final = 10.0
-"""The pause between two polls of a rate-limited node, which leaves its quota to the votes."""
+"""Delay between polls of a rate-limited endpoint, which saves its quota for vote queries."""
 
 
 class _Worker:
-    """A daemon thread that runs `job` repeatedly until it is stopped. The job waits for `wanted` itself."""
+    """A daemon thread that runs `job` repeatedly until stopped. The job is responsible for waiting on `wanted`."""
 
     def __init__(self, job: Callable[[], None]) -> None:
         self.wanted: Final = threading.Event()
@@ -40,7 +40,7 @@ class _Worker:
         self.is_stopped = False
 
     def start(self) -> None:
-        """Start the thread, also if an unexpected error has ended it."""
+        """Start the thread, or restart it if an unexpected error killed it."""
         if not self.is_stopped and not (self._thread and self._thread.is_alive()):
             self._thread = threading.Thread(target=self._run, name="rpc", daemon=True)
             self._thread.start()
@@ -54,19 +54,19 @@ class _Worker:
         self.wanted.set()
 
     def _run(self) -> None:
-        with suppress(RuntimeError):  # The loop is closed: the replica has stopped.
+        with suppress(RuntimeError):  # The replica has stopped and closed its event loop.
             while not self.is_stopped:
                 self._job()
 
 
 class PolledNodes:
-    """The daemon's `RpcNodes`. `addresses` are those of all the validator's keys."""
+    """The daemon's `RpcNodes` implementation. `addresses` holds the addresses of all the validator's keys."""
 
     def __init__(self, key: LoadedKey, addresses: Collection[str]) -> None:
         self._key = key
         self._addresses = addresses
         nodes = (NodeRpc(url, patience=2 * MAX_PAUSE_SECONDS) for url in key.config.rpc)
-        # The number tells two nodes on one host apart, since the URL's path is never shown.
+        # The number distinguishes two endpoints on the same host, since the URL path is never shown.
         self._clients = {f"rpc {number} ({node.name})": node for number, node in enumerate(nodes, 1)}
         self.names: Final = tuple(self._clients)
         self._polled: list[_PolledNode] = []
@@ -88,7 +88,7 @@ class PolledNodes:
 
 
 class _PolledNode:
-    """One node, queried about one key."""
+    """Polls one RPC endpoint for one key."""
 
     def __init__(
         self, name: str, node: NodeRpc, key: LoadedKey, addresses: Collection[str], listener: RpcListener
@@ -109,17 +109,17 @@ class _PolledNode:
         self._observer.start()
 
     def problem(self, *, is_awaited: bool) -> Problem | None:
-        """Return why the node is of no use at the moment."""
+        """Return the reason, if any, why the endpoint is currently unusable."""
         return self._node.endpoint.throttled or self._trouble or (self._witness.problem if is_awaited else None)
 
     def ask(self, height: int) -> None:
-        """Ask the node now about the votes at this height or, for 0, about its newest blocks."""
+        """Query the endpoint for the votes at `height`, or for its latest blocks if `height` is 0."""
         if height:
             self._height = height
         (self._observer if height else self._poller).wake()
 
     def end(self) -> None:
-        """Stop querying: the key is no longer served, or is being reopened."""
+        """Stop polling, because the key is no longer being served or is being reopened."""
         self._poller.stop()
         self._observer.stop()
 
@@ -144,7 +144,7 @@ class _PolledNode:
             time.sleep(self._backoff)
 
     def _survey(self) -> None:
-        """Discover the node's backends before a vote depends on them. A vote interrupts that."""
+        """Discover the backends behind the endpoint before a vote depends on them. A vote interrupts the survey."""
         self._survey_at = time.monotonic() + (IDLE_SECONDS if self._listener.is_active() else INACTIVE_SECONDS)
         if not self._is_surveyed or not self._witness.backends.has_sentry:
             self._is_surveyed = not any(self._observer.wanted.wait(_PAUSE_SECONDS) for _ in self._witness.survey())

@@ -1,7 +1,8 @@
-"""The process of one replica: creates its parts, starts them and stops them.
+"""The daemon's entry point, which creates a replica's components, starts them and shuts them down.
 
-It decides nothing about signing. `faults.py` isolates errors in chains, commands and background jobs. A bug in the
-machinery that all chains share, such as elections and timers, ends the process, and a supervisor starts it again.
+This module makes no signing decisions. `faults.py` isolates errors in chains, commands and background jobs. A bug in
+the machinery that all chains share, such as elections and timers, terminates the process so that its supervisor can
+restart it.
 """
 
 from __future__ import annotations
@@ -58,18 +59,20 @@ if TYPE_CHECKING:
 
 REMINDER_SECONDS: Final = 60.0
 REFUSED_SECONDS: Final = 15.0
-"""How long the process waits before it ends because a key store refused it. The supervisor restarts it at once, and
-a store may lock out a client that asks too often. systemd waits for 30 s.
+"""Delay before exiting after a key store has refused us.
+
+The supervisor restarts the process immediately, and the store may lock out a client that retries too often. This must
+stay below systemd's 30 s timeout.
 """
 FINISH_SECONDS: Final = 0.3
-"""How long a stopping replica waits for pending signatures, which take a millisecond."""
+"""How long a graceful shutdown waits for pending signatures, which take about a millisecond."""
 HAND_OVER_SECONDS: Final = 0.5
-"""How long it waits for the next leader: one election, and the replicated state that the leader needs first."""
+"""How long a shutdown waits for a new leader, which needs one election and the replicated state."""
 _POLL_SECONDS: Final = 0.002
 
 
 class _Outcome(NamedTuple):
-    """How a run ended, with the configuration and the keys for the next one."""
+    """How a run ended, along with the configuration and keys for the next one."""
 
     end: Lifecycle
     config: NodeConfig
@@ -77,11 +80,19 @@ class _Outcome(NamedTuple):
 
 
 def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], NodeConfig]) -> int:
-    """Run this replica until SIGTERM, SIGINT or SIGHUP. Returns the exit code: 0 after a signal, 1 after a bug.
+    """Run the replica until SIGTERM, SIGINT or SIGHUP.
 
-    `never_signed` names the chains whose key has never signed, as the operator states. `load` reads the configuration
-    again. Raises OperatorError if the operator has to correct something before
-    anything can run, and UnavailableError or DiskError for what may pass by itself.
+    Args:
+        config: The initial configuration.
+        never_signed: The chains whose keys the operator has declared have never signed.
+        load: Rereads the configuration.
+
+    Returns:
+        The exit code: 0 after a signal, 1 after a bug.
+
+    Raises:
+        OperatorError: If the operator must fix something before the replica can run.
+        UnavailableError, DiskError: If the failure may be transient.
     """
     harden_process()
     configure_logging(config.log_level, config.log_format)
@@ -101,7 +112,7 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
             keys, errors = load_keys(config, never_signed, log, served)
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
                 end, config, served = runner.run(_run_once(LiveConfig(config, load), keys, errors, log))
-            # asyncio has removed its own handlers, and the first process of a container needs some.
+            # asyncio has removed its signal handlers, and PID 1 in a container ignores signals that have none.
             for number, handler in handlers.items():
                 signal.signal(number, handler)
             if end.exit_code or not end.is_restarting:
@@ -117,7 +128,7 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
 
 
 def _give_up_guard(chain: LoadedKey, roster: Roster | None, log: Log) -> None:
-    """Set a lost guard aside, as an operator asked. A new one is created, and joins by the next membership change."""
+    """Set a lost guard aside at an operator's request. Its replacement joins at the next membership change."""
     try:
         what = f"set aside as {', '.join(map(str, set_guard_aside(chain.files, Disk(), roster)))}"
     except CmkmsError as error:
@@ -130,10 +141,10 @@ async def _run_once(config: LiveConfig, keys: Keys, errors: ChainErrors, log: Lo
 
 
 class _Daemon:
-    """One run of a replica on the event loop. Each part is complete before it is passed to the next."""
+    """One run of a replica on the event loop. Each component is fully built before it is passed to the next."""
 
     def __init__(self, live: LiveConfig, keys: Keys, errors: ChainErrors, log: Log) -> None:
-        """`errors` has the chains that could not be loaded, and receives those that cannot be opened."""
+        """Wire up the components. `errors` holds the chains that failed to load; those that fail to open are added."""
         config = live.started
         self._live, self._errors, self._log = live, errors, log
         self._lifecycle = lifecycle = Lifecycle(log)
@@ -193,7 +204,7 @@ class _Daemon:
         loop.set_exception_handler(loop_exception_handler(self._log, lifecycle.fatal))
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, lifecycle.stop)
-        # The terminal was closed. `nohup` ignores the signal, so that the process survives.
+        # SIGHUP means that the terminal was closed. Under `nohup` it is ignored, and we leave it that way.
         if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
             loop.add_signal_handler(signal.SIGHUP, lifecycle.stop)
         await self._network.start()
@@ -210,7 +221,7 @@ class _Daemon:
         }
         tasks = [self._faults.start(subject, job) for subject, job in jobs.items()]
         await lifecycle.started.wait()
-        # These objects live until the end: the garbage collector need not visit them while a vote waits.
+        # These objects live until exit, so freeze them to keep garbage collection pauses from delaying votes.
         gc.collect()
         gc.freeze()
         gc.enable()
@@ -231,7 +242,7 @@ class _Daemon:
     async def _shut_down(self, tasks: list[asyncio.Task[None]]) -> None:
         self._log.info("stopping")
         if not self._lifecycle.exit_code:
-            # After a bug no part finishes its work, since any of them may be wrong.
+            # Shut down gracefully only if there was no bug, since otherwise any component may be in a bad state.
             await self._hand_over()
         await end_jobs(tasks)
         await self._chains.disconnect()
@@ -243,7 +254,7 @@ class _Daemon:
         self._log.info("stopped")
 
     async def _hand_over(self) -> None:
-        """Finish pending signatures and transfer the leadership. The new leader answers what is still pending then."""
+        """Finish pending signatures and transfer leadership. The new leader serves any requests that remain."""
         replica = self._replica
         replica.stop_accepting()
         await _until(lambda: not replica.busy, FINISH_SECONDS)
@@ -268,7 +279,7 @@ class _Daemon:
 
 
 async def _until(done: Callable[[], bool], seconds: float) -> None:
-    """Wait until a condition is true, but not for longer than this."""
+    """Wait until `done` returns True, for at most `seconds`."""
     deadline = time.monotonic() + seconds
-    while not done() and time.monotonic() < deadline:  # noqa: ASYNC110 - many things may make it so; it is short
+    while not done() and time.monotonic() < deadline:  # noqa: ASYNC110 - brief; no single event to await
         await asyncio.sleep(_POLL_SECONDS)

@@ -1,7 +1,8 @@
-"""Decide what a new config.toml changes for a running replica. `ServedChains.apply` carries the plan out.
+"""Plan a config reload by comparing a running replica with a new `config.toml`.
 
-What works keeps working until its replacement is ready: a chain keeps its settings until the new ones have loaded, and
-a chain that is missing from the file is served until an operator removes it.
+`ServedChains.apply` executes the plan. Whatever works keeps working until its replacement is ready: a chain keeps its
+settings until the new ones have loaded, and a chain that is missing from the file is served until an operator removes
+it.
 """
 
 from __future__ import annotations
@@ -19,14 +20,14 @@ from cmkms.replica.daemon.live_config import with_chains
 
 
 class Running(Struct, frozen=True):
-    """What a replica runs before a reload.
+    """A replica's state before a reload.
 
     Attributes:
-        config: Its configuration, which also lists the chains that could not be opened.
-        served: The settings of each key that it serves.
+        config: The configuration, including chains that failed to open.
+        served: The settings of each key being served.
         removed: The chains and keys that an operator has removed.
-        ended: The keys that are retired or deleted.
-        failing: The served keys that cannot sign at the moment.
+        ended: The keys that have been retired or deleted.
+        failing: The served keys that currently cannot sign.
     """
 
     config: NodeConfig
@@ -40,12 +41,12 @@ class ReloadPlan(Struct, frozen=True):
     """The difference between a running replica and its new configuration.
 
     Attributes:
-        old: The running replica.
-        config: Its configuration with the chains to serve from now on, and the mistakes of the others in `faulty`.
-        load: The keys to open, or to open again with new settings.
+        old: The state before the reload.
+        config: The configuration with the chains to serve. Errors in the other chains are listed in `faulty`.
+        load: The keys to open, or to reopen with new settings.
         drop: The keys to close.
-        unlisted: The keys that stay open although the file no longer has them.
-        needs_restart: Whether a setting has changed that is read only at the start.
+        unlisted: The keys that stay open although they are no longer in the file.
+        needs_restart: Whether a setting that is read only at startup has changed.
     """
 
     old: Running
@@ -56,7 +57,7 @@ class ReloadPlan(Struct, frozen=True):
     needs_restart: bool
 
     def in_effect(self, working: Iterable[ChainConfig]) -> NodeConfig:
-        """Return the resulting configuration if these settings work. Any other served key keeps its old ones."""
+        """Return the effective configuration, in which served keys not in `working` keep their old settings."""
         served, settings = self.old.served, {chain.id: chain for chain in self.config.chains}
         settings |= {key_id: served[key_id] for key_id in served.keys() - self.drop}
         settings |= {chain.id: chain for chain in working}
@@ -65,7 +66,7 @@ class ReloadPlan(Struct, frozen=True):
 
 
 def plan_reload(old: Running, new: NodeConfig) -> ReloadPlan:
-    """Compare a running replica with a configuration that was just read. Changes nothing."""
+    """Compare a running replica with a freshly read configuration. Has no side effects."""
     listed, served = {chain.id for chain in new.chains}, old.served
     missing = [key_id for key_id in served if key_id not in listed]
     drop = frozenset(one for one in missing if one in old.ended or {one, served[one].chain_id} & old.removed)
@@ -73,7 +74,7 @@ def plan_reload(old: Running, new: NodeConfig) -> ReloadPlan:
     wanted = (*(served[key_id] for key_id in unlisted), *new.chains)
     config = without_faulty(replace(with_chains(old.config, new), chains=wanted), dict(new.faulty))
     config = within_key_limit(config, served.keys() - drop)
-    # A failing key is tried again with new store settings, which may bring it back.
+    # New key store settings may fix a failing key, so retry it.
     retry = old.failing if new.key_stores != old.config.key_stores else frozenset()
     load = tuple(chain for chain in config.chains if served.get(chain.id) != chain or chain.id in retry)
     return ReloadPlan(old, config, load, drop, unlisted, needs_restart=with_chains(new, old.config) != old.config)

@@ -1,4 +1,7 @@
-"""Watch config.toml, so that chains come and go without a restart. A file with a mistake changes nothing."""
+"""Config reload: watch `config.toml` so that chains can be added and removed without a restart.
+
+An invalid file leaves the running configuration unchanged.
+"""
 
 from __future__ import annotations
 
@@ -22,11 +25,11 @@ from cmkms.replica.daemon.reload_plan import plan_reload
 from cmkms.replica.replica import Replica
 
 CONFIG_SECONDS: Final = 2.0
-"""How often config.toml is checked for changes. A command that has changed it does not wait for this."""
+"""How often `config.toml` is polled for changes. Commands that edit it trigger a reload immediately."""
 
 
 class Reloader:
-    """Reloads the configuration when the file changes, a command asks for it, or a failed chain is due again."""
+    """Reloads the configuration when the file changes, a command requests it or a failed chain is due a retry."""
 
     def __init__(
         self,
@@ -48,7 +51,7 @@ class Reloader:
 
     @property
     def problems(self) -> list[Problem]:
-        """Why the file is not in effect."""
+        """The reasons why the file on disk is not fully in effect."""
         found: list[Problem] = [RestartNeeded()] if self._needs_restart else []
         return found if self._error is None else [*found, ConfigUnreadable(problem_of(self._error))]
 

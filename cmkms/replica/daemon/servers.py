@@ -1,4 +1,4 @@
-"""The HTTP server and the control socket of a replica. Signing never waits for either, and both retry their start."""
+"""Run a replica's HTTP server and control socket. Signing never waits for either, and both retry on failure."""
 
 from __future__ import annotations
 
@@ -22,15 +22,16 @@ if TYPE_CHECKING:
     from cmkms.monitoring.http.server import HttpServer
 
 SIGNING_FIRST_SECONDS: Final = 1.0
-"""How long HTTP waits for a replica that cannot sign yet. After that the page is served, because it says why."""
+"""How long HTTP startup waits for the replica to be able to sign. After that, the status page can explain why not."""
 RETRY_SECONDS: Final = 5.0
-"""How often a failed start of a server is repeated: at boot a network interface may come up late, and a port may be
-in use or a disk full for a while.
+"""Retry interval for a server that fails to start.
+
+A network interface may come up late at boot, and a port conflict or a full disk may be temporary.
 """
 
 
 class Servers:
-    """Runs both servers, and knows why either does not work."""
+    """Runs both servers and tracks their startup problems."""
 
     def __init__(self, config: NodeConfig, lifecycle: Lifecycle, log: Log) -> None:
         self._config = config
@@ -48,11 +49,11 @@ class Servers:
     async def serve_http(self, can_sign: Callable[[], bool], create: Callable[[], HttpServer]) -> None:
         """Serve the status page and metrics as soon as the address can be bound.
 
-        `create` loads FastAPI, which takes half as much processor time as the rest of the start. All replicas may be
-        starting at the same time, so the first signature comes first.
+        `create` imports FastAPI, which takes half as much CPU time as the rest of startup. All replicas may be starting
+        at once, so we give signing a head start.
         """
         end = time.monotonic() + SIGNING_FIRST_SECONDS
-        while time.monotonic() < end and not can_sign():  # noqa: ASYNC110 - many things may make it so; it is short
+        while time.monotonic() < end and not can_sign():  # noqa: ASYNC110 - brief; no single event to await
             await asyncio.sleep(SIGNING_FIRST_SECONDS / 20)
         try:
             http = await asyncio.to_thread(create)
@@ -82,7 +83,7 @@ class Servers:
         return sock
 
     async def serve_control(self, server: ControlServer) -> None:
-        """Accept the operator's commands."""
+        """Serve operator commands on the control socket."""
         path = self._config.home.control_socket
 
         def failed(why: str, times: int) -> None:

@@ -1,4 +1,4 @@
-"""Load the key and the key shares of every configured chain, before the event loop starts."""
+"""Load the key and key shares of every configured chain before the event loop starts."""
 
 from __future__ import annotations
 
@@ -25,16 +25,17 @@ from cmkms.replica.home.key_loading import (
 from cmkms.signing.shares.store import ShareStore
 
 _MORE_TIME: Final = "EXTEND_TIMEOUT_USEC=30000000"
-"""Asks systemd for 30 s more, once for each chain: a silent key store may take 20 s."""
+"""Extends systemd's startup timeout by 30 s. Sent per chain, since an unresponsive key store can take 20 s."""
 _SHARES_RETRY_SECONDS: Final = 2.0
 
 
 def load_keys(
     config: NodeConfig, never_signed: Container[str], log: Log, former: Mapping[KeyId, LoadedKey]
 ) -> tuple[Keys, ChainErrors]:
-    """Load every key that can be loaded, and return the errors of the others. Raises as `require_a_chain`.
+    """Load every key that can be loaded, and return the keys along with the errors for the rest.
 
-    `former` has the keys as they were served before a restart within the process.
+    `former` holds the keys that were being served before an in-process restart. If no chain is usable, this raises the
+    same errors as `require_a_chain`.
     """
     loaded: list[LoadedKey] = []
     shares, errors = _open_all_shares(config, log)
@@ -50,13 +51,13 @@ def load_keys(
 
 
 def starting(errors: ChainErrors, key_id: KeyId) -> AbstractContextManager[None]:
-    """Return the context for one step in starting a chain: it records the error, and extends systemd's timeout."""
+    """Return a context manager for one step of a chain's startup that records errors. Extends systemd's timeout."""
     notify(_MORE_TIME)
     return errors.catching(key_id)
 
 
 def require_a_chain(usable: Sized, errors: ChainErrors) -> None:
-    """Raise the errors of all chains if none is usable or about to be, because then there is nothing to run."""
+    """Raise the chains' combined errors if no chain is usable or about to be, which leaves nothing to run."""
     if not len(usable) and not any(isinstance(error, KeyToComeError) for error in errors.values()):
         raise _combined(list(errors.values()))
 
@@ -64,8 +65,8 @@ def require_a_chain(usable: Sized, errors: ChainErrors) -> None:
 def _open_all_shares(config: NodeConfig, log: Log) -> tuple[dict[KeyId, ShareStore], ChainErrors]:
     """Open the key shares of all chains.
 
-    Waits if every chain depends on a passphrase whose store is offline, because a supervisor would restart the process
-    ever more rarely.
+    If no chain can start and at least one is waiting for a passphrase from an offline key store, keep retrying. Exiting
+    instead would trigger the supervisor's ever-longer restart backoff.
     """
     while True:
         shares, errors = dict[KeyId, ShareStore](), ChainErrors()
@@ -84,7 +85,7 @@ def _open_all_shares(config: NodeConfig, log: Log) -> tuple[dict[KeyId, ShareSto
 
 
 def _combined(errors: list[CmkmsError]) -> BaseException:
-    """Return the error that ends the process. One that may be transient is enough for the supervisor to retry."""
+    """Return the error to exit with. It counts as transient if any error is, so that the supervisor retries."""
     for error in errors:
         if isinstance(error, InternalError):
             return error.__cause__ or error  # Show the traceback.

@@ -1,4 +1,4 @@
-"""The status of the running replica, as `/status`, the metrics and `cmkms status` show it."""
+"""Build the running replica's status for `/status`, the metrics and `cmkms status`."""
 
 from __future__ import annotations
 
@@ -44,9 +44,9 @@ from cmkms.replica.status.rotation import key_statuses, missing_key, rotation_no
 
 
 class StatusReporter:
-    """Takes snapshots of a replica. `machine_problems` has those of the process's own servers and jobs."""
+    """Takes status snapshots of a replica. `machine_problems` reports on the process's servers and jobs."""
 
-    def __init__(  # noqa: PLR0913 - one argument for each collaborator
+    def __init__(  # noqa: PLR0913 - one argument per collaborator
         self,
         config: LiveConfig,
         assembly: Assembly,
@@ -72,7 +72,7 @@ class StatusReporter:
         self._started = time.monotonic()
 
     def status(self) -> NodeStatus:
-        """Return the state of this replica, and what it knows of the others. A single replica is its own leader."""
+        """Return this replica's state and its view of the peers. A standalone replica is its own leader."""
         config, replica, problems = self._config.started, self._replica, self._local_problems()
         standalone = NodeStatus(
             id=config.id,
@@ -90,7 +90,7 @@ class StatusReporter:
             return standalone
         links, lease = self._network.statuses(), self._lease()
         holder = "" if lease is None else lease.holder
-        # The leader need not be in the peer list.
+        # The leader is not necessarily in the peer list.
         addresses = {link.id: link.address for link in links} | {peer.id: str(peer.addr) for peer in config.peers}
         # A removed replica may still be in the peer list.
         members = replica.signing
@@ -107,7 +107,7 @@ class StatusReporter:
         )
 
     def log_reminders(self) -> None:
-        """Log what keeps a chain from signing, because nobody finds a line of last week."""
+        """Log again whatever keeps a chain from signing, since nobody will find a log line from last week."""
         log = self._ports.environment.log
         for chain in self._chains.in_use:
             verdict = self._statuses.evaluate(chain, chain.on_chain.newest_report)
@@ -119,7 +119,7 @@ class StatusReporter:
             log.warning("still waiting", chain=self._shown_name(key_id), waiting_for=str(error))
 
     def _local_problems(self) -> list[Problem]:
-        """Return the problems of this machine that the other replicas cannot know."""
+        """Return the problems on this host, which the peers cannot see."""
         deaf = self._network.trouble
         return [
             *([Unreachable(self._config.started.id, deaf)] if deaf else []),
@@ -139,7 +139,7 @@ class StatusReporter:
         return LeaseStatus(leader, term, round(max(0.0, remaining), 3))
 
     def _chain_statuses(self) -> tuple[ChainStatus, ...]:
-        """Return every configured chain's status, in the order of the configuration; those with a mistake come last."""
+        """Return the status of every chain in configuration order, followed by the misconfigured ones."""
         shown: dict[str, ChainStatus] = {chain.chain_id: self._status_or_error(chain) for chain in self._chains.in_use}
         refused = [(key_id, error) for key_id, error in self._errors.refused.items() if chain_of(key_id) not in shown]
         shown |= {self._shown_name(key_id): self._error_status(key_id, error) for key_id, error in refused}
@@ -149,7 +149,7 @@ class StatusReporter:
     def _status_or_error(self, chain: Chain) -> ChainStatus:
         try:
             return self._chain_status(chain)
-        except Exception as error:  # noqa: BLE001 - the other chains are still shown
+        except Exception as error:  # noqa: BLE001 - keep showing the other chains
             return self._error_status(key_id_of(chain.chain_id, 1), self._faults.report(chain.chain_id, error))
 
     def _error_status(self, key_id: KeyId, error: CmkmsError) -> ChainStatus:
@@ -157,12 +157,12 @@ class StatusReporter:
         return ChainStatus(self._shown_name(key_id), "", PubKey("", ""), guard, waiting_for=str(error))
 
     def _shown_name(self, key_id: KeyId) -> ChainId:
-        """Return the name of a key that is not served. One from config.toml keeps its name, which may have a suffix."""
+        """Return the display name of an unserved key. A key from `config.toml` keeps its name, including any suffix."""
         is_rotated = any(key.id == key_id and key.is_rotated for key in self._config.current.chains)
         return chain_of(key_id) if is_rotated else ChainId(key_id)
 
     def _chain_status(self, chain: Chain) -> ChainStatus:
-        """Return a chain's status. Its other keys show only what their rotation waits for."""
+        """Return the status of a chain's current key. For its other keys, show only the rotation progress."""
         nodes, rotation = self._nodes[chain.chain_id], self._replica.key_rotation
         keys = ValidatorKeys(nodes.served, self._ports.keys.stored)
         status = replace(
@@ -182,9 +182,9 @@ class StatusReporter:
         return explained_by(status, NotReady(reason or Starting()))
 
     def _by_chain(self, peer: PeerStatus) -> PeerStatus:
-        """Return a peer's status with one guard for each chain: that of the key in use.
+        """Return a peer's status with one guard per chain, namely that of the current key.
 
-        The name of a chain that is not configured here is untrusted text from that peer.
+        The name of a chain that is not configured here is untrusted input from the peer, so it is quoted.
         """
         names = {chain.key_id: chain.chain_id for chain in self._chains.in_use}
         known, served = {key_id: self._shown_name(key_id) for key_id in self._errors.refused} | names, {*names.values()}

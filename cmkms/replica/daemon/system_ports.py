@@ -1,4 +1,4 @@
-"""The real `Ports`: the event loop, the system's clocks and disk, TLS to the peers, and HTTP to the nodes."""
+"""The production `Ports`: the event loop, system clocks and disk, mTLS to peers, and HTTP to nodes."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ from cmkms.replica.rotation.files import retired_addresses
 
 
 def boottime() -> float:
-    """Seconds since the machine started, including sleep. Leases are measured by them."""
+    """Return the seconds since boot, including time spent suspended. Leader leases use this clock."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 class Schedule:
-    """Jobs that repeat on the event loop. An error in one ends the process, because all chains depend on them."""
+    """Periodic jobs on the event loop. All chains depend on them, so an error in one terminates the process."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -42,7 +42,7 @@ class Schedule:
         self._timers: dict[int, asyncio.TimerHandle] = {}
 
     def add(self, seconds: float, job: Callable[[], None]) -> None:
-        """Run `job` at this interval, from `start` on. Missed runs are not repeated."""
+        """Run `job` every `seconds` once `start` has been called. Missed runs are skipped."""
         self._jobs.append((seconds, job))
 
     def start(self) -> None:
@@ -64,7 +64,7 @@ class Schedule:
 
 
 class ProcessSupervisor:
-    """See `Supervisor`."""
+    """The daemon's `Supervisor` implementation."""
 
     def __init__(self, config: LiveConfig, lifecycle: Lifecycle, history: History) -> None:
         self._lifecycle = lifecycle
@@ -84,7 +84,7 @@ class ProcessSupervisor:
         self._history.note("note", text)
 
 
-def system_ports(  # noqa: PLR0913 - one argument for each collaborator
+def system_ports(  # noqa: PLR0913 - one argument per collaborator
     live: LiveConfig,
     lifecycle: Lifecycle,
     services: NodeServices,
@@ -95,7 +95,7 @@ def system_ports(  # noqa: PLR0913 - one argument for each collaborator
     metrics: Metrics,
     history: History,
 ) -> Ports:
-    """Return the ports of a replica that runs on the current event loop."""
+    """Return the ports for a replica that runs on the current event loop."""
     loop, config, log = asyncio.get_running_loop(), live.started, services.log
     addresses: dict[ChainId, set[str]] = {}
 
@@ -116,7 +116,7 @@ def system_ports(  # noqa: PLR0913 - one argument for each collaborator
         )
 
     def rpc(key: LoadedKey) -> PolledNodes:
-        # All keys of a validator share one set, so that an older key recognises a node that has a newer one.
+        # All of a validator's keys share one address set, so that an older key recognizes a node that has a newer one.
         if (chain_id := key.config.chain_id) not in addresses:
             addresses[chain_id] = retired_addresses(config.home, chain_id)
         addresses[chain_id].add(key.key.address)
@@ -127,7 +127,7 @@ def system_ports(  # noqa: PLR0913 - one argument for each collaborator
         services.recent.synced(seconds)
 
     def synced(chain_id: ChainId, seconds: float) -> None:
-        loop.call_soon(record_sync, chain_id, seconds)  # The vote that waited for the write is answered first.
+        loop.call_soon(record_sync, chain_id, seconds)  # Deferred, so that the waiting vote is answered first.
 
     return Ports(
         environment=Environment(boottime, time.time, loop.call_later, loop.call_soon, log),

@@ -1,6 +1,7 @@
-"""Finds what would keep a replica from signing. Each finding has a fact and a remedy.
+"""Diagnostics and preflight checks that find anything that would keep a replica from signing.
 
-`cmkms start` and `cmkms config check` check `home`, and `cmkms doctor` checks all. Nothing here changes anything.
+Each finding states a fact and a remedy. `cmkms start` and `cmkms config check` run only the checks in `home`, and
+`cmkms doctor` runs them all. No check modifies the replica's state.
 """
 
 from __future__ import annotations
@@ -12,13 +13,13 @@ from cmkms.problems import Problem
 
 
 class Finding(Struct, frozen=True):
-    """The result of one check: the fact and, unless it is good, the remedy."""
+    """The result of one check: what was found and, if it is a problem, how to fix it."""
 
     kind: Tone
     about: str
     text: str
     code: str = ""
-    """The entry of the manual that explains it, if there is one."""
+    """The code of the manual entry that explains the finding, if any."""
 
     @classmethod
     def of(cls, kind: Tone, about: str, problem: Problem) -> Finding:

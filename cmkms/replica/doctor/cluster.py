@@ -1,4 +1,4 @@
-"""The cluster, as the running replica of this home reports it; and its guards, if no replica runs."""
+"""Diagnose the cluster from the running replica's status, or the local guards if no replica is running."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.rotation.files import retired_addresses
 
 _SURVEY_SECONDS: Final = 3.0
-"""How long a slow address is sampled for further backends."""
+"""Time limit for probing a slow endpoint for additional backends."""
 
 
 def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
@@ -79,7 +79,7 @@ def _diagnose_peer(peer: PeerStatus, notes: str) -> Finding:
 
 
 def diagnose_validators(rpc: str, chains: list[LoadedKey]) -> Iterator[Finding]:
-    """Look for the key of the node's chain in its validator set."""
+    """Check that our key for the node's chain is in that chain's validator set."""
     node = NodeRpc(rpc)
     try:
         status = node.status()
@@ -99,7 +99,7 @@ def diagnose_validators(rpc: str, chains: list[LoadedKey]) -> Iterator[Finding]:
 
 
 def diagnose_witnesses(chain: LoadedKey) -> Iterator[Finding]:
-    """Query each address in `rpc` as a guard will when it verifies its watermark, and warn about load balancers."""
+    """Query each `rpc` endpoint as a guard does to verify its watermark, and warn about load balancers."""
     sentries, problems, name = [], [], chain.config.chain_id
     addresses = {chain.key.address, *retired_addresses(chain.files.home, name)}
     for node in map(NodeRpc, chain.config.rpc):

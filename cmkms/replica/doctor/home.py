@@ -1,4 +1,4 @@
-"""The home of a replica, before it starts: its permissions, its disk, its identity and its keys."""
+"""Preflight checks for a replica's home directory: permissions, file system, identity and keys."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from cmkms.replica.home.stored_members import stored_members
 
 
 def check_home(config: NodeConfig) -> list[str]:
-    """Return the warnings about a home. Raises OperatorError if a replica cannot run with it."""
+    """Return any warnings about the home directory, or raise `OperatorError` if a replica cannot run in it."""
     findings = tuple(diagnose_home(config))
     if faults := [finding.text for finding in findings if finding.kind == "bad"]:
         raise OperatorError("\n".join(faults))
@@ -39,7 +39,7 @@ def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
     checks: list[Callable[[], None]] = [
         lambda: check_private_dir(home.path),
         lambda: check_private_dir(home.priv_dir),
-        # A home from a backup has no data/. What was in it is lost, and the files in priv/born/ show that.
+        # A home restored from a backup has no `data/`. The markers in `priv/born/` reveal that its contents were lost.
         lambda: None if is_missing(home.data_dir) else check_private_dir(home.data_dir),
         lambda: check_own_pin(config),
     ]
@@ -64,14 +64,14 @@ def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
 
 
 def check_own_pin(config: NodeConfig) -> None:
-    """Compare the own fingerprint in the peer list, if any, with the identity in the home. Raises OperatorError."""
+    """Raise `ConfigError` if the peer list's fingerprint for this replica does not match its identity key."""
     pin = load_identity(config.home.identity_file).public_key.hex()
     if fault := foreign_pin(config.peers, config.own_peer, pin):
         raise ConfigError(f"{config.home.identity_file}: {fault}")
 
 
 def diagnose_chains(config: NodeConfig, loaded: list[LoadedKey]) -> Iterator[Finding]:
-    """Load the key of every chain, and add the chains to `loaded` for which that works."""
+    """Try to load each chain's key, appending those that succeed to `loaded`."""
     for chain in config.chains:
         try:
             loaded.append(opened := load_key(config, chain))
@@ -87,7 +87,7 @@ def diagnose_chains(config: NodeConfig, loaded: list[LoadedKey]) -> Iterator[Fin
 
 
 def why_not_started(files: GuardFiles) -> Problem | None:
-    """Return why `cmkms start` refuses this guard; None if the replica starts, perhaps without the guard."""
+    """Return why `cmkms start` would refuse this guard, or None if it would start (perhaps without the guard)."""
     report, marker = inspect_guard(files), readable_expected_guard(files.marker_file)
     starts_without = not files.alone and marker is not None and marker.is_of(files)
     if report.disabled is not None or starts_without or not may_have_answered(files):
@@ -96,7 +96,7 @@ def why_not_started(files: GuardFiles) -> Problem | None:
 
 
 def _file_systems(config: NodeConfig) -> Iterator[Finding]:
-    """Check the file system of each folder, because a chain's folder may be a mount or a link."""
+    """Check each directory's file system, since a chain's directory may be a mount point or a symlink."""
     folders = (config.home.path, config.home.data_dir, *(config.home.chain_dir(chain.id) for chain in config.chains))
     found = {why: folder for folder in folders if folder.exists() and (why := untrusted_file_system(folder))}
     for why, folder in found.items():
@@ -106,7 +106,7 @@ def _file_systems(config: NodeConfig) -> Iterator[Finding]:
             yield Finding.of("bad", "disk", UnsafeDisk(folder, why))
 
 
-# linux/magic.h, and each file system's own header for those that are not listed there.
+# Magic numbers from linux/magic.h or, for those not listed there, from the file system's own header.
 _UNTRUSTED: Final = {
     0x6969: ("nfs", "a network file system"),
     0xFF534D42: ("cifs", "a network file system"),
@@ -135,12 +135,16 @@ _F_TYPE_MASK: Final = 0xFFFFFFFF
 
 
 class _StatFs(ctypes.Structure):
-    # struct statfs starts with f_type as a long on every Linux architecture but s390x; the rest is not looked at.
+    # On every Linux architecture except s390x, `struct statfs` starts with `f_type` as a long. We ignore the rest.
     _fields_ = (("f_type", ctypes.c_long), ("rest", ctypes.c_char * 512))
 
 
 def untrusted_file_system(path: Path) -> str | None:
-    """Return the name and kind of the file system under `path`, if it is unfit for a guard. Raises OSError."""
+    """Describe the file system that holds `path` if it is unsafe for a guard, otherwise return None.
+
+    Raises:
+        OSError: If `statfs` fails.
+    """
     buffer = _StatFs()
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.statfs(os.fsencode(path), ctypes.byref(buffer)) != 0:

@@ -1,4 +1,4 @@
-"""The machine of a replica: how long its disk takes for a write, if its clock is set, and how its Python was built."""
+"""Diagnose the host: disk write latency, clock synchronization (NTP) and the Python build."""
 
 from __future__ import annotations
 
@@ -23,22 +23,22 @@ from cmkms.replica.doctor import Finding
 
 _WRITES: Final = 25
 _MAX_SECONDS: Final = 2.0
-"""The limit for all test writes. A disk that is slower has been measured well enough."""
+"""Time limit for all test writes. On a slower disk, fewer samples are enough."""
 _RECORD_BYTES: Final = 512
-"""The size of a guard's record."""
+"""The size of a guard record."""
 
 _TIMEX_BYTES: Final = 512
-"""struct timex has 208 on 64-bit machines. All zero, it changes nothing."""
+"""Buffer size for `struct timex`, which is 208 bytes on 64-bit hosts. Passing all zeros changes nothing."""
 _TIME_ERROR: Final = 5
-"""<sys/timex.h>: the clock is not synchronised."""
+"""`TIME_ERROR` from <sys/timex.h>, which means that the clock is not synchronized."""
 
 NEWEST_PYTHON: Final = (3, 14)
-"""The latest version that a release has packages for (release/build.sh)."""
+"""The newest Python version for which releases include packages; see `release/build.sh`."""
 _APT_SECONDS: Final = 5.0
 
 
 def diagnose_machine(config: NodeConfig) -> Iterator[Finding]:
-    """Time a disk, ask the kernel for its clock, and Python how it was built. Takes up to two seconds."""
+    """Check disk latency, the Python build and clock synchronization. The disk test takes up to two seconds."""
     yield _diagnose_disk(config)
     if not _is_optimised():
         yield Finding.of("doubt", "python", PythonUnoptimised())
@@ -50,18 +50,18 @@ def diagnose_machine(config: NodeConfig) -> Iterator[Finding]:
 
 
 def _is_optimised() -> bool:
-    """Return whether this Python was compiled with profile-guided optimisation, as distributions do."""
+    """Return True if this Python was built with profile-guided optimization, as distribution packages are."""
     arguments: str = sysconfig.get_config_var("CONFIG_ARGS") or ""
     return "--enable-optimizations" in arguments or "'--prefix=/usr'" in arguments
 
 
 def _next_python() -> Iterator[Finding]:
-    """Warn if the next upgrade of this system brings a Python with which this release would not start again."""
+    """Warn if the next system upgrade would install a Python that this release cannot run on."""
     if sys.base_prefix != "/usr":
         return
     try:
         ran = subprocess.run(
-            ["apt-cache", "policy", "python3"],  # noqa: S607 - where the system has it
+            ["apt-cache", "policy", "python3"],  # noqa: S607 - found through PATH, if installed
             capture_output=True,
             text=True,
             timeout=_APT_SECONDS,

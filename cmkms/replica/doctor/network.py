@@ -1,6 +1,6 @@
-"""What a replica needs from the network: its own ports, the other replicas, and the nodes.
+"""Diagnose network connectivity: the replica's listening ports, its peers and its nodes.
 
-It only connects and disconnects, and sends nothing.
+The checks only open and close connections; they never send any data.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ from cmkms.replica.home.stored_members import stored_members
 
 _DIAL_SECONDS: Final = 3.0
 _DISTANCE_SECONDS: Final = 2.0
-"""Enough for three dials around the world."""
+"""Time limit for measuring latency, enough for three intercontinental connections."""
 _DIALS: Final = 3
-"""The shortest round trip counts, because a replica may have been busy during the others."""
+"""Connection attempts per peer. We take the fastest, since the peer may have been busy during the others."""
 _FIRST_BYTES_SECONDS: Final = 1.0
-"""A node without a signer starts its handshake immediately."""
+"""How long to wait for a node's handshake, which starts immediately if the node has no signer."""
 
 
 async def diagnose_network(config: NodeConfig) -> list[Finding]:
-    """Check everything in parallel, for a stopped replica."""
+    """Run all network checks concurrently. The replica must be stopped."""
     others = [peer for peer in stored_members(config).values() if peer is not None and peer.id != config.id]
     nodes = dict.fromkeys(address for key in config.chains for address in key.validator_addrs)
     return await asyncio.gather(
@@ -46,14 +46,14 @@ async def diagnose_network(config: NodeConfig) -> list[Finding]:
 
 
 async def distance(peers: Sequence[Peer]) -> float:
-    """Return the longest round trip (s) from this machine to other replicas; 0 if none runs."""
+    """Return the longest round-trip time to a peer in seconds, or 0 if none responds."""
     here = next((peer for peer in peers if _is_local(peer.addr.host)), None)
     times = [_round_trip(peer.addr) for peer in peers if here is not None and peer is not here]
     return max(await asyncio.gather(*times), default=0.0)
 
 
 def _is_local(host: str) -> bool:
-    """Return whether an IP address belongs to this machine. A name is not resolved."""
+    """Return True if `host` is an IP address of this host. Hostnames are not resolved."""
     with suppress(OSError), socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as sock:
         socket.inet_pton(sock.family, host)
         sock.bind((host, 0))
@@ -62,9 +62,9 @@ def _is_local(host: str) -> bool:
 
 
 async def _round_trip(address: HostPort) -> float:
-    """Return how long a connection takes, or its error; 0 if nothing answers."""
+    """Return the time it takes for a connection to be accepted or refused, or 0 if there is no response."""
     times = list[float]()
-    with suppress(OSError, UnicodeError):  # TimeoutError is one
+    with suppress(OSError, UnicodeError):  # Includes TimeoutError.
         async with asyncio.timeout(_DISTANCE_SECONDS):
             for _ in range(_DIALS):
                 started = time.perf_counter()
@@ -75,7 +75,7 @@ async def _round_trip(address: HostPort) -> float:
 
 
 async def _check_port(name: str, address: HostPort, others: Iterable[Peer] = ()) -> Finding:
-    """Check whether this replica can listen at the address, and whether `others` can connect to it."""
+    """Check that this replica can listen on `address`, and that `others` could reach it there."""
     try:
         sock = await listen(address)
     except UnavailableError as error:

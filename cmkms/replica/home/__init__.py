@@ -1,1 +1,1 @@
-"""The keys, guards and membership in a home directory, for the running replica and for offline commands alike."""
+"""Access to the keys, guards and membership in a home directory, for both the daemon and offline commands."""

@@ -1,4 +1,4 @@
-"""Find the guard files of one chain in a home, without reading those of every other chain each time."""
+"""Find a chain's guard files in a home directory without rereading those of every other chain."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from cmkms.core.votes.names import KeyId, chain_of, signs_for
 
 
 class GuardIndex:
-    """Remembers which key each guard directory of one home belongs to.
+    """Caches which key each guard directory in a home belongs to.
 
-    Every lookup lists the data directory again, so it finds guards that were created since the last one, and those of
-    removed chains. Only a readable guard in the directory named after its key is indexed. Any other, such as one that
-    an operator has moved aside, is read on every lookup. Records are never cached.
+    Every lookup lists the data directory again, so it finds newly created guards as well as those of removed chains.
+    Only a readable guard in the directory named after its key is indexed. Any other guard, such as one that an operator
+    has moved aside, is read on every lookup. The records themselves are never cached.
     """
 
     def __init__(self) -> None:
@@ -28,7 +28,7 @@ class GuardIndex:
     def guards_beside(self, home: Home, key_id: KeyId) -> Iterator[tuple[Path, GuardRecord]]:
         """Yield the readable guards that may sign for the same chain as this key, sorted by path."""
         try:
-            names = set(os.listdir(home.data_dir))  # noqa: PTH208 - a Path for each entry would cost ten times more
+            names = set(os.listdir(home.data_dir))  # noqa: PTH208 - a Path per entry is ten times slower
         except (FileNotFoundError, NotADirectoryError, PermissionError):
             return
         chain_ids = (key_id, chain_of(key_id))

@@ -1,8 +1,9 @@
-"""Opens the file of a guard, or returns why it must not be used.
+"""Open or create a guard file, or explain why it must not be used.
 
-A new guard is a file with a new nonce, without members. `replica/membership/activation_rules.py` defines what the
-replicas agree on. Then each replica calls `Guard.bind` and `Guard.activate`, which first writes the marker in `priv/`.
-Each step is on disk before the next one, so that a killed process continues where it stopped.
+A new guard is a file with a fresh random ID (its `nonce`) and no members. `replica/membership/activation_rules.py`
+defines what the replicas must agree on to activate it. Each replica then calls `Guard.bind` and `Guard.activate`, which
+first writes the marker in `priv/`. Every step is durable before the next begins, so a process that is killed resumes
+where it left off.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ from cmkms.replica.home.guard_index import GuardIndex
 SYSTEM_CLOCKS: Final = GuardClocks(wall=time.time, monotonic=lambda: time.clock_gettime(time.CLOCK_BOOTTIME))
 SIGNED_ELSEWHERE: Final = "another signer has signed with this key: nothing is signed there or below any more"
 UNNAMED: Final = ("others",)
-"""Other replicas may sign, and no file here names them."""
+"""Placeholder for other replicas that may be signing but are not named in any local file."""
 
 
 def open_guard(
@@ -83,12 +84,18 @@ def open_guard(
     random: Callable[[int], bytes] = random_bytes,
     index: GuardIndex | None = None,
 ) -> VotingGuard:
-    """Open the guard of `files`, or make its file. `tell` receives notes for the operator.
+    """Open the guard for `files`, creating its file if necessary.
 
-    A caller that opens many guards of one home passes the same `index` for all of them.
+    `tell` receives notices for the operator. A caller that opens many guards in one home should pass the same `index`
+    each time.
 
-    Raises GuardRefusedError, StateFileError, GuardBusyError, GuardUnopenedError, OperatorError; DiskError if not even a
-    new file can be written. Returns a disabled guard if its content cannot be trusted.
+    Returns:
+        The guard, which is disabled if its contents cannot be trusted.
+
+    Raises:
+        GuardRefusedError, StateFileError, GuardBusyError, GuardUnopenedError, OperatorError: If the guard must not or
+            cannot be opened.
+        DiskError: If a new file cannot be written.
     """
     disabled_state = DisabledState(disk, files.home.fuse_file(files.key_id))
     if disabled_state.disabled is not None:
@@ -118,7 +125,7 @@ def open_guard(
 
 
 def refused_guard(files: GuardFiles, disk: Disk, host: GuardHost, why: GuardRefusedError) -> VotingGuard:
-    """Return a placeholder for a guard that was refused while its replica runs. It accesses no file."""
+    """Return a placeholder for a refused guard, so that its replica can keep running. It opens no guard file."""
     disabled_state = DisabledState(disk, files.home.fuse_file(files.key_id))
     return VotingGuard(files, None, disabled_state, SYSTEM_CLOCKS, host, refused=why)
 
@@ -132,7 +139,7 @@ def new_record(files: GuardFiles, random: Callable[[int], bytes] = random_bytes)
 
 
 def _read_proofs(files: GuardFiles) -> tuple[MembershipProof, ...]:
-    """Read the member lists of this home once. A list that cannot be read proves nothing."""
+    """Read the home's membership proofs. An unreadable file proves nothing, so it is treated as empty."""
     try:
         return read_rosters(files)
     except OperatorError:
@@ -147,7 +154,11 @@ def _repaired_marker(
     proofs: tuple[MembershipProof, ...],
     tell: Callable[[str], object],
 ) -> ExpectedGuard | None:
-    """Return the marker, and write it again if it is missing. Raises GuardRefusedError if the guard may not sign."""
+    """Return the marker, recreating it if it is missing.
+
+    Raises:
+        GuardRefusedError: If the guard must not sign.
+    """
     for why in file.damage:
         tell(f"the guard's file had a damaged copy, mended from the other ({why})")
     if objections := _objections(files, file.record, marker, proofs):
@@ -166,21 +177,20 @@ def _resume(
     proofs: tuple[MembershipProof, ...],
     tell: Callable[[str], object],
 ) -> VotingGuard:
-    """Resume a guard. Its process may have ended between any two writes.
+    """Resume a guard whose process may have crashed between any two writes.
 
-    So several files may name the members. The latest one counts:
+    Several files may therefore record a membership. In order of precedence:
 
-    1. A proven member list that this guard has not installed yet. Its sender assumes that it is installed.
-    2. The marker of the member list in the guard's record, or a file with the same content. The guard signs, or was
-       about to.
-    3. Otherwise the guard is between two member lists, and continues with its promises; or it is not activated yet.
+    1. A proven roster that this guard has not installed yet. The sender assumes that it has been installed.
+    2. The marker (or an equivalent file) for the roster in the guard's record. The guard is active, or was about to be.
+    3. Neither: the guard is between two rosters and keeps its promises, or it has not been activated yet.
     """
     if _finish_installing(guard, record, proofs):
         tell(f"ready: member list {guard.record.roster_id if guard.record else record.roster_id}")
         return guard
     if marker is not None and marker.roster_id == record.roster_id:
         if not record.armed:
-            # Write the marker again, because it may be only in the page cache.
+            # Rewrite the marker, because it may have reached only the page cache.
             guard.resume(last_known_signature(files, record))
             tell(f"ready: member list {record.roster_id}, at {record.hrs}")
             return guard
@@ -189,7 +199,7 @@ def _resume(
             tell(f"{SIGNED_ELSEWHERE} ({beyond.hrs})")
         return guard
     if guard.closed is None and record.roster_id.number > FIRST_ROSTER:
-        # The guard has promised or voted, and no file contains what. It could promise the opposite now.
+        # The guard has promised or voted, but no file records for what, so it could contradict itself.
         raise GuardRefusedError(PromisesLost(files.key_id, files.marker_file, recovery_hint(files)))
     if record.roster_id.number > FIRST_ROSTER or files.joins_file.exists():
         guard.wait_for_roster()
@@ -197,9 +207,12 @@ def _resume(
 
 
 def _finish_installing(guard: VotingGuard, record: GuardRecord, proofs: tuple[MembershipProof, ...]) -> bool:
-    """Install the newest member list that this home has a proof of, if a process died after it had written the proof.
+    """Install the newest proven roster if a process crashed after writing its proof but before installing it.
 
-    No other replica would send it again. Returns whether there was one.
+    No peer would send that proof again.
+
+    Returns:
+        True if a roster was installed.
     """
     if not proofs or (record.armed and proofs[-1].roster.id == record.roster_id):
         return False
@@ -213,7 +226,7 @@ def _finish_installing(guard: VotingGuard, record: GuardRecord, proofs: tuple[Me
 def reconstruct_marker(
     files: GuardFiles, record: GuardRecord, proofs: tuple[MembershipProof, ...]
 ) -> ExpectedGuard | None:
-    """Return the content of the marker of an armed guard, if other files of the home contain it."""
+    """Rebuild an active guard's marker from other files in the home, or return None if that is impossible."""
     if not record.armed:
         return None
     rosters = (proof.roster for proof in proofs if proof.roster.id == record.roster_id)
@@ -232,7 +245,7 @@ def reconstruct_marker(
 def _objections(
     files: GuardFiles, record: GuardRecord, marker: ExpectedGuard | None, proofs: tuple[MembershipProof, ...]
 ) -> tuple[Problem, ...]:
-    """Return every objection to a readable guard file, the most serious first. Empty: it may be used."""
+    """Return every reason to refuse a readable guard file, most serious first. If there are none, it is usable."""
     found: list[Problem | None] = [
         ForeignGuard(files.path, what, actual, expected, recovery_hint(files))
         for what, actual, expected in (
@@ -249,10 +262,11 @@ def _objections(
         found.append(_marker_objection(files, record, marker))
     found.append(_peer_list_objection(files, proofs))
     if record.armed and files.alone:
-        # One guard of several may be behind the signatures that the others reported. It catches up by itself.
+        # In a cluster, a guard may legitimately lag behind signatures that peers reported, and it catches up on its
+        # own.
         found.append(_rollback_objection(files, record))
     if record.armed or marker is not None:
-        # Otherwise it waits until the others are armed, and reads the file until then.
+        # Any other guard keeps rereading the state file while it waits for its peers to activate.
         try:
             found.append(state_objection(files, record))
         except CmkmsError as error:
@@ -261,12 +275,12 @@ def _objections(
 
 
 def _why_lost(files: GuardFiles, marker: ExpectedGuard | None) -> Problem | None:
-    """Return why a missing guard must not be made again; None if none was ever activated."""
+    """Return why a missing guard must not be recreated, or None if no guard was ever activated."""
     return None if marker is None else GuardLost(files.key_id, files.marker_file, files.path, recovery_hint(files))
 
 
 def _under_another_name(files: GuardFiles, index: GuardIndex) -> Problem | None:
-    """Two guards for one key would sign twice. So refuse a key's second name, also if the first one was removed."""
+    """Refuse a key that has a guard under another name, even a removed one, since two guards could double-sign."""
     for path, record in index.guards_beside(files.home, files.key_id):
         if record.key_hash == files.key_hash and record.chain_id != files.key_id:
             return KeyHasAnotherName(files.key_id, record.chain_id, path)
@@ -274,7 +288,7 @@ def _under_another_name(files: GuardFiles, index: GuardIndex) -> Problem | None:
 
 
 def _key_objection(files: GuardFiles) -> Problem:
-    """A guard never changes its key. The old guard keeps its watermark, in case the old key is used again."""
+    """Refuse a guard that belongs to another key. It keeps its watermark in case the old key is used again."""
     new = "cmkms init --alone" if files.alone else "cmkms cluster init --key FILE"
     return OtherConsensusKey(files.key_id, files.path, new)
 
@@ -283,7 +297,8 @@ def _marker_objection(files: GuardFiles, record: GuardRecord, marker: ExpectedGu
     member = marker.member(files.member_id)
     if member is None or member.identity != files.identity:
         return OtherIdentity(files.home.identity_file)
-    # A guard that left the member list of its marker for a later one, and is not armed there yet, differs only in that.
+    # A guard that has left the marker's roster for a later one, but is not yet active in it, differs only in its roster
+    # ID.
     is_between_rosters = not record.armed and record.roster_id.number > marker.roster_id.number
     why = marker.mismatch(replace(record, roster_id=marker.roster_id) if is_between_rosters else record)
     if not why:
@@ -292,11 +307,11 @@ def _marker_objection(files: GuardFiles, record: GuardRecord, marker: ExpectedGu
 
 
 def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...]) -> Problem | None:
-    """Check that a replica that signs alone has the only guard, because it asks no other.
+    """Return the reason, if any, why the peer list is unsafe for this guard.
 
-    With several replicas the member list decides which guards are asked, not the configuration. But a replica that
-    began an activation with this guard may have finished it, and sign. So the peer list has to name that replica until
-    this guard is armed.
+    A standalone replica queries no other guards, so it must have the only one. In a cluster, the roster rather than the
+    configuration determines which guards are queried. However, a peer that started an activation with this guard may
+    have finished it and be signing, so it must stay in the peer list until this guard is active.
     """
     if not files.alone:
         return _unlisted_founders(files)
@@ -308,9 +323,9 @@ def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...])
 def _unlisted_founders(files: GuardFiles) -> Problem | None:
     record = readable_record(files.path)
     if files.marker_file.exists() or files.joins_file.exists() or (record is not None and record.armed):
-        return None  # No activation follows, so these names have no effect.
+        return None  # No activation will follow, so these names do not matter.
     if number_of(files.key_id) > 1 and record is not None:
-        return None  # A rotated key is activated with the members of its predecessor, whatever the peer list says.
+        return None  # A rotated key is activated with its predecessor's members, not the peer list.
     missing = [member.id for member in members_in(files.founders_file, None) if member.id not in files.members]
     if not missing:
         return None
@@ -326,38 +341,41 @@ def _rollback_objection(files: GuardFiles, record: GuardRecord) -> Problem | Non
 
 
 def state_objection(files: GuardFiles, record: GuardRecord) -> Problem | None:
-    """Return why the state file in the home forbids to use this armed guard. Raises as `home_state`.
+    """Return the reason, if any, why the home's state file rules out using this active guard.
 
-    A file with a signature proves its height, and raises the guard. A file without one is only an operator's statement:
-    with a wrong height, the key could never sign again. The same is true for another signature where this guard has
-    accepted something.
+    A state file with a signature proves its height, and simply raises the guard. One without a signature is only an
+    operator's claim, and a wrong height could keep the key from ever signing again, so we refuse it. We also refuse a
+    different signature at an HRS where this guard has already accepted a vote.
+
+    Raises the same errors as `home_state`.
     """
     state = home_state(files)
     why = None if state is None or not record.armed else knows_more(state, record)
     if state is None or not why or (state.signature is not None and state.hrs > record.hrs):
         return None
-    # The others do not know of that signature, and would sign the same heights again.
+    # The peers are unaware of that signature and would sign the same heights again.
     ahead = StateAhead if files.alone else StateAheadOfCluster
     return ahead(files.state_file, state.hrs, str(why), files.home.path, files.chain_id)
 
 
 def recovery_hint(files: GuardFiles) -> Problem:
-    """Return how to get a new guard in place of one that cannot be used."""
+    """Return instructions for replacing an unusable guard."""
     home = files.home.path
     return ReplaceGuard(home, files.chain_id) if files.alone else RenewGuard(home, files.member_id)
 
 
 def member_ids(files: GuardFiles) -> tuple[str, ...]:
-    """Return the members that this guard last signed with; before its activation, the ids in the peer list."""
+    """Return the members that this guard last signed with or, before activation, the IDs in the peer list."""
     marker = readable_expected_guard(files.marker_file)
     return files.members if marker is None else tuple(member.id for member in marker.members)
 
 
 def others_that_sign(files: GuardFiles) -> tuple[str, ...]:
-    """Return the other replicas whose guards may sign, as far as this home knows. Empty for a replica that was alone.
+    """Return the peers whose guards may be signing, according to this home. Empty for a standalone replica.
 
-    These are the members of the last list in which the own guard was armed, of all later lists, and of those that it
-    voted for. Also those with which it is bound to an activation, because they may have armed without it.
+    This covers the members of the last roster in which the local guard was active, of all later rosters, and of any
+    roster that it voted for. It also covers the replicas with which it is bound to an activation, because they may have
+    activated without it.
     """
     return _others_that_sign(files, _read_proofs(files))
 
@@ -371,7 +389,7 @@ def _others_that_sign(files: GuardFiles, proofs: tuple[MembershipProof, ...]) ->
     members += _members_since(files, activated, proofs)
     if others := {member.id for member in members} - {files.member_id}:
         return tuple(sorted(others))
-    # The guard went to other members, or was activated with them, and no file of this home names them any more.
+    # The guard may have joined, or been activated with, other members that no file in this home names anymore.
     with_others = record is not None and record.roster_id.number > activated
     if with_others and record is not None:
         with_others = record.roster_id != first_roster(files.key_id, files.key_hash, files.member(record))
@@ -379,7 +397,7 @@ def _others_that_sign(files: GuardFiles, proofs: tuple[MembershipProof, ...]) ->
 
 
 def _members_since(files: GuardFiles, number: int, proofs: tuple[MembershipProof, ...]) -> tuple[Member, ...]:
-    """Return the members of all later lists that this home knows, in force or voted for."""
+    """Return the members of all known rosters after `number`, whether installed or only voted for."""
     rosters = (*(proof.roster for proof in proofs), *voted_for(files))
     members = tuple(member for roster in rosters if roster.number > number for member in roster.members)
     change = read_older_change(files)
@@ -390,9 +408,11 @@ def _members_since(files: GuardFiles, number: int, proofs: tuple[MembershipProof
 
 
 class GuardReport(Struct, frozen=True):
-    """The readable state of a guard. `problems` is empty for a guard that would start and answer.
+    """The result of inspecting a guard.
 
-    `members`: the ids of its member list in order, if the marker has them.
+    Attributes:
+        problems: Empty if the guard would open and accept votes.
+        members: The IDs of its roster's members in order, if the marker lists them.
     """
 
     key_id: KeyId
@@ -403,7 +423,7 @@ class GuardReport(Struct, frozen=True):
     problems: tuple[Problem, ...]
     members: tuple[str, ...] = ()
     successors: tuple[str, ...] = ()
-    """The members now, if this replica was removed."""
+    """The current members, if this replica has been removed."""
 
     @property
     def chain_id(self) -> ChainId:
@@ -411,7 +431,7 @@ class GuardReport(Struct, frozen=True):
 
     @property
     def state(self) -> str:
-        """One of: missing, unbound, bound, moved, armed, fused. `problems` has all other objections."""
+        """One of "missing", "unbound", "bound", "moved", "armed" or "fused". See `problems` for other faults."""
         if self.disabled is not None:
             return "fused"
         if self.record is None:
@@ -422,9 +442,9 @@ class GuardReport(Struct, frozen=True):
 
 
 def inspect_guard(files: GuardFiles) -> GuardReport:
-    """Read and judge the guard of `files`, without a lock or a write. So it also works beside a running signer.
+    """Inspect a guard without locking or writing, which is safe while a signer is running.
 
-    Never raises for a problem of the guard.
+    Problems with the guard are returned in the report, never raised.
     """
     problems: list[Problem | None] = []
     record, marker = None, None
@@ -456,7 +476,7 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
 
 
 def _successors(files: GuardFiles, record: GuardRecord, proofs: tuple[MembershipProof, ...]) -> tuple[str, ...]:
-    """Return the members that sign since this replica was removed; empty if it was not."""
+    """Return the current members if this replica has been removed, otherwise an empty tuple."""
     members = tuple(member.id for member in proofs[-1].roster.members) if proofs else ()
     return () if record.armed or files.member_id in members else members
 

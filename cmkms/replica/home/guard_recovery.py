@@ -1,7 +1,7 @@
-"""Raises, exports or replaces the guard of a stopped replica.
+"""Offline guard maintenance and recovery: import or export a sign state, or replace a stopped replica's guard.
 
-Each command locks the home and the guard, so it never runs beside a signer. No command lets a guard start below what
-its home knows, unless the operator confirms that the chain was reset.
+Every operation locks the home directory and the guard, so it cannot run alongside a signer. None of them lets a guard
+start below a watermark recorded in its home, unless the operator confirms that the chain was reset.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ from cmkms.replica.home.guard_opening import (
     recovery_hint,
 )
 
-# ------------------------------------------------------------------------------------------------- raise it, export it
+# ---------------------------------------------------------------------------------------------------- import and export
 
 
 class WatermarkChange(Struct, frozen=True):
@@ -66,9 +66,9 @@ class WatermarkChange(Struct, frozen=True):
 
 
 def import_state(files: GuardFiles, disk: Disk, path: Path) -> WatermarkChange:
-    """Raise the guard to the state file `path`. Never lowers it.
+    """Raise the guard's watermark to that of the state file at `path`. The watermark is never lowered.
 
-    Raises StateFileError, LowersWatermarkError, GuardRefusedError, HomeLockedError, DiskError.
+    May raise `StateFileError`, `LowersWatermarkError`, `GuardRefusedError`, `HomeLockedError` or `DiskError`.
     """
     state = read_state(files, path)
     with _opened(files, disk, "cmkms state import") as guard:
@@ -81,20 +81,20 @@ def import_state(files: GuardFiles, disk: Disk, path: Path) -> WatermarkChange:
 
 
 def allow_height(files: GuardFiles, disk: Disk, height: int) -> int | None:
-    """Raise the height ceiling to at least `height`. The watermark stays. Returns the ceiling in force."""
+    """Raise the height ceiling to at least `height`, and return the new ceiling. The watermark is unchanged."""
     _check_height(height)
     with _opened(files, disk, "cmkms chain allow-height") as guard:
         return guard.allow_height(height)
 
 
 def explain_limits(files: GuardFiles) -> Problem | None:
-    """Return the warning that one guard of several was changed alone; None for a standalone replica."""
+    """Return a warning that only one of the cluster's guards was changed, or None for a standalone replica."""
     members = member_ids(files)
     return None if files.alone else OneGuardOfSeveral(members, len(members), majority(len(members)))
 
 
 def refuse_export(files: GuardFiles) -> None:
-    """Raise GuardRefusedError if there is nothing to export, whether the replica is running or not."""
+    """Raise `GuardRefusedError` if there is nothing to export. Works whether or not the replica is running."""
     report = inspect_guard(files)
     if report.successors:
         raise GuardRefusedError(f"{report.problems[0]}: run `cmkms state export` there")
@@ -103,18 +103,21 @@ def refuse_export(files: GuardFiles) -> None:
 
 
 def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
-    """Return the guard's watermark, from which another signer continues.
+    """Return the sign state from which another signer can safely continue.
 
-    Locks the home, because an export beside a running signer would be outdated immediately. If this replica signs
-    alone, it makes a missing signature again: its guard is the majority, and has accepted exactly these bytes. One of
-    several signs nothing here, because a majority may have accepted other bytes. Raises GuardRefusedError if the record
-    may not be the guard's last: if it is disabled, damaged, copied, restored or of another replica.
+    The home is locked, because a state exported from a running signer would be stale immediately. A standalone replica
+    recreates a missing signature, which is safe because its guard is the whole quorum and has accepted exactly these
+    bytes. A cluster member signs nothing here, because the quorum may have accepted different bytes.
+
+    Raises:
+        GuardRefusedError: If the record may not be the latest, because the guard is disabled, damaged, copied or
+            restored, or belongs to another replica.
     """
     with HomeLock(files.home, "cmkms state export"):
         report, released = inspect_guard(files), load_released(files)
     record = report.record
     if record is None or report.problems:
-        # The highest readable record may be an older one. A node that continues from it would sign the newest height
+        # The highest readable record may be stale, and a node that continued from it would sign the latest height
         # again.
         raise GuardRefusedError(
             f"chain {files.key_id} has no guard to export from: {report.problems[0]}. Nothing in this home says for "
@@ -123,7 +126,7 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
     lowered = released is not None and released.hrs > record.hrs and is_forgotten(released, record.roster_id.number)
     states = (None if lowered else released, home_state(files))
     if later := [state for state in states if state is not None and state.hrs >= record.hrs]:
-        # This signature is above the guard, because the others signed without it, or a state file was not applied yet.
+        # A signature can be ahead of the guard if the peers signed without it or a state file has not been applied yet.
         return max(later, key=lambda state: state.hrs)
     proofs = read_rosters(files)
     marker = readable_expected_guard(files.marker_file) or reconstruct_marker(files, record, proofs)
@@ -131,7 +134,7 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
         return SignState(record.hrs)
     roster = roster_of(files, marker, proofs)
     results: list[bytes | Unsignable] = []
-    # Commands have no event loop, so even a key in a device signs synchronously here.
+    # Offline commands have no event loop, so even a key in an HSM signs synchronously here.
     guarded = GuardedKey(key_hash(key.type_name, key.pub_key), lambda message, done: done(key.sign(message)))
     guarded.sign_vote(granted_by(record, record.sign_bytes, roster), results.append)
     (signature,) = results
@@ -141,16 +144,17 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
 
 
 def give_away(files: GuardFiles, disk: Disk) -> None:
-    """Make the guard sign nothing any more, because its state was exported. Raises as `import_state`."""
+    """Stop the guard from signing, because its state was exported. Raises the same errors as `import_state`."""
     with _opened(files, disk, "cmkms state export") as guard:
         guard.give_away()
 
 
 @contextmanager
 def _opened(files: GuardFiles, disk: Disk, command: str) -> Generator[Guard]:
-    """Open a guard that answers. No replica uses it meanwhile."""
+    """Open an active guard, holding the home's lock so that no replica can use it at the same time."""
     with HomeLock(files.home, command):
-        # The state file in the home may be the one to import, above the guard. It must not prevent the import.
+        # Ignore the home's state file. It may be the very one being imported, and must not block the import by being
+        # ahead of the guard.
         without_state = replace(files, state_file=files.path.with_name("no-state-file"))
         if not files.path.exists() and not files.marker_file.exists():
             raise GuardRefusedError(_not_activated(files))
@@ -181,7 +185,12 @@ def _record_of(guard: Guard) -> GuardRecord:
 
 
 def read_state(files: GuardFiles, path: Path) -> SignState:
-    """Read a state file of this key. Raises StateFileError, and OperatorError if it is missing."""
+    """Read a state file for this key.
+
+    Raises:
+        StateFileError: If the file is invalid.
+        OperatorError: If the file does not exist.
+    """
     state = home_state(files, path)
     if state is None:
         raise OperatorError(f"{path}: no such file")
@@ -193,13 +202,14 @@ def _check_height(height: int, *, lowest: int = 1) -> None:
         raise OperatorError(f"{height} is no height; expected {lowest} to {MAX_HEIGHT}")
 
 
-# -------------------------------------------------------------------------------------------- replace one of several
+# --------------------------------------------------------------------------------------------- replacement in a cluster
 
 
 def may_have_answered(files: GuardFiles) -> bool:
-    """Return whether a guard of this home was ever armed, as far as its files show. If not, it may be activated.
+    """Return True if the home's files suggest that a guard was ever active. If not, activation is safe.
 
-    The marker is on disk before a guard is armed, and a replaced guard leaves a note.
+    This is reliable because the marker is written before a guard becomes active, and a replaced guard leaves a join
+    note behind.
     """
     marker = files.marker_file
     if marker.exists() or marker.is_symlink() or files.joins_file.exists() or load_released(files) is not None:
@@ -209,19 +219,24 @@ def may_have_answered(files: GuardFiles) -> bool:
 
 
 def give_up_guard(files: GuardFiles, disk: Disk) -> tuple[Path, ...]:
-    """Call `set_guard_aside` in a home that no process uses. Also raises HomeLockedError."""
+    """Lock the home and call `set_guard_aside`. Raises `HomeLockedError` if another process is using the home."""
     with HomeLock(files.home, "cmkms guard replace"):
         return set_guard_aside(files, disk)
 
 
 def set_guard_aside(files: GuardFiles, disk: Disk, roster: Roster | None = None) -> tuple[Path, ...]:
-    """Rename the files of the guard. Returns their new paths. If it is killed, it can be repeated.
+    """Rename the guard's files and return their new paths. Safe to repeat after a crash.
 
-    The next start makes a new guard. If the old one may have signed, the new one answers nothing until a change of
-    members has blocked it up to the last signed height. A note keeps it out of activations. The caller has the lock of
-    the home. Raises GuardRefusedError for a replica that is alone and may have signed, GuardBusyError, DiskError.
+    The next start creates a new guard. If the old one may have signed, a join note keeps the new one out of
+    activations, and it accepts nothing until a membership change has blocked it up to the last signed height. The
+    caller must hold the home's lock.
 
-    `roster`: the members that the new guard is to join. The peer list may not name them.
+    `roster` is the membership that the new guard should join, which the peer list may not cover.
+
+    Raises:
+        GuardRefusedError: If the replica is standalone and may have signed.
+        GuardBusyError: If a process is using the guard.
+        DiskError: If a file cannot be written or renamed.
     """
     _refuse_if_busy(files, disk)
     answered = may_have_answered(files)
@@ -230,17 +245,22 @@ def set_guard_aside(files: GuardFiles, disk: Disk, roster: Roster | None = None)
         raise GuardRefusedError(f"there is no other guard to join. Run {recovery_hint(files)}")
     if answered:
         write_joins_note(files, disk, roster)
-    # The member lists last: if the marker says "alone", only they show that others may sign.
+    # Rename the rosters last. If the marker describes a standalone replica, they are the only evidence that others may
+    # be signing.
     fuse = files.home.fuse_file(files.key_id)
     old = (files.path, fuse, files.marker_file, files.change_file, files.rosters_file)
     return tuple(_set_aside(disk, path, "given-up") for path in old if path.exists() or path.is_symlink())
 
 
 def restart_activation(files: GuardFiles, disk: Disk) -> Path:
-    """Rename an unarmed guard, so that the next start makes one with a new nonce. Returns its new path.
+    """Rename an inactive guard so that the next start creates a new one, and return its new path.
 
-    An activation with the old nonce can never finish then. Raises GuardRefusedError for a guard that may have answered,
-    HomeLockedError, GuardBusyError, DiskError.
+    The new guard has a different file ID, so an activation that involves the old one can never finish.
+
+    Raises:
+        GuardRefusedError: If the guard does not exist or may have accepted votes.
+        HomeLockedError, GuardBusyError: If another process is using the home or the guard.
+        DiskError: If the file cannot be renamed.
     """
     with HomeLock(files.home, "cmkms cluster birth --restart"):
         _refuse_if_busy(files, disk)
@@ -262,7 +282,7 @@ def _set_aside(disk: Disk, path: Path, why: str) -> Path:
 
 
 def _refuse_if_busy(files: GuardFiles, disk: Disk) -> None:
-    """Raise GuardBusyError if a process uses the old guard. Any other fault of it is the reason to replace it."""
+    """Raise `GuardBusyError` if a process is using the old guard. Other faults are why we are replacing it."""
     try:
         disk.open_locked(files.path).close()
     except LockHeldError as error:
@@ -271,13 +291,16 @@ def _refuse_if_busy(files: GuardFiles, disk: Disk) -> None:
         return
 
 
-# --------------------------------------------------------------------------------------------- replace the only one
+# ----------------------------------------------------------------------------------------------- standalone replacement
 
 
 class Replacement(Struct, frozen=True):
-    """The effect of `replace_guard`: the remaining record, and the height up to which nothing is signed again.
+    """The plan for `replace_guard`.
 
-    `lowers`: that height may be below the last signature, because a test network was reset with its old chain id.
+    Attributes:
+        readable: The old guard's record, if it can still be read.
+        seal: The HRS at or below which the new guard never signs.
+        lowers: Whether `seal` may be below the last signature, because a testnet was reset with the same chain ID.
     """
 
     source: Path | int
@@ -289,10 +312,13 @@ class Replacement(Struct, frozen=True):
 
 
 def plan_replacement(files: GuardFiles, source: Path | int, *, lowers: bool = False) -> Replacement:
-    """Plan a new guard for a replica that signs alone: above a state file, or above a height.
+    """Plan a new guard for a standalone replica, starting above a state file or a height.
 
-    The new guard never signs anything at or below that height. Raises GuardRefusedError if this home knows a later
-    signature, unless it `lowers`, and StateFileError.
+    The new guard never signs at or below that point.
+
+    Raises:
+        GuardRefusedError: If the home records a later signature and `lowers` is not set.
+        StateFileError: If the state file is invalid.
     """
     _require_standalone(files)
     state = None
@@ -309,7 +335,7 @@ def plan_replacement(files: GuardFiles, source: Path | int, *, lowers: bool = Fa
     if seal == NEVER:
         raise GuardRefusedError(f"{origin} says that nothing was ever signed; a guard that is activated has signed")
     bounds = {"the old guard's record, which can still be read, stands at": readable.hrs if readable else NEVER}
-    # This key has signed it, so it is certain, whatever the guard's record contains.
+    # A signature is proof that the key signed there, regardless of the guard's record.
     bounds[f"{files.home.released_file(files.key_id)} holds a signature at"] = released.hrs if released else NEVER
     for what, hrs in bounds.items():
         if hrs > seal:
@@ -321,21 +347,22 @@ def plan_replacement(files: GuardFiles, source: Path | int, *, lowers: bool = Fa
 
 
 def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) -> GuardRecord:
-    """Replace the guard by one with a new nonce and member list. Keeps a copy of the old file.
+    """Replace the guard with one that has a new file ID and roster, keeping a copy of the old file.
 
-    `sign` votes for that list with the replica's identity key, because it was the only member. The marker is written
-    first: if this is killed, the home refuses to start until the command is repeated.
+    This replica was the only member, so `sign` alone votes for the new roster with its identity key. The marker is
+    written before the guard, so that after a crash the replica refuses to start until the command is run again.
     """
     with HomeLock(files.home, "cmkms guard replace"):
         _refuse_if_busy(files, disk)
-        # Check again, because the signer may have continued while its operator read the plan.
+        # Validate again, because the signer may have kept signing while the operator was reading the plan.
         plan = plan_replacement(files, plan.source, lowers=plan.lowers)
         marker = readable_expected_guard(files.marker_file)
         record = new_record(files)
         proof = _successor(files, marker, plan, files.member(record), sign)
         keep_rosters(files, disk, (proof,))
         roster = proof.roster
-        # More may have been signed than a file or an operator knows. A reset test network starts immediately.
+        # The key may have signed past the file or the given height, so start unverified. A reset testnet can sign
+        # immediately.
         custody = Custody.HELD if plan.lowers else Custody.UNPROVEN
         lowered_at = int(time.time()) if plan.lowers else 0
         record = replace(
@@ -344,7 +371,7 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
         write_expected_guard(files, disk, record, roster.link, roster.members)
         released, fuse = files.home.released_file(files.key_id), files.home.fuse_file(files.key_id)
         if plan.lowers and released.exists():
-            # In its old place, the file would object to every height below it, now and at the next replacement.
+            # Left in place, this file would rule out every lower height, both now and at the next replacement.
             _set_aside(disk, released, "replaced")
         if plan.state is not None and plan.state.signature is not None:
             store_released(files, disk, replace(plan.state, roster_number=roster.number))
@@ -359,7 +386,7 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
 def _successor(
     files: GuardFiles, marker: ExpectedGuard | None, plan: Replacement, member: Member, sign: Sign
 ) -> MembershipProof:
-    """Return the member list of the new guard alone. It follows that of the lost guard."""
+    """Return the proof of a roster that succeeds the lost guard's and contains only the new guard."""
     proofs = read_rosters(files)
     if marker is not None:
         before = roster_of(files, marker, proofs)
@@ -376,15 +403,15 @@ def _successor(
 
 
 def _keep_a_copy(path: Path, disk: Disk) -> None:
-    """The guard file stays until the new one replaces it, because a repeated command reads it."""
+    """Back up the guard file by copying it. The original must stay, because a repeated command reads it."""
     try:
         disk.create(path.with_name(f"{path.name}.replaced-at-{int(time.time())}"), path.read_bytes())
     except OSError:
-        return  # It is lost, or unreadable.
+        return  # The file is missing or unreadable.
 
 
 def check_may_lower(state_file: Path) -> None:
-    """Raise GuardRefusedError if the home has a state file, which would undo a watermark reset."""
+    """Raise `GuardRefusedError` if the home has a state file, which would undo a watermark reset."""
     if state_file.exists():
         raise GuardRefusedError(
             f"{state_file} lies there, and would raise the guard again to what was signed before: take it away first"
@@ -392,7 +419,7 @@ def check_may_lower(state_file: Path) -> None:
 
 
 def _require_standalone(files: GuardFiles) -> None:
-    """Raise GuardRefusedError if other replicas count on the lost records, so that this one cannot repair its guard."""
+    """Raise `GuardRefusedError` if other replicas rely on the lost records, which rules out a local repair."""
     others = others_that_sign(files) or tuple(member for member in files.members if member != files.member_id)
     if not others:
         return
@@ -406,7 +433,7 @@ def _require_standalone(files: GuardFiles) -> None:
 
 
 def set_unused_guards_aside(files: GuardFiles, disk: Disk) -> None:
-    """Remove the never-activated guard that a renamed key had under its former id, since a key has only one guard."""
+    """Set aside the never-activated guard left under a renamed key's old ID, since a key may have only one."""
     entries = read_rotated_keys(files.home)
     for key_id in keys_of(files.chain_id, entries):
         record = readable_record(files.home.guard_file(key_id)) if entries[key_id].is_deleted else None

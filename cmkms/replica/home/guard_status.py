@@ -20,14 +20,14 @@ _STATES: Final = {
 
 
 def guard_state_name(phase: GuardPhase, roster_id: RosterId) -> str:
-    """Return the name of a guard's state. "moved": it left its member list, and is in no other."""
+    """Return the name of a guard's state. A "moved" guard has left its roster and not yet joined another."""
     if phase is GuardPhase.BOUND and roster_id.number > FIRST_ROSTER:
         return "moved"
     return _STATES[phase]
 
 
 def guard_status(guard: Guard) -> OwnGuardStatus:
-    """Return the state of a guard of this replica, for people."""
+    """Return a local guard's state for display."""
     record, disabled = guard.record, guard.disabled_state.disabled
     fuse = None if disabled is None else FuseStatus(disabled.reason, rfc3339(disabled.since))
     state = guard_state_name(guard.phase, NO_ROSTER if record is None else record.roster_id)

@@ -1,7 +1,8 @@
-"""Delete a consensus key from a home, without taking it away from a chain that still signs with it.
+"""Delete a consensus key from a home directory, unless a chain still signs with it.
 
-Several chains may share one key, as a provider and its consumers do under Interchain Security. So every command that
-deletes a key calls `delete_key`, and every message that advises deleting a copy takes it from `spare_copies`.
+Several chains can share one key, as a provider and its consumers do under Interchain Security. Every command that
+deletes a key must therefore call `delete_key`, and every message that suggests deleting a copy must get its path from
+`spare_copies`.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from cmkms.signing.shares.store import overwrite, share_files
 
 
 class KeyInUseError(OperatorError):
-    """A key was not deleted, because a chain signs with it or might."""
+    """A key was not deleted because a chain signs with it, or might."""
 
 
 def delete_key(
@@ -40,17 +41,17 @@ def delete_key(
     """Delete a key's files and retired shares from the home, and return their paths.
 
     Args:
-        config: The current configuration, with all chains.
-        pub_key: The key to delete.
-        only_spare_copies: The key stays in use, so delete only the copies that no chain reads.
-        served: The chains for which the running replica signs with this key. They may have left config.toml.
-        confirm: Receives the files before any is deleted, and raises to cancel.
+        config: The current configuration, including all chains.
+        pub_key: The public key of the key to delete.
+        only_spare_copies: Keep the key in use, and delete only the copies that no chain reads.
+        served: The chains that the running replica signs for with this key, even if no longer in `config.toml`.
+        confirm: Called with the files before any is deleted. It can raise to cancel.
 
     Raises:
-        KeyInUseError: A chain signs with the key, or that cannot be ruled out. Nothing was deleted.
+        KeyInUseError: If a chain signs with the key, or that cannot be ruled out. Nothing is deleted.
     """
     if only_spare_copies:
-        # These are only unlinked: overwriting one would also destroy a hard link that the operator keeps as a backup.
+        # Unlink rather than overwrite, which would also destroy any hard link that the operator keeps as a backup.
         files, delete = spare_copies(config, pub_key), remove_durably
     else:
         if users := sorted({*served, *_chains_using(config, pub_key)}):
@@ -73,12 +74,12 @@ def spare_copies(config: NodeConfig, pub_key: bytes) -> list[Path]:
 
 
 def is_key_file_in_use(config: NodeConfig, path: Path) -> bool:
-    """Return whether a configured chain reads its key or its fallback from this file, under any name."""
+    """Return True if a configured chain reads its key or fallback from this file, following symlinks."""
     stores, used = KeyStores(config.home.path, config.key_stores), list[KeyReference | None]()
     for chain in config.chains:
         if is_missing(config.home.shares_marker(chain.id)):
             used.append(chain.key)
-            with suppress(ConfigError):  # Loading the chain reports an invalid `fallback`.
+            with suppress(ConfigError):  # An invalid `fallback` is reported when the chain loads.
                 used.append(stores.fallback(chain.key, Owner(config.id, chain.id)))
     return os.path.realpath(path) in {os.path.realpath(key.path) for key in used if key and key.path}
 
@@ -100,9 +101,9 @@ def _chains_using(config: NodeConfig, pub_key: bytes) -> set[str]:
 
 
 def _copies_of(pub_key: bytes, home: Home) -> list[Path]:
-    """Return the files of a home with this key, encrypted or not.
+    """Return the files in the home that contain this key, whether encrypted or not.
 
-    The identity file is never one of them, even if it has the same key, because the guard needs it.
+    The identity file is always excluded, even if it holds the same key, because the guard depends on it.
     """
     if is_missing(home.priv_dir):
         return []
@@ -111,7 +112,7 @@ def _copies_of(pub_key: bytes, home: Home) -> list[Path]:
 
 
 def _contains_key(path: Path, pub_key: bytes) -> bool:
-    from cmkms.keys.sealed import MAX_SEALED_BYTES, sealed_for  # noqa: PLC0415 - no running replica looks for copies
+    from cmkms.keys.sealed import MAX_SEALED_BYTES, sealed_for  # noqa: PLC0415 - the daemon never needs this
 
     with suppress(CmkmsError):
         content = read_secret(path, MAX_SEALED_BYTES)

@@ -1,6 +1,6 @@
-"""Loads the consensus key of a configured chain, and finds the files of its guard.
+"""Load a configured chain's consensus key or key shares, and locate its guard files.
 
-The running replica and all commands use it, so that none accepts what another one refuses.
+The daemon and all commands share this code, so that they accept and refuse exactly the same things.
 """
 
 from __future__ import annotations
@@ -36,18 +36,19 @@ if TYPE_CHECKING:
     from cmkms.keys.sealed import OwnSealer
 
 _SEALERS: Final[dict[tuple[Path, str, str, str], OwnSealer]] = {}
-"""Passphrases that opened shares in this process. Their store may be offline when the shares are opened again."""
+"""Cached passphrases for the shares this process has opened, in case the key store is offline when we reopen them."""
 
 
 class KeyToComeError(UnavailableError):
-    """The shares of this key do not exist yet, or this replica has none yet."""
+    """The key's shares have not been generated yet, or this replica has not received its share."""
 
 
 class LoadedKey(Struct, frozen=True):
-    """A chain's key and the files of its guard. `notice`: a note about the key, which can sign all the same.
+    """A chain's key and its guard files.
 
-    `former_nodes` are those before a change of the configuration. They are served until one of the new nodes is
-    connected.
+    Attributes:
+        notice: A warning about the key that does not prevent signing.
+        former_nodes: Nodes removed by a config reload, which we keep serving until one of the new nodes connects.
     """
 
     config: ChainConfig
@@ -58,7 +59,10 @@ class LoadedKey(Struct, frozen=True):
 
 
 def open_shares(config: NodeConfig, key_id: KeyId) -> ShareStore | None:
-    """Open a chain's key shares; None if its key is not in shares. Raises OperatorError, UnavailableError."""
+    """Open a key's share store, or return None if the key is not split into shares.
+
+    May raise `OperatorError` or `UnavailableError`.
+    """
     marker = read_key_marker(config.home, key_id)
     if marker is None:
         return None
@@ -66,18 +70,18 @@ def open_shares(config: NodeConfig, key_id: KeyId) -> ShareStore | None:
     source = config.shares_sealed_by or str(config.key_stores.get("encrypted-file"))
     place = (config.home.path, config.id, key_id, source)
     if place in _SEALERS:
-        with suppress(OperatorError):  # The file was changed since.
+        with suppress(OperatorError):  # The file may have changed since we cached the passphrase.
             return open_store(sealer=_SEALERS[place])
     sealer = _share_sealer(config, key_id)
     store = open_store(sealer=sealer)
     if sealer is not None:
-        sealer.prepare()  # New shares arrive while votes are signed.
+        sealer.prepare()  # Do this up front, because new shares arrive while we are signing.
         _SEALERS[place] = sealer
     return store
 
 
 def unsplit_shares(config: NodeConfig, loaded: LoadedKey) -> ShareStore | None:
-    """Return a store from which a whole key can be split into shares; None if this key cannot be."""
+    """Return a store from which a whole key can be split into shares, or None if the key cannot be split."""
     key, members = loaded.key, [peer.id for peer in config.peers]
     if not isinstance(key, WholeKey) or KEY_TYPES[key.type_name].why_not_in_shares or len(members) == 1:
         return None
@@ -99,13 +103,18 @@ def load_key(
     waits: bool = True,
     former: LoadedKey | None = None,
 ) -> LoadedKey:
-    """Load a chain's key and this replica's identity. A running replica passes its log, and may get its key later.
+    """Load a chain's key and this replica's identity.
 
-    Without `ask`, no store and no person is asked for a passphrase before something is signed. Without `waits`, an
-    offline store is an error immediately. `former`: the chain as it is served now. Its key is used again if its place
-    is the same, because the store may be offline now.
+    Args:
+        config: The replica's configuration.
+        chain: The chain whose key to load.
+        log: Passed by the daemon, in which case the key may become available only later.
+        ask: If False, do not request a passphrase from a key store or the user until something must be signed.
+        waits: If False, fail immediately when the key store is offline.
+        former: The key as it is currently served. It is reused if its location is unchanged, because the key store may
+            have gone offline since.
 
-    Raises OperatorError, UnavailableError, KeyToComeError.
+    May raise `OperatorError`, `UnavailableError` or `KeyToComeError`.
     """
     key, notice = _load_key(config, chain, log, ask=ask, waits=waits, former=former)
     usual = default_state_file(config.home, chain.key, chain.id if len(config.chain_ids) > 1 else None)
@@ -114,7 +123,8 @@ def load_key(
         home=config.home,
         key_id=chain.id,
         member_id=config.id,
-        # Members are identified by the hash of their public identity key, which a certificate pin can contain, too.
+        # Members are identified by the hash of their public identity key, which can also be derived from a certificate
+        # pin.
         identity=hashlib.sha256(identity.public_key).digest(),
         key_type=key.type_name,
         pub_key=key.pub_key,
@@ -127,15 +137,16 @@ def load_key(
 
 
 def _former_nodes(config: NodeConfig, former: LoadedKey) -> tuple[ValidatorAddress, ...]:
-    """Return the nodes that were served and are in no chain's settings any more."""
+    """Return the previously served nodes that no longer appear in any chain's settings."""
     nodes = (*former.config.validator_addrs, *former.former_nodes)
     return tuple(addr for addr in nodes if not config.has_node_at(addr))
 
 
 def noise_identity(chain: ChainConfig, home: Home, key: ConsensusKey) -> Identity | None:
-    """Return this replica's identity for `noise://` nodes, if there are any. Raises OperatorError, UnavailableError.
+    """Return this replica's identity for `noise://` nodes, or None if the chain has no such node.
 
-    It is stored, because nodes must recognise this replica even if the key is split or its store is offline.
+    The identity is saved to disk, because nodes must recognize this replica even if the key is later split or its key
+    store is offline. May raise `OperatorError` or `UnavailableError`.
     """
     if all(address.scheme is not Scheme.NOISE for address in chain.validator_addrs):
         return None

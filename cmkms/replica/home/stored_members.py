@@ -1,4 +1,4 @@
-"""The membership as a home records it, for commands and checks that cannot ask a running replica."""
+"""Read the membership recorded in a home directory, for commands that cannot query a running replica."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from cmkms.replica.home.key_life import stored_key_in_use
 
 
 def stored_members(config: NodeConfig) -> dict[str, Peer | None]:
-    """Return the members of all chains by id, each with its line if the home has one.
+    """Return the members of all chains by ID, each with its peer entry if the home has one.
 
-    Until a chain is active, its future members are those in the peer list.
+    For a chain that is not active yet, the peer list supplies the prospective members.
     """
     found: dict[str, Peer | None] = {}
     for chain in config.chain_ids:
@@ -27,7 +27,7 @@ def stored_members(config: NodeConfig) -> dict[str, Peer | None]:
 
 
 def _line_of(member: Member, config: NodeConfig) -> Peer | None:
-    """Return the line of a member. The peer list may lack it, or describe the machine that the member replaced."""
+    """Return a member's peer entry. The peer list may omit the member, or describe the host that it replaced."""
     listed = next((peer for peer in config.peers if peer.id == member.id), None)
     if listed is not None and listed.identity == member.identity:
         return listed

@@ -1,4 +1,5 @@
-"""Which replicas sign for a chain and key, and how its members elect the next ones.
+"""Cluster membership: activating a key's first guards, and electing the next roster in a membership change.
 
-`activation.py` and `change.py` are one replica's part in that. The rules are in `core/membership/`.
+`activation.py` and `change.py` implement one replica's side of each protocol. The safety rules are in
+`core/membership/`.
 """

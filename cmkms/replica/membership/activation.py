@@ -1,6 +1,6 @@
-"""One replica's part in the activation of a chain's guards: it agrees, binds and arms, and reports what it waits for.
+"""Drive one replica's side of a key's activation: agree, bind, activate, and report what it is waiting for.
 
-`replica/membership/activation_rules.py` decides each next step.
+`replica/membership/activation_rules.py` decides each step.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from cmkms.replica.membership.activation_rules import Activated, Announce, Arm, 
 from cmkms.replica.membership.guard_set import GuardSet
 
 _MAX_STEPS: Final = 8
-"""An activation takes three steps at one replica. More at once would be an endless loop."""
+"""Protects against an infinite loop. An activation takes three steps on each replica."""
 
 
 def absent(others: OtherReplicas, key_id: KeyId) -> dict[str, str]:
-    """Return for each missing member why its guard is not known."""
+    """Return the members whose guard status is unknown, each with the reason."""
     reasons = others.absent()
     for other in others:
         if key_id not in other.guards:
@@ -38,36 +38,36 @@ def absent(others: OtherReplicas, key_id: KeyId) -> dict[str, str]:
 
 
 class HighestRequest:
-    """The highest height that nodes requested from any replica before the key starts, and since when."""
+    """The highest height that nodes have requested from any replica before activation, and when it was first seen."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
-        """`clock`: in seconds."""
+        """Initialize the tracker. `clock` returns the time in seconds."""
         self._clock = clock
         self._since = 0.0
         self.height = 0
 
     def note(self, height: int) -> None:
-        """A node requests this height now; 0: no node does."""
+        """Record that a node is requesting `height`, or that none is if it is 0."""
         if height > self.height:
             self.height, self._since = height, self._clock()
 
     @property
     def seconds(self) -> float:
-        """How long ago it was first requested. An old signer may have signed more for another node since then."""
+        """Seconds since the height was first requested. An old signer may have signed more for another node since."""
         return self._clock() - self._since
 
 
 class Activation:
-    """The activation of one key at one replica.
+    """One replica's state during the activation of one key.
 
     Args:
         guards: The key's guards.
         log: The log.
-        on_waiting: Called with each new reason to wait.
-        on_activated: Called once, when the local guard is armed.
-        never_signed: The operator's statement for this start.
-        is_rotated: Whether a rotation created the key.
-        in_shares: Whether the key is in shares.
+        on_waiting: Called whenever the reason for waiting changes.
+        on_activated: Called once, when the local guard becomes active.
+        never_signed: Whether the operator declared at startup that the key has never signed.
+        is_rotated: Whether the key was created by a key rotation.
+        in_shares: Whether the key is split into shares.
     """
 
     def __init__(
@@ -94,16 +94,20 @@ class Activation:
         if never_signed and self._takes_part:
             self._said.initial = NEVER_SIGNED
         self._predecessor: Guard | None = None
-        """For a rotated key, the guard of the key in use. A first key has only the peer list to go by."""
+        """For a rotated key, the current key's guard. A chain's first key has only the peer list to go by."""
         self.members = guards.others.members
-        """The replicas whose guards start together: the predecessor's members, or all peers not left out."""
+        """The replicas being activated together: the predecessor's members, or all peers that were not excluded."""
         self.is_blocked = False
         """Whether the activation cannot finish without an operator."""
         self.waiting: Problem = guards.refusal or Starting()
-        """What the activation waits for."""
+        """What the activation is waiting for."""
 
     def begin(self, initial: InitialWatermark, members: tuple[str, ...]) -> None:
-        """Set where the key starts, and which guards start. Raises OperatorError."""
+        """Set the key's initial watermark and the members to activate.
+
+        Raises:
+            OperatorError: If the local guard cannot take part, or `members` is not a majority that includes it.
+        """
         guard = self._guards.local
         if self._said.refused or guard.phase is not GuardPhase.UNBOUND or not self._takes_part:
             raise OperatorError(self._said.refused or f"the guard of this replica has no part in it: {self.waiting}")
@@ -112,22 +116,25 @@ class Activation:
         self._said.initial, self.members = initial, members
 
     def begin_with(self, members: tuple[str, ...]) -> None:
-        """Another replica starts with these guards, because its operator left the others out.
+        """Adopt the smaller set of members that a peer is activating, because its operator excluded the rest.
 
-        With key shares each operator has to confirm that, because the excluded replicas have shares, too.
+        With key shares, every operator must confirm this separately, because the excluded replicas also hold shares.
         """
         together = tuple(member for member in self.members if member in members)
         if not self._in_shares and not self._is_rotated and self._is_majority_with_me(together):
             self.members = together
 
     def _is_majority_with_me(self, members: tuple[str, ...]) -> bool:
-        """Two majorities share a guard, and a guard binds only once. So two activations never both finish."""
+        """Return True if `members` is a majority that includes this replica.
+
+        Any two majorities share a guard, and a guard binds only once, so two activations can never both finish.
+        """
         configured = self._others.members if self._predecessor is None else self.members
         own = self._others.me in members
         return own and set(members) <= set(configured) and len(members) >= majority(len(configured))
 
     def step(self, predecessor: Guard | None) -> bool:
-        """Continue as far as the reports of the others allow. Returns whether the own status changed."""
+        """Advance as far as the peers' reports allow. Return True if the local status changed."""
         guard = self._guards.local
         if not self._takes_part:
             return False
@@ -144,24 +151,25 @@ class Activation:
         return changed
 
     def cancel(self) -> None:
-        """The others are activated, and the own guard joins them later. So its starting height does not matter."""
+        """Abandon the activation because the peers are already active. The local guard will join them later."""
         said = self._said
         said.initial, said.beyond, said.refused, said.agrees = UNKNOWN, UNKNOWN, None, b""
         self._takes_part = self.is_blocked = False
 
     def report(self, why: Problem, *, progress: bool) -> None:
-        """Log a new reason to wait. One that ends without an operator is logged only for debugging."""
+        """Log a new reason for waiting, at debug level if it will resolve without an operator."""
         if why != self.waiting:
             self.waiting = why
             self._on_waiting(why)
-            # The key in use signs meanwhile, and `cmkms key rotate` shows what its successor waits for.
+            # During a rotation the current key keeps signing, and `cmkms key rotate` shows what its successor is
+            # waiting for.
             log = self._log.debug if progress or self._is_rotated else self._log.warning
             log("nothing is signed yet", chain=self._guards.key_id, waiting_for=str(why))
 
     def read_home(self, guard: Guard) -> bool:
-        """Read the files of this home again. Returns whether the own status changed.
+        """Reread the sign state from the home directory. Return True if the local status changed.
 
-        The height only rises, because a file may be missing for a moment while it is replaced.
+        The height never decreases, because a file may be missing briefly while it is being replaced.
         """
         record, before = guard.record, (self._said.beyond, self._said.refused)
         if record is None or not self._takes_part:
@@ -192,7 +200,7 @@ class Activation:
         return next_step(key_id, self.members, self._guards.own, others, known=guard.members, absent=missing)
 
     def _execute(self, guard: Guard, step: NextStep) -> bool:
-        """Take one step. Returns whether the own status changed, so that another step may follow."""
+        """Execute one step. Return True if the local status changed, in which case another step may follow."""
         self.is_blocked = isinstance(step, Blocked)
         try:
             match step:
@@ -208,7 +216,8 @@ class Activation:
                     return True
                 case Arm(members=members, above=above):
                     guard.activate(members, [other.claim for other in self._guards.all.values()])
-                    # A guard that is armed later may not receive it from the replica that found it.
+                    # Keep announcing this, since a guard that activates later may not hear it from the replica that
+                    # found it.
                     self._said.beyond = joined((self._said.beyond, above))
                     hrs, replicas = self._guards.own.claim.hrs, ", ".join(self.members)
                     self._log.info("this key begins", chain=self._guards.key_id, after=hrs.words, replicas=replicas)

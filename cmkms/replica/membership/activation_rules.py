@@ -1,19 +1,24 @@
-"""Decides a replica's next step in the activation of several guards, from the status (`claim`) of each guard. Pure.
+"""The activation protocol, which bootstraps a key's guards. This module performs no I/O.
 
-An activation names one guard *file* of every member, by its nonce, and the watermark at which all of them start. Each
-replica computes the same activation from the same statuses, and announces its digest.
+Given the status (`claim`) of every guard, `next_step` decides what one replica does next. An activation specifies one
+guard *file* per member, by its file ID (`nonce`), and the watermark at which they all start. Each replica computes the
+same activation from the same statuses, and announces its digest.
 
-1. A guard **binds** when every other member announces the same digest. That is durable, and happens once for each file.
-2. A guard **arms**, and answers from then on, when every other member has reported that it is bound to that activation.
-   It also arms when another member is armed in it, because no member arms before all are bound.
+1. A guard **binds** once every other member announces the same digest. Binding is durable, and happens only once per
+   file.
+2. A guard **activates**, and starts accepting votes, once every other member reports that it is bound to that
+   activation. It also activates if another member is already active in it, because no member activates before all are
+   bound.
 
-Statuses may be old, and homes may be made again at any time. Safety does not depend on the age of a status, but on
-three rules: a file binds once; it arms only when all files in the roster's hash are bound; and its own nonce is one of
-these. So two activations that share a file never both arm, and two that share none need a new home for every member.
+Statuses may be stale, and home directories may be recreated at any time. Safety does not depend on how fresh a status
+is. It rests on three rules: a file binds only once; it activates only when every file covered by the roster's hash is
+bound; and it is itself one of those files. Two activations that share a file can therefore never both complete, and two
+that share none would require a new home for every member.
 
-An operator sets the starting watermark, at one replica. A state file starts no activation, but a guard that is not
-armed yet arms above it. A bound guard reports the watermark that it is bound to, and the other guards bind to that
-watermark, too. So a proposal does not change while only some guards are bound, whatever the others receive meanwhile.
+An operator sets the initial watermark on one replica. A state file does not start an activation, but a guard that is
+not active yet will activate above it. A bound guard reports the watermark that it is bound to, and the other guards
+bind to the same one. The proposal therefore stays fixed while only some guards are bound, whatever the others learn in
+the meantime.
 """
 
 from __future__ import annotations
@@ -54,20 +59,20 @@ from cmkms.problems.membership import (
 
 
 class Wait(Struct, frozen=True):
-    """There is nothing to agree on yet. `why` is for people. Announce no digest."""
+    """There is nothing to agree on yet, so announce no digest. `why` is for display."""
 
     why: Problem
 
 
 class Announce(Struct, frozen=True):
-    """Announce `digest`, and wait for the replicas that do not announce it yet."""
+    """Announce `digest`, and wait for the remaining replicas to do the same."""
 
     digest: bytes
     why: Problem
 
 
 class Bind(Struct, frozen=True):
-    """All replicas announce this activation. Bind to it, durably."""
+    """All replicas have announced this activation, so bind to it durably."""
 
     roster_id: RosterId
     members: tuple[Member, ...]
@@ -76,7 +81,7 @@ class Bind(Struct, frozen=True):
 
 
 class Arm(Struct, frozen=True):
-    """All guards are bound to these members. Start to answer, `above` what another signer has signed since."""
+    """All guards are bound, so activate. `above` covers anything that another signer has signed since."""
 
     roster_id: RosterId
     members: tuple[Member, ...]
@@ -84,11 +89,11 @@ class Arm(Struct, frozen=True):
 
 
 class Activated(Struct, frozen=True):
-    """The guard is armed; there is nothing left to do."""
+    """The guard is active, and there is nothing left to do."""
 
 
 class Blocked(Struct, frozen=True):
-    """This replica cannot finish the activation alone. `what_to_do`: the remedy for the operator."""
+    """The activation cannot finish without an operator. `what_to_do` gives the remedy."""
 
     what_to_do: Problem
 
@@ -105,10 +110,15 @@ def next_step(
     known: tuple[Member, ...] = (),
     absent: Mapping[str, str] | None = None,
 ) -> NextStep:
-    """Return this replica's next step to activate the guards of `members`: the configured ids, or most of them.
+    """Return this replica's next step in the activation.
 
-    `others`: the connected replicas. `known`: the members to which the own guard is bound, if they are known
-    (`Guard.members`). `absent`: why other members are not connected, for people.
+    Args:
+        key_id: The key being activated.
+        members: The replicas to activate, which are all configured replicas or a majority of them.
+        mine: The local guard.
+        others: The guards of the connected peers.
+        known: The members that the local guard is bound to, if known (`Guard.members`).
+        absent: Why each missing member is not connected, for display.
     """
     claim, claims = mine.claim, _Claims(key_id, members, mine, others, absent or {})
     match claim.phase:
@@ -121,13 +131,14 @@ def next_step(
     if why := claims.why_incompatible() or claims.why_left_out():
         return Blocked(why)
     if why := claims.waits():
-        # A missing member may be armed, and then a bound guard arms, too. A new activation would lose that.
+        # A missing member may already be active, which would let a bound guard activate too. Starting over would
+        # forfeit that.
         return Wait(why)
     return claims.bound(known) if claim.phase is GuardPhase.BOUND else claims.unbound()
 
 
 class _Claims:
-    """The status of all guards at one moment. `_present`: the connected members and this one, in order."""
+    """A snapshot of all guard statuses. `_present` holds this replica and the connected members, in order."""
 
     def __init__(
         self,
@@ -147,16 +158,16 @@ class _Claims:
         self._roster_id = self._roster_of(self._members)
 
     def at(self, phase: GuardPhase) -> dict[str, GuardStatus]:
-        """Return the members that reached this phase, even if their guards are disabled now."""
+        """Return the members whose guards reached `phase`, even if they have since been disabled."""
         return {member: guard.claim for member, guard in self._present.items() if _phase_reached(guard.claim) is phase}
 
     def unbound(self) -> NextStep:
-        """All members are connected and work, and the own guard is not bound."""
+        """Return the next step for an unbound local guard, given that all members are connected and usable."""
         if why := self._contradiction():
             return Blocked(why)
         bound = self.at(GuardPhase.BOUND)
-        # If some guards are bound, their height counts. Guards that know a later signature bind to it, too, and all arm
-        # above that signature.
+        # Once any guard is bound, its watermark wins. Guards that have a later signature bind to that watermark too,
+        # and then all of them activate above the signature.
         initial = joined(claim.initial for claim in (bound or self.at(GuardPhase.UNBOUND)).values())
         if initial == UNKNOWN:
             return Wait(NotActivated(self._key_id))
@@ -170,7 +181,10 @@ class _Claims:
         return Bind(self._roster_id, self._members, initial, why)
 
     def bound(self, known: tuple[Member, ...]) -> NextStep:
-        """All members are connected and work, and the own guard is bound. It can only arm in this activation."""
+        """Return the next step for a bound local guard, given that all members are connected and usable.
+
+        The guard can only ever complete the activation that it is bound to.
+        """
         claim = self._mine.claim
         if why := self._conflicting_binding(claim.roster_id, claim.agrees):
             return Blocked(why)
@@ -181,7 +195,7 @@ class _Claims:
         return self.arm(known)
 
     def arm(self, known: tuple[Member, ...]) -> NextStep:
-        """All guards are bound to the own guard's members."""
+        """Return the step that activates the local guard, given that all of its members are bound."""
         roster_id = self._mine.claim.roster_id
         for members in (known, self._members):
             if self._roster_of(members) == roster_id:
@@ -193,7 +207,7 @@ class _Claims:
     # ------------------------------------------------------------------------------------------ obstacles to activation
 
     def why_incompatible(self) -> Problem | None:
-        """Two replicas that cannot be members of one list."""
+        """Check for two replicas that cannot be in the same roster."""
         mine = self._mine
         for member, guard in self._present.items():
             if guard.claim.key_hash != mine.claim.key_hash and guard.claim.phase is not GuardPhase.REFUSED:
@@ -205,7 +219,7 @@ class _Claims:
         return None
 
     def why_left_out(self) -> Problem | None:
-        """Other guards are armed, or left, with a member list that does not contain the own guard file."""
+        """Check whether other guards were activated in a roster that excludes the local guard file."""
         claims = {member: guard.claim for member, guard in self._others.items()}
         armed = [member for member, claim in claims.items() if _phase_reached(claim) is GuardPhase.ARMED]
         moved = [member for member, claim in claims.items() if claim.roster_id.number > FIRST_ROSTER]
@@ -214,7 +228,7 @@ class _Claims:
         return ActivatedWithoutGuard(tuple(active), claims[active[0]].roster_id, not armed, self._mine.member_id)
 
     def _conflicting_binding(self, roster_id: RosterId, digest: bytes) -> Problem | None:
-        """Another guard is bound to another activation."""
+        """Check whether another guard is bound to a different activation."""
         for member, claim in self.at(GuardPhase.BOUND).items():
             if claim.roster_id != roster_id:
                 return self._unfinishable(OtherActivation(member, claim.roster_id, roster_id))
@@ -223,13 +237,13 @@ class _Claims:
         return None
 
     def _contradiction(self) -> Problem | None:
-        """A state that no guard can have, or the claim that a key never signed although there is a signature."""
+        """Check for an impossible initial watermark, or a never-signed claim that a signature disproves."""
         claims = {member: guard.claim for member, guard in self._present.items()}
         for member, claim in claims.items():
             if why := unusable(claim.initial, self._key_id):
                 return UnusableStart(member, self._key_id, str(why))
         never = [member for member, claim in claims.items() if claim.initial.kind is WatermarkKind.NEVER_SIGNED]
-        # A later signature raises the guard when it is armed.
+        # A later signature raises the guard on activation.
         watermarks = {member: claim.beyond for member, claim in claims.items() if claim.phase is GuardPhase.UNBOUND}
         watermarks |= {member: claim.initial for member, claim in claims.items() if claim.initial.hrs.height}
         state = next(
@@ -255,7 +269,7 @@ class _Claims:
     # ----------------------------------------------------------------------------------------------------- availability
 
     def waits(self) -> Problem | None:
-        """Return the members that this replica waits for, and their progress; None if all are connected and work."""
+        """Describe the members that we are waiting for, or return None if all are connected and usable."""
         unusable_guards = {**self.at(GuardPhase.REFUSED), **self.at(GuardPhase.FUSED)}
         parts: list[Problem] = [AwaitingMembers(self._absent())] if self._missing else []
         parts += [
@@ -275,9 +289,10 @@ class _Claims:
 
 
 def _phase_reached(claim: GuardStatus) -> GuardPhase:
-    """Return the phase that a guard reached, even if it is disabled now. To be bound or armed is permanent.
+    """Return the phase that a guard reached, even if it has since been disabled.
 
-    A disabled guard that was bound and not armed still announces its activation. One that was armed does not.
+    Binding and activation are permanent. A disabled guard that was only bound still announces its activation digest,
+    whereas one that was active does not.
     """
     if claim.phase is not GuardPhase.FUSED or claim.roster_id == NO_ROSTER:
         return claim.phase

@@ -1,7 +1,7 @@
-"""Leads ballots in an election of the next members. The rules are in `core/membership/rules.py`.
+"""The proposer for membership changes, which leads Paxos-style ballots to elect the next roster.
 
-It asks the members and counts their answers. Each guard checks by itself what it receives, so safety does not depend on
-this module. It only has to finish.
+It queries the members and counts their responses. Each guard validates what it receives against
+`core/membership/rules.py`, so this module is responsible only for liveness, not for safety.
 """
 
 from __future__ import annotations
@@ -34,41 +34,40 @@ from cmkms.replica.ports import Environment, ReplicaInfo
 from cmkms.signing.released_signatures import Signatures
 
 _TURN_LEASES: Final = 2.0
-"""How long a member leads, in leases. A ballot takes a few round trips and disk writes."""
+"""Base length of a member's turn as leader, in lease durations. A ballot takes a few round trips and disk writes."""
 _TURNS_PER_CYCLE: Final = 1 + 2 + 4 + 8
-"""Turns of one member until the lengths of turns start again."""
+"""Base turns per member in one cycle of doubling turn lengths, after which the lengths reset."""
 _MAX_WAIT_SECONDS: Final = 30.0
 _BALLOT_LEASES: Final = 1.0
-"""How long a leader waits for a ballot, in leases, before it starts another one. This time grows, because the disks
-or the network may be slow.
-"""
+"""Minimum ballot timeout, in lease durations. The timeout grows over time, in case the disks or network are slow."""
 _STRAGGLE_SECONDS: Final = 0.02
-"""How long the leader waits for the last members to close after enough have closed. The more statements it has, the
-surer is the last signed height.
+"""How long the leader waits for stragglers once a quorum has closed.
+
+The more statements it collects, the more precisely it can determine the last signed height.
 """
 
 
 @dataclass(slots=True)
 class _Preparing:
-    """Members report whether they can take part, and continue to sign. If enough can, `_Closing` follows."""
+    """Phase 1: members report whether they are ready, and keep signing. Once enough are, `_Closing` follows."""
 
     ready: set[str] = field(default_factory=set)
 
 
 @dataclass(slots=True)
 class _Closing:
-    """The ready members close. When all have closed, or enough after some time, `_Agreeing` follows."""
+    """Phase 2: the ready members close. `_Agreeing` follows once all have, or a quorum has and the wait expires."""
 
     question: AskToClose
     ready: set[str]
     closes: dict[str, SignedStatement] = field(default_factory=dict)
     until: float = inf
-    """When the leader stops waiting for the last ones, by the clock."""
+    """The monotonic time at which the leader stops waiting for stragglers."""
 
 
 @dataclass(slots=True)
 class _Agreeing:
-    """The closed members agree to what follows from their statements. When enough have agreed, `_Voting` follows."""
+    """Phase 3: the closed members agree to the roster that their statements imply. `_Voting` follows on a quorum."""
 
     choice: Choice
     asked: Collection[str]
@@ -77,7 +76,7 @@ class _Agreeing:
 
 @dataclass(slots=True)
 class _Voting:
-    """The members vote for it. Enough votes prove that it is in force, and end the election."""
+    """Phase 4: the members vote for the roster. A quorum of votes proves it was chosen, and ends the election."""
 
     choice: Choice
     votes: dict[str, SignedStatement] = field(default_factory=dict)
@@ -85,7 +84,7 @@ class _Voting:
 
 @dataclass(slots=True)
 class _Ballot:
-    """A ballot that this replica leads, for an approved plan or for the same members again."""
+    """A ballot led by this replica, either for an approved plan or to keep the current members."""
 
     number: int
     approved: ApprovedPlan | None
@@ -95,8 +94,9 @@ class _Ballot:
 
 @dataclass(slots=True)
 class Election:
-    """An election lasts from an approved plan that can be carried out until a new member list, or until the plan is
-    dropped.
+    """The election of the next roster.
+
+    It starts when an approved plan can be carried out, and lasts until a new roster is chosen or the plan is dropped.
     """
 
     _roster: Roster
@@ -110,20 +110,21 @@ class Election:
     """Calls `step` if this election is still running."""
     _started_at: float
     offered: ApprovedPlan | None = None
-    """The plan that a leader has sent last. This replica may not have made it."""
+    """The last plan received from a leader, which this replica may not have derived itself."""
     why: Problem | None = None
-    """What the election waits for, other than the members' answers."""
+    """What the election is waiting for, other than the members' responses."""
     _ballot: _Ballot | None = None
     _last_ballot: int = OLD_BALLOT
     """The number of the last ballot that this replica led."""
     _promised: dict[str, int] = field(default_factory=dict)
-    """The ballot that each member reports to have promised."""
+    """The ballot that each member reports having promised."""
 
     def leads(self, member: str) -> bool:
-        """Return whether it is this member's turn, as this replica counts.
+        """Return True if it is `member`'s turn to lead, by this replica's count.
 
-        Turns are counted from the first approval on, so that all replicas count alike. Clocks may differ by seconds,
-        because turns get longer. Without a recent approval each replica counts for itself.
+        Turns are counted from the time of the approval, so that all replicas agree on them. Turns get longer over time,
+        which tolerates a few seconds of clock skew. Without a recent approval, each replica counts from when it started
+        the election.
         """
         since = self._approvals.approved_at(self._roster)
         own = self._environment.clock() - self._started_at
@@ -133,10 +134,11 @@ class Election:
         return leader(ids, turn % (_TURNS_PER_CYCLE * len(ids))) == member
 
     def step(self, approved: ApprovedPlan | None, available: Collection[str]) -> None:
-        """Continue the own ballot, or start one if it is the own turn. `available`: the replicas that take part in
-        elections.
+        """Advance our ballot, or start one if it is our turn.
 
-        `approved`: the current plan. Without one, the plan for which the own guard closed, or `offered`.
+        Args:
+            approved: The current plan. Defaults to the plan that the local guard closed for, or else to `offered`.
+            available: The replicas that take part in elections.
         """
         ballot, now, closed = self._ballot, self._environment.clock(), self._guards.local.closed
         try:
@@ -152,13 +154,13 @@ class Election:
 
     def _may_succeed(self, ballot: _Ballot, now: float) -> bool:
         members, waited = self._roster.members, min(now - self._started_at, _MAX_WAIT_SECONDS)
-        # A turn lasts about as long as all earlier turns together, divided by the number of members.
+        # A turn lasts about as long as all earlier turns combined, divided by the number of members.
         timeout = max(_BALLOT_LEASES * self._info.ttl_seconds, waited / len(members) / 2)
         ahead = sum(self._promised.get(member.id, 0) > ballot.number for member in members)
         return ahead <= len(members) - self._roster.needed and now < ballot.started_at + timeout
 
     def _start_ballot(self, approved: ApprovedPlan | None, available: Collection[str], now: float) -> None:
-        """Ask which members can take part. Raises RosterError if too few can."""
+        """Start a ballot by asking which members are ready. Raises `RosterError` if too few are available."""
         roster, reachable, closed = self._roster, self._reachable, self._guards.local.closed
         asked = [member for member in reachable if member in available]
         if len(asked) < roster.needed:
@@ -167,7 +169,8 @@ class Election:
             raise RosterError(f"{len(asked)} of the {roster.needed} members are there that choose who signs next{old}")
         self._approvals.check_start_height(roster, roster.renewed if approved is None else approved.plan)
         self._promised[self._info.me] = OLD_BALLOT if closed is None else closed.promised
-        # Use the ballot that enough members need. One member may lie, or may have received a lie, and be far above.
+        # Pick the lowest ballot that a quorum can accept. A single member may be far ahead because it is lying or was
+        # lied to.
         promised = sorted(self._promised.get(member, OLD_BALLOT) for member in asked)
         self._last_ballot = max(self._last_ballot, promised[roster.needed - 1]) + 1
         self._ballot = _Ballot(self._last_ballot, approved, now)
@@ -176,21 +179,21 @@ class Election:
 
     @property
     def _reachable(self) -> list[str]:
-        """The members that can be asked. They are found by identity, because another machine may have the same id."""
+        """The connected members, matched by identity because a different host may be using the same ID."""
         others = {other.member: other.identity for other in self._guards.others} | {self._info.me: self._info.identity}
         return [member.id for member in self._roster.members if others.get(member.id) == member.identity]
 
     def handle_reply(self, member: str, answer: Ready | Said | Rejected) -> MembershipProof | None:
-        """Handle a member's answer to the own ballot. Returns the new member list if it is in force by this answer."""
+        """Handle a member's response to our ballot. Return the new roster's proof if this response completes it."""
         ballot, identities = self._ballot, {known.id: known.identity for known in self._roster.members}
         match answer:
             case Rejected(ballot=promised, why=why):
-                # One member may lie, so its answer alone does not raise the ballot by much.
+                # A member may lie, so cap how far a single response can raise the ballot.
                 self._promised[member] = min(promised, self._last_ballot + MOST_BALLOTS_AT_ONCE)
                 if why and ballot is not None:
                     self.why = MemberRejects(member, quoted(why))
             case Ready(agrees=False) if not self._guards.is_closed:
-                # If they closed now, they would wait for each other until the approval is too old by both clocks.
+                # If the members closed now, they would deadlock until the approval had expired on both clocks.
                 self.why = ClocksDiffer(member, self._info.me)
             case Ready(ballot=number) if ballot is not None and ballot.number == number and member in identities:
                 self._close(ballot, member)
@@ -199,7 +202,7 @@ class Election:
         return None
 
     def _close(self, ballot: _Ballot, member: str) -> None:
-        """Let the members close, if enough of them are ready. Fewer would only stop the signing."""
+        """Ask the members to close once enough are ready. Closing fewer would only interrupt signing."""
         match ballot.step:
             case _Preparing(ready):
                 ready.add(member)
@@ -243,12 +246,12 @@ class Election:
                     closing.until = now + _STRAGGLE_SECONDS
                     self._environment.timer(_STRAGGLE_SECONDS, self._schedule_step)
             case Promise(ballot=behind) if before + MOST_BALLOTS_AT_ONCE <= behind < ballot.number:
-                # The ballot rises step by step.
+                # The member raises its promise in bounded steps, so ask again.
                 self._promised[member] = behind
                 self._send(member, closing.question)
 
     def _choose(self, ballot: _Ballot, closes: dict[str, SignedStatement]) -> None:
-        """Propose the member list that follows from enough statements. Raises RosterError if none does."""
+        """Propose the roster that follows from a quorum of statements. Raises `RosterError` if there is none."""
         roster, released, signed, proof = self._roster, self._signatures.last, NEVER, None
         if released and released.sign_bytes and released.signature and released.roster_number >= roster.number:
             signed, proof = released.hrs, (released.sign_bytes, released.signature)
@@ -265,10 +268,10 @@ class Election:
 
 
 def leader(members: tuple[str, ...], turn: int) -> str:
-    """Return which member leads in a turn, counted from 0.
+    """Return the member that leads in `turn`, counting from 0.
 
-    Each member leads for one turn, even if it is silent. In each round the turns are twice as long. So a member that is
-    cut off from some, or that is hostile, cannot delay the others for long.
+    Leadership rotates round-robin, even through unresponsive members, and the turns double in length each round. A
+    partitioned or malicious member therefore cannot delay the others for long.
     """
     length = 1
     while turn >= len(members) * length:

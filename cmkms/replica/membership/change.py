@@ -1,12 +1,12 @@
-"""One replica's part in a change of members. The rules are in `core/membership/rules.py`.
+"""One replica's side of a membership change (cluster reconfiguration).
 
-Operators approve a change, and the replicas report approvals and new guard files to each other. When enough operators
-approved it and all new members are connected, the members lead ballots in turn (`ballot_leader.py`), until a roster is
-in force. A replica that missed rosters receives them with their proofs. So an interrupted change ends by itself, with
-the new members or the old ones, as soon as enough members are connected.
+Operators approve a change, and the replicas exchange those approvals along with any new guard files. Once enough
+operators have approved and all new members are connected, the members take turns leading ballots (`ballot_leader.py`)
+until a roster is chosen. A replica that missed any rosters is sent their proofs. An interrupted change therefore
+completes on its own, with either the new members or the old ones, as soon as enough members are connected.
 
-Safety does not depend on this module: each answer comes from a guard, on disk before it leaves, and each proof is
-checked.
+Safety does not depend on this module. Every response comes from a guard, which persists it before it is sent, and every
+proof is verified. The rules are in `core/membership/rules.py`.
 """
 
 from __future__ import annotations
@@ -62,13 +62,13 @@ from cmkms.signing.shares.sharing import Sharing
 
 
 class RosterChange:
-    """One replica's part in changes of the members of a key.
+    """Runs one replica's side of the membership changes for one key.
 
-    `on_closed` is called when the local guard stops accepting votes for a change, and `on_roster` with the roster that
-    follows.
+    `on_closed` is called when the local guard stops accepting votes for a change, and `on_roster` is called with the
+    resulting roster.
     """
 
-    def __init__(  # noqa: PLR0913 - one argument for each collaborator
+    def __init__(  # noqa: PLR0913 - one argument per collaborator
         self,
         guards: GuardSet,
         *,
@@ -94,13 +94,13 @@ class RosterChange:
         self._on_roster = on_roster
         self._log = environment.log
         self.proofs = self._read_rosters()
-        """All member lists that were in force, oldest first, with their proofs."""
+        """The proofs of all past and current rosters, oldest first."""
         self.approvals: Final = Approvals(guards, signatures, sharing, info, environment, sign)
         self._rejected_rosters: Final = RepeatFilter()
         self._peer_rosters: dict[str, Roster | None] = {}
-        """The member list that each connected replica reports. An older release reports none."""
+        """The roster reported by each connected peer. Earlier releases do not report one."""
         self._state: Election | Problem | None = None
-        """The running election. Before it, what an approved change waits for."""
+        """The running election or, before it starts, what an approved change is waiting for."""
 
     def _read_rosters(self) -> tuple[MembershipProof, ...]:
         try:
@@ -116,13 +116,17 @@ class RosterChange:
 
     @property
     def why(self) -> Problem | None:
-        """What a change waits for."""
+        """What the current change is waiting for, if anything."""
         return self._state.why if isinstance(self._state, Election) else self._state
 
-    # -------------------------------------------------------------------------------------------------- by the operator
+    # ------------------------------------------------------------------------------------------------- operator actions
 
     def approve(self, machines: tuple[Machine, ...], needed: int, lowers_to: HRS | None = None) -> None:
-        """Approve these machines as members, for this replica's operator. Raises OperatorError."""
+        """Record the local operator's approval of `machines` as the next members.
+
+        Raises:
+            OperatorError: If this replica is not a member.
+        """
         roster = self._guards.roster
         if roster is None or all(member.identity != self._info.identity for member in roster.members):
             raise OperatorError("this replica does not sign, and approves nothing: run this at one that does")
@@ -135,7 +139,7 @@ class RosterChange:
         self._send_news()
         self.step()
 
-    # ------------------------------------------------------------------------------------------------------ by the link
+    # ------------------------------------------------------------------------------------------------------ peer events
 
     def peer_up(self, member: str) -> None:
         self._peer_rosters.pop(member, None)
@@ -145,12 +149,12 @@ class RosterChange:
         self._peer_rosters.pop(member, None)
 
     def is_followed_by(self, member: str, roster: Roster) -> bool:
-        """Whether a connected replica reports this member list as in force. Its guard may have another one."""
+        """Return True if a connected peer reports `roster` as current, even if its guard has a different one."""
         followed = self._peer_rosters.get(member)
         return followed is not None and followed.id == roster.id
 
     def received(self, member: str, data: bytes) -> None:
-        """Handle a message of another replica. Raises PeerError for an invalid one."""
+        """Handle a message from a peer. Raises `PeerError` if it is invalid."""
         try:
             message = unpack(MESSAGE, data)
         except ValueError as error:
@@ -214,15 +218,15 @@ class RosterChange:
         for member in self._guards.others.names:
             self._send(member, news)
 
-    # ------------------------------------------------------------------------------------------------------------- news
+    # ----------------------------------------------------------------------------------------------------- peer updates
 
     def _handle_news(self, member: str, news: News) -> None:
         mine, theirs = self._guards.roster, news.roster
         self._peer_rosters[member] = theirs
         if mine is not None and (theirs is None or theirs.number < mine.number):
-            # A new machine gets the last list, which may name it.
+            # A new replica gets only the latest roster, which may include it.
             missed = tuple(proof for proof in self.proofs if theirs is not None and proof.roster.number > theirs.number)
-            if theirs is None:  # It may have loaded this key after we connected, and missed our news.
+            if theirs is None:  # It may have loaded this key after we connected, and missed our update.
                 self._send(member, self.approvals.news)
             if missed := missed or self.proofs[-1:]:
                 self._send(member, Install(missed))
@@ -237,9 +241,9 @@ class RosterChange:
             self._send_news()
 
     def _learn_roster(self, member: str, theirs: Roster) -> bool:
-        """Follow a reported member list if the local guard is new. Returns whether news about that list counts."""
+        """Adopt a peer's roster if the local guard is new. Return True if updates about that roster count."""
         mine = self._guards.roster
-        # A renewed guard remembers the members, but perhaps from a backup that no proof at hand connects to.
+        # A renewed guard remembers a roster, but it may come from a backup that no available proof links to.
         is_renewed = self._guards.local.joins and self._guards.local.phase is GuardPhase.UNBOUND
         is_open = mine is None or (is_renewed and theirs.number >= mine.number)
         if not is_open or not self._introduces(member, theirs):
@@ -250,10 +254,10 @@ class RosterChange:
         return True
 
     def _introduces(self, member: str, roster: Roster) -> bool:
-        """Return whether a new machine may accept this member list because another replica reports it.
+        """Return True if a new replica may trust `member` to introduce `roster`.
 
-        That replica must be a member itself, and one member must be in the peer list of this machine. The rest of the
-        peer list may be outdated.
+        That peer must itself be a member, and at least one member must be in the local peer list. The rest of the peer
+        list may be out of date.
         """
         other, named = self._guards.others.get(member), roster.member(member)
         if other is None or named is None or named.identity != other.identity:
@@ -262,10 +266,11 @@ class RosterChange:
         return any(typed.get(member.id) in {b"", member.identity} for member in roster.members)
 
     def _is_reported_by_most(self, roster: Roster) -> bool:
-        """Return whether a member list lacks the local guard, and most of the replicas known here report it.
+        """Return True if a roster excludes the local guard and is reported by a majority of the known peers.
 
-        Those are the peer list or, since that may be outdated, the members of this replica's other keys. With key
-        shares only the peer list counts, because one stolen replica can change the members of a whole key.
+        The known peers are those in the peer list or, since that may be out of date, the members of this replica's
+        other keys. With key shares only the peer list counts, because a single compromised replica can change the
+        membership of an unsplit key.
         """
 
         def report_it(replicas: Iterable[str]) -> bool:
@@ -277,14 +282,14 @@ class RosterChange:
         return is_reported and not roster.has(self._guards.own.member)
 
     def is_foreign(self, member: str) -> bool:
-        """Return whether a connected replica has another member list that this one cannot verify."""
+        """Return True if a connected peer has a different roster that we cannot verify."""
         mine, theirs = self._guards.roster, self._peer_rosters.get(member)
         return mine is not None and theirs is not None and theirs.id != mine.id
 
-    # -------------------------------------------------------------------------------------------------------- answering
+    # ------------------------------------------------------------------------------------------------------- responding
 
     def _answer(self, member: str, message: Prepare | AskToClose | AskToAgree | AskToVote) -> Ready | Said | Rejected:
-        """Let the own guard take the step that a leader requests. It answers after the step is on disk."""
+        """Have the local guard take the step that a leader requests. The step is durable before we respond."""
         guard, roster = self._guards.local, self._guards.roster
         promised = 0 if guard.closed is None else guard.closed.promised
         if guard.record is None or guard.disabled or roster is None:
@@ -307,14 +312,15 @@ class RosterChange:
             return Rejected(promised, str(error)[:LONGEST_REASON])
 
     def _may_close(self, member: str, message: Prepare | AskToClose, roster: Roster) -> ApprovedPlan | None:
-        """Return the plan for which the own guard may close, if a leader sends one. Raises RosterError."""
+        """Validate a leader's request to close, and return its approved plan, if any. May raise `RosterError`."""
         if message.roster != roster.id.hash:
             raise RosterError(f"this replica knows member list {roster.id}")
         if all(member.identity != self._info.identity for member in roster.members):
             raise RosterError("this replica is no member")
         approved = message.approved
         if approved is not None:
-            # An old approval is enough: a guard that closed long ago opens again by a vote for the same members.
+            # Accept an expired approval, because a guard that closed long ago can reopen only through a vote to keep
+            # the same members.
             self.approvals.check(approved, roster, None)
             approved = approved.counted(roster)
         election = self._election(roster)
@@ -324,7 +330,7 @@ class RosterChange:
         return approved
 
     def _agree(self, message: AskToAgree, roster: Roster) -> SignedStatement:
-        """Let the own guard agree. It does not agree to the same members while the new ones are connected."""
+        """Have the local guard agree to a roster. Refuse to keep the old members while the new ones are available."""
         guard, signed = self._guards.local, NEVER
         if message.signed is not None and self._guards.files.verify(*message.signed):
             with suppress(SignBytesError):
@@ -340,10 +346,10 @@ class RosterChange:
         in_shares = self._sharing is not None
         return guard.agree(choice, message.statements, message.approved, self._sign, signed=signed, in_shares=in_shares)
 
-    # ------------------------------------------------------------------------------------------------ a roster in force
+    # ---------------------------------------------------------------------------------------------- installing a roster
 
     def _install(self, rosters: tuple[MembershipProof, ...]) -> None:
-        """Apply member lists with a valid proof, if they are newer than the one in force here."""
+        """Install the rosters that have a valid proof and are newer than the current one."""
         known = self._guards.roster
         try:
             newest = self._newest(known, rosters)
@@ -375,7 +381,7 @@ class RosterChange:
         self._send_news()
 
     def _newest(self, known: Roster | None, rosters: tuple[MembershipProof, ...]) -> Roster:
-        """Return the newest member list that follows. Raises RosterError."""
+        """Return the newest roster that validly follows `known`, or raise `RosterError`."""
         if known is not None:
             return follow(known, rosters)[-1].roster
         last = rosters[-1]
@@ -386,7 +392,8 @@ class RosterChange:
         if not last.roster.has(self._guards.own.member):
             raise RosterError("it does not name the guard of this replica")
         if (sharing := self._sharing) is not None:
-            # This machine knows no earlier members, so only identities prove anything that an operator typed here.
+            # This replica has no earlier roster to check against, so count only votes from identities that an operator
+            # entered on this host.
             typed = {sharing.listed.identity_of(member.id) for member in last.before.members}
             last = replace(last, votes=tuple(vote for vote in last.votes if vote.identity in typed))
         last.introduce(self._guards.files.typed)

@@ -1,4 +1,4 @@
-"""The guards of one key as one replica sees them: its own, those that its peers report, and which of them count."""
+"""One replica's view of a key's guards: the local guard, the peers' reports and the current roster."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ from cmkms.problems import Problem, problem_of, text_of
 
 @dataclass(slots=True)
 class Membership:
-    """The current roster of a key; None until the key is active here."""
+    """Holds a key's current roster, which is None until the key is active on this replica."""
 
     roster: Roster | None = None
 
 
 @dataclass(slots=True)
 class Announcement:
-    """What a replica reports about its guard beyond the guard's record.
+    """What a replica reports about its guard in addition to the guard's record.
 
     Attributes:
-        initial: Where the key starts, if this replica's operator has set it.
-        agrees: The digest of the activation that this replica proposes; empty if there is none.
-        beyond: A later signature in this home, which the guard does not have.
-        refused: Why the state file excludes the guard from the activation.
+        initial: The initial watermark, if this replica's operator has set one.
+        agrees: The digest of the activation that this replica proposes, or empty.
+        beyond: A later signature found in the home directory that the guard does not have.
+        refused: Why the state file keeps the guard out of the activation.
         unapplied_state: Why the active guard has not applied the state file in its home.
-        has_returned: Whether an operator has reclaimed the key, which other replicas may not know yet.
+        has_returned: Whether an operator has reclaimed the key, which the peers may not have learned yet.
     """
 
     initial: InitialWatermark = UNKNOWN
@@ -46,7 +46,7 @@ class Announcement:
 
 
 class GuardSet:
-    """The local guard of one key, and the reports about the others."""
+    """A key's local guard, together with the peers' reports about theirs."""
 
     def __init__(self, files: GuardFiles, local: VotingGuard, others: OtherReplicas, membership: Membership) -> None:
         self.files: Final = files
@@ -63,18 +63,18 @@ class GuardSet:
 
     @property
     def is_active(self) -> bool:
-        """Whether the members are known."""
+        """Whether the key has a roster."""
         return self.membership.roster is not None
 
     @property
     def is_closed(self) -> bool:
-        """Whether the local guard accepts nothing until the next roster is current."""
+        """Whether the local guard has stopped accepting votes until the next roster is installed."""
         roster = self.membership.roster
         return self.local.closed is not None and roster is not None and roster.has(self.own.member)
 
     @property
     def claim(self) -> GuardStatus:
-        """The status of the local guard, as the others receive it."""
+        """The local guard's status, as sent to the peers."""
         said, key_hash = self.announcement, self.files.key_hash
         if self.local.refused or said.refused:
             return GuardStatus(self.key_id, key_hash, GuardPhase.REFUSED, reason=short_reason(str(self.refusal)))
@@ -86,37 +86,37 @@ class GuardSet:
 
     @property
     def refusal(self) -> Problem | None:
-        """Why the replica does not use the local guard."""
+        """The reason, if any, why the replica refuses to use the local guard."""
         return problem_of(self.local.refused) if self.local.refused else self.announcement.refused
 
     @property
     def note(self) -> Problem | None:
-        """What the operator must do although the local guard signs."""
+        """A problem that needs an operator's attention even though the local guard is signing."""
         return self.announcement.unapplied_state if self.local.phase is GuardPhase.ARMED else None
 
     @property
     def own(self) -> ObservedGuard:
-        """The local guard, as the others see it."""
+        """The local guard, as the peers see it."""
         return ObservedGuard(self.files.member_id, self.files.identity, self.claim)
 
     @property
     def peers(self) -> dict[str, ObservedGuard]:
-        """The guards of the connected replicas."""
+        """The guards of the connected peers."""
         return self.others.guards(self.key_id)
 
     @property
     def all(self) -> dict[str, ObservedGuard]:
-        """The local guard, then those of the connected replicas."""
+        """The local guard, followed by those of the connected peers."""
         return {self.files.member_id: self.own, **self.others.guards(self.key_id)}
 
     @property
     def highest_vote(self) -> HRS:
-        """The highest vote that any of them reports."""
+        """The highest vote reported by any guard."""
         return max(guard.claim.hrs for guard in self.all.values())
 
     @property
     def voted_height(self) -> int:
-        """The height of the key's last vote, by the local guard or by most of the others; 0 if it has never voted."""
+        """The height of the key's last vote according to the local guard or a majority of peers, or 0 if none."""
         record, claims = self.local.record, (guard.claim for guard in self.peers.values())
         others = sorted((claim.hrs.height for claim in claims if claim.key_hash == self.files.key_hash), reverse=True)
         return max(0 if record is None else record.hrs.height, others[len(others) // 2] if others else 0)

@@ -1,6 +1,7 @@
-"""The member lists of a home, for people: since when, approved by which operators, and whether the proof is valid.
+"""Membership history: when each roster took effect, who approved it, and whether its proof is valid.
 
-Pure. Verifying a proof needs no replica, only the identity keys of the oldest members, which the operator knows.
+This module performs no I/O. Verifying the proofs does not need a running replica, only the identity keys of the
+original members, which the operator supplies.
 """
 
 from __future__ import annotations
@@ -18,14 +19,14 @@ from cmkms.monitoring.times import rfc3339
 
 
 class KeptRoster(Struct, frozen=True):
-    """A member list, and its proof. The oldest one has none."""
+    """A roster and its proof. The oldest roster has no proof."""
 
     roster: Roster
     elected: MembershipProof | None = None
 
     @property
     def approvals(self) -> dict[str, int]:
-        """At which replicas an operator approved this member list, and when (Unix seconds)."""
+        """The Unix time at which an operator approved this roster, by replica."""
         if self.elected is None:
             return {}
         plan = plan_of(self.roster)
@@ -39,7 +40,7 @@ class KeptRoster(Struct, frozen=True):
 
     @property
     def since(self) -> int | None:
-        """When the last operator approved it, which is when it started. None if no approval was needed."""
+        """The time of the last approval, which is when the roster took effect. None if no approval was needed."""
         return max(self.approvals.values(), default=None)
 
     @property
@@ -58,7 +59,7 @@ class KeptRoster(Struct, frozen=True):
 
 
 def roster_history(proofs: Iterable[MembershipProof], named: Roster | None) -> tuple[KeptRoster, ...]:
-    """Return all member lists of a home, oldest first. `named`: the one in its marker."""
+    """Return all of a home's rosters, oldest first. `named` is the roster in its marker."""
     proofs = tuple(proofs)
     kept = {} if named is None else {named.id: KeptRoster(named)}
     kept |= {proof.before.id: KeptRoster(proof.before) for proof in proofs}
@@ -68,7 +69,7 @@ def roster_history(proofs: Iterable[MembershipProof], named: Roster | None) -> t
 
 @lru_cache(maxsize=16)
 def roster_status(roster: Roster, proofs: tuple[MembershipProof, ...]) -> RosterStatus:
-    """Return the status of the member list in force. Cached, because verifying signatures takes a while."""
+    """Return the status of the current roster. Cached, because verifying signatures is slow."""
     proof = next((proof for proof in proofs if proof.roster.id == roster.id), None)
     kept = KeptRoster(roster, proof)
     since = "" if kept.since is None else rfc3339(kept.since)
@@ -79,9 +80,9 @@ def roster_status(roster: Roster, proofs: tuple[MembershipProof, ...]) -> Roster
 def check_history(
     history: Iterable[KeptRoster], identities: Mapping[str, bytes]
 ) -> Iterator[tuple[KeptRoster, RosterError | None]]:
-    """Verify each member list, and yield it with its error; None if it is proved.
+    """Verify each roster, and yield it with its error, or with None if its proof is valid.
 
-    `identities`: the SHA-256 of the identity key of each member of the oldest list, as the operator typed them.
+    `identities` maps each member of the oldest roster to the SHA-256 of its identity key, as entered by the operator.
     """
     proved: Roster | None = None
     for number, kept in enumerate(history):
@@ -99,7 +100,7 @@ def check_history(
 
 def _check_first(roster: Roster, identities: Mapping[str, bytes]) -> None:
     members = {member.id: member.identity for member in roster.members}
-    # Exactly these. Otherwise one of them could sign a false list with fewer members.
+    # Require an exact match. Otherwise, one member could sign a forged roster with fewer members.
     if members.keys() != identities.keys():
         raise RosterError(
             f"its members are {', '.join(members)}, and you gave the keys of {', '.join(sorted(identities))}"

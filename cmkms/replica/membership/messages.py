@@ -1,4 +1,4 @@
-"""The messages of an election of members. A leader sends its requests in this order."""
+"""Messages of the membership change protocol. A leader sends its requests in the order listed here."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from cmkms.core.membership.rules import Choice
 from cmkms.core.membership.signed_statements import ApprovedPlan, Many, MembershipProof, SignedStatement
 
 LONGEST_REASON: Final = 300
-"""Characters."""
+"""Maximum length of a rejection reason, in characters."""
 
 
 class News(Struct, frozen=True, tag="news"):
-    """The member list that the sender knows, if any, and its own statements about a change."""
+    """The sender's current roster, if any, and its own signed statements about a change."""
 
     roster: Roster | None
     approvals: Many = ()
@@ -24,7 +24,7 @@ class News(Struct, frozen=True, tag="news"):
 
 
 class Prepare(Struct, frozen=True, tag="prepare"):
-    """The leader asks whether a member can take part. Members continue to sign."""
+    """The leader asks whether a member is ready to take part. Members keep signing."""
 
     roster: bytes
     ballot: int
@@ -32,14 +32,14 @@ class Prepare(Struct, frozen=True, tag="prepare"):
 
 
 class Ready(Struct, frozen=True, tag="ready"):
-    """The member can take part. `agrees`: by its clock, too, the plan was approved recently."""
+    """The member is ready. `agrees` is True if the plan's approval is also recent by the member's clock."""
 
     ballot: int
     agrees: bool = True
 
 
 class AskToClose(Struct, frozen=True, tag="close"):
-    """The leader asks a member to promise a ballot, for this approved plan."""
+    """The leader asks a member to stop accepting votes and promise a ballot for the approved plan."""
 
     roster: bytes
     ballot: int
@@ -47,7 +47,7 @@ class AskToClose(Struct, frozen=True, tag="close"):
 
 
 class AskToAgree(Struct, frozen=True, tag="agree"):
-    """The leader proposes a member list, and proves why it may follow. `signed`: sign-bytes and their signature."""
+    """The leader proposes a roster, with evidence that it may follow. `signed` is `(sign_bytes, signature)`."""
 
     choice: Choice
     statements: Many
@@ -56,27 +56,27 @@ class AskToAgree(Struct, frozen=True, tag="agree"):
 
 
 class AskToVote(Struct, frozen=True, tag="vote"):
-    """The leader proves that enough members agreed."""
+    """The leader asks for a vote, with proof that enough members have agreed."""
 
     choice: Choice
     agreements: Many
 
 
 class Said(Struct, frozen=True, tag="said"):
-    """A member's answer."""
+    """A member's signed response."""
 
     signed: SignedStatement
 
 
 class Rejected(Struct, frozen=True, tag="behind"):
-    """A member does not answer: it has promised `ballot`, or `why`."""
+    """A member declines, either because it has already promised `ballot` or for the reason in `why`."""
 
     ballot: int
     why: Annotated[str, Meta(max_length=LONGEST_REASON)]
 
 
 class Install(Struct, frozen=True, tag="install"):
-    """Member lists in force that the receiver does not have, oldest first."""
+    """Proofs of chosen rosters that the receiver is missing, oldest first."""
 
     rosters: Annotated[tuple[MembershipProof, ...], Meta(max_length=256)]
 

@@ -1,7 +1,7 @@
-"""Which change of members the operators of a chain approved, and whether it can start.
+"""Track operator approvals of a membership change, and decide when the change can start.
 
-The replicas report approvals and new guard files to each other. `core/membership/signed_statements.py` defines which
-ones count.
+The replicas exchange approvals and announcements of new guard files. `core/membership/signed_statements.py` defines
+which of them count.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ UNUSABLE: Final = {GuardPhase.REFUSED, GuardPhase.FUSED}
 
 
 class Approvals:
-    """The approvals for one chain that one replica has received."""
+    """The approvals and join statements that one replica has collected for one key."""
 
     def __init__(
         self,
@@ -76,14 +76,14 @@ class Approvals:
 
     @property
     def news(self) -> News:
-        """This replica's own statements, which it sends to the others. It forwards no others."""
+        """This replica's own statements, to send to its peers. Other replicas' statements are never forwarded."""
         own = self._info.identity
         approval, joins = self._approvals.get(own), self._joins.get(own)
         return News(self._guards.roster, (approval,) if approval else (), (joins,) if joins else ())
 
     @property
     def wanted(self) -> Approval | None:
-        """The change that most operators approved last; None if there is none."""
+        """The change that has the most unexpired approvals, preferring the newest on a tie. None if there are none."""
         roster = self._guards.roster
         if roster is None or not self._approvals:
             return None
@@ -97,7 +97,7 @@ class Approvals:
         return [member for member, approval in approvals.items() if approval.change == wanted.change]
 
     def needed_for(self, machines: tuple[Machine, ...]) -> int:
-        """Return how many of these machines must sign together: a majority, or the chosen threshold of key shares."""
+        """Return the quorum size for these members: a majority or, with key shares, the chosen threshold."""
         roster, sharing, count = self._guards.roster, self._sharing, len(machines)
         if sharing is None:
             return majority(count)
@@ -109,15 +109,16 @@ class Approvals:
         return approvals_needed(roster, machines, needed, lowers=lowers, in_shares=self._sharing is not None)
 
     def approvals_required_at(self, roster: Roster, machines: tuple[Machine, ...], needed: int, *, lowers: bool) -> int:
-        """Return on how many members the command has to be typed. Key shares only go to identities that were typed
-        there.
+        """Return the number of members on which the operator must run the command.
+
+        With key shares this can exceed `needed_approvals`, because each host deals only to identities entered on it.
         """
         approvals = self.needed_approvals(roster, machines, needed, lowers=lowers)
         stay = {Machine(member.id, member.identity) for member in roster.members} & {*machines}
         return approvals if approvals == 1 or self._sharing is None else max(approvals, len(stay))
 
     def approved_at(self, roster: Roster) -> int | None:
-        """Return when enough had approved the wanted change, in Unix seconds; None without a recent approval."""
+        """Return the Unix time at which the change had enough approvals, or None if there is no recent approval."""
         wanted = self.wanted
         if wanted is None:
             return None
@@ -144,15 +145,14 @@ class Approvals:
         self._approvals.pop(self._info.identity, None)
 
     def clear(self) -> None:
-        """A new member list is in force, so all approvals are outdated."""
+        """Drop all statements, which are obsolete once a new roster is installed."""
         self._approvals.clear()
         self._joins.clear()
 
     def store_news(self, sender: bytes, roster: Roster, news: News) -> Approval | None:
-        """Store the statements of a replica about itself, instead of its earlier ones. Returns the change that it
-        approves.
+        """Replace a peer's stored statements with those in `news`, and return the change that it approves.
 
-        `sender`: the identity that its connection has proven. Its statements about others are ignored.
+        `sender` is the identity that the connection authenticated. Statements signed by anyone else are ignored.
         """
         wanted = None
         self._approvals.pop(sender, None)
@@ -169,12 +169,12 @@ class Approvals:
         return abs(self._environment.wall() - approval.at) <= APPROVED_SECONDS
 
     def sign_join(self, roster: Roster, wanted: Approval) -> bool:
-        """Sign that the own guard is ready to join, if it or its key share is new. Returns whether `news` changed."""
+        """Sign a join statement if the local guard or its key share is new. Return True if `news` changed."""
         own, guard = self._guards.own, self._guards.local
         if Machine(own.member_id, own.identity) not in wanted.machines or guard.refused or guard.disabled:
             return False
         if guard.record is None or (guard.phase is GuardPhase.BOUND and guard.closed is None):
-            return False  # Its activation may still be finished by others.
+            return False  # The peers may still complete its activation.
         epoch, _ = self._epoch(roster, wanted)
         joins, last = JoinStatement(roster.id.hash, own.member, epoch), self._joins.get(self._info.identity)
         is_member = roster.has(own.member) and epoch == roster.epoch
@@ -184,7 +184,7 @@ class Approvals:
         return True
 
     def _epoch(self, roster: Roster, wanted: Approval) -> tuple[bytes, bool]:
-        """Return the epoch of key shares of these machines, and whether it is dealt. The same machines keep theirs."""
+        """Return the share epoch for these members, and whether it has been dealt. Unchanged members keep theirs."""
         sharing = self._sharing
         if sharing is None or (_are_members(wanted.machines, roster) and wanted.needed == roster.needed):
             return roster.epoch, True
@@ -192,10 +192,10 @@ class Approvals:
         epoch = sharing.dealt_to(ids, wanted.needed)
         return epoch, bool(epoch)
 
-    # --------------------------------------------------------------------------------------------------------- the plan
+    # --------------------------------------------------------------------------------------------------------- planning
 
     def plan(self, roster: Roster) -> ApprovedPlan | Problem | None:
-        """Return the approved plan once everything for it is ready, or else what it waits for, if anything."""
+        """Return the approved plan if it is ready to run, otherwise what it is waiting for, if anything."""
         wanted = self.wanted
         if wanted is None:
             return None
@@ -222,12 +222,12 @@ class Approvals:
         return ApprovedPlan(plan, tuple(self._approvals.values()), tuple(self._joins.values())).counted(roster)
 
     def _member(self, roster: Roster, machine: Machine, epoch: bytes) -> Member | Problem:
-        """Return the member that this machine will be, or what it waits for."""
+        """Return the `Member` that this replica will become, or the problem that is holding it up."""
         former = roster.member(machine.id)
         if former is not None and former.identity != machine.identity:
             former = None
         if epoch != roster.epoch:
-            former = None  # Each machine has to state that it has its new share.
+            former = None  # Every member must confirm that it has its new share.
         guard = self.guard_of(machine.id)
         if guard is None or guard.identity != machine.identity:
             return former or NewMemberOffline(machine.id)
@@ -243,7 +243,7 @@ class Approvals:
         return self._guards.own if member == self._info.me else self._guards.peers.get(member)
 
     def _too_few(self, roster: Roster, plan: Plan) -> Problem | None:
-        """Return which members are missing to start."""
+        """Return a problem if too few members are available to start the change."""
         available = sum(self.is_available(member) for member in plan.members)
         if available < plan.needed:
             return TooFewNewMembers(available, plan.needed)
@@ -255,15 +255,15 @@ class Approvals:
         return MembersOffline(tuple(member.id for member in roster.members if member.id not in present))
 
     def are_enough_ready(self, roster: Roster, ready: set[str], approved: ApprovedPlan | None) -> bool:
-        """Return whether these are enough to choose the approved plan. A new guard that replaces a lost one may lie."""
+        """Return True if `ready` can choose the approved plan. A guard that replaces a lost one may report falsely."""
         sure = sum((guard := self.guard_of(member)) is not None and roster.has(guard.member) for member in ready)
         unsure = min(len(ready) - sure, most_false(len(roster.members), roster.needed, len(ready)))
-        # A closed guard signs nothing.
+        # If the guard is already closed, signing has stopped anyway.
         chooses = self._guards.is_closed or approved is None or roster.chooses(approved.plan, ready)
         return chooses and sure + unsure >= roster.needed
 
     def check_start_height(self, roster: Roster, plan: Plan) -> None:
-        """Raise RosterError if the members' heights differ so much that the next starting height is not certain."""
+        """Raise `RosterError` if the members' watermarks are too far apart to determine the starting height."""
         if plan.lowers_to is None and not roster.keeps_watermarks(plan) and not self._guards.is_closed:
             guards = [self.guard_of(member.id) for member in roster.members if self.is_available(member)]
             watermarks = [Watermark(guard.claim.hrs) for guard in guards if guard is not None]
@@ -275,7 +275,7 @@ class Approvals:
         return self.is_recent(approved, roster) and not self._too_few(roster, approved.plan)
 
     def is_recent(self, approved: ApprovedPlan | None, roster: Roster) -> bool:
-        """Return whether this plan, if there is one, was approved recently, by the clock of this machine."""
+        """Return True unless there is a plan whose approval is invalid or has expired by this host's clock."""
         try:
             if approved is not None:
                 self.check(approved, roster, self._environment.wall())
@@ -284,12 +284,12 @@ class Approvals:
         return True
 
     def is_available(self, member: Member) -> bool:
-        """Return whether exactly this guard file is connected, and works."""
+        """Return True if this exact guard file is connected and usable."""
         guard = self.guard_of(member.id)
         return guard is not None and guard.member == member and guard.claim.phase not in UNUSABLE
 
     def check(self, approved: ApprovedPlan, roster: Roster, now: float | None) -> None:
-        """See `check_approved`: no guard is lowered that has signed since its operator approved."""
+        """Run `check_approved`, which also refuses to reset a guard that has signed since the approval."""
         record = self._guards.local.record
         watermarks = {} if record is None else {self._info.me: record.hrs}
         check_approved(approved, roster, now, watermarks, in_shares=self._sharing is not None)
@@ -300,7 +300,7 @@ def _are_members(machines: tuple[Machine, ...], roster: Roster) -> bool:
 
 
 def readable(signed: SignedStatement, kind: type[_Kind], roster: Roster) -> _Kind | None:
-    """Return the statement, or nothing if it is of another kind or about other members."""
+    """Return the statement, or None if it is invalid, of another kind or about another roster."""
     try:
         return read(signed, kind, roster.id.hash)
     except RosterError:

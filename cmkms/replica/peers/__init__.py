@@ -1,1 +1,1 @@
-"""What a replica tells and learns from its peers: status, signatures, rollbacks, and who should lead."""
+"""What a replica exchanges with its peers: status, signatures, rollback detection and leader placement."""

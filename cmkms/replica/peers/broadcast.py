@@ -1,4 +1,4 @@
-"""Report this replica's leader, guards and nodes to its peers, whenever they change."""
+"""Broadcast this replica's view of the leader, its guards and its nodes whenever they change."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from cmkms.replica.ports import NodeView, Send
 
 
 class StatusBroadcast:
-    """The status that the peers received last, and the messages that update it."""
+    """Remembers the last status sent to the peers, and sends updates to it."""
 
     def __init__(
         self,
@@ -40,17 +40,17 @@ class StatusBroadcast:
         self._warned_of_latency = False
         self._last_broadcast: Status | None = None
         self.nodes = 0
-        """How many connections to nodes were in use when they were last counted."""
+        """The number of node connections in use at the last count."""
         self.changes = 0
-        """Counts the statuses that reported more than new signatures."""
+        """The number of broadcasts that reported something other than new signatures."""
 
     def count_nodes(self) -> bool:
-        """Update `nodes`, and return whether it changed."""
+        """Update `nodes`, and return True if it changed."""
         before, self.nodes = self.nodes, self._node_view.count_served()
         return self.nodes != before
 
     def announce(self) -> None:
-        """Report a change to the others at once. Several changes in a row make one message."""
+        """Schedule an immediate broadcast. Consecutive changes are coalesced into one message."""
         if not self._announcing:
             self._announcing = True
             self._call_soon(self.send_status)
@@ -60,7 +60,8 @@ class StatusBroadcast:
 
     def _current_status(self) -> Status:
         leader, term = self._others.leader()
-        # Report only the leader that this replica hears itself. Otherwise two replicas would keep a dead leader alive.
+        # Report only a leader that we hear from directly. Otherwise two replicas could keep a dead leader alive by
+        # quoting each other.
         if leader and leader != self._others.me:
             lease = self._others.leadership.lease
             leader, term = (lease.holder, lease.term) if lease is not None else ("", 0)
@@ -83,7 +84,7 @@ class StatusBroadcast:
         update = _watermark_updates(before, status) if news_only and not activations and before is not None else None
         self.changes += update is None
         others = tuple(self._others)
-        # Activations first: the guard statuses after them may be of guards that an operator left out.
+        # Send activations first, because the statuses that follow may involve guards that an operator excluded.
         for message in (*self._sequences.sign_changes(), *activations):
             for other in others:
                 self._send(other.member, message)
@@ -108,7 +109,7 @@ class StatusBroadcast:
 
 
 def _watermark_updates(before: Status, now: Status) -> WatermarkUpdate | None:
-    """Return the guards that only signed something new. Returns None if anything else changed, too."""
+    """Return a delta of the guards whose watermarks advanced, or None if anything else changed too."""
     if replace(now, guards=before.guards) != before or len(now.guards) != len(before.guards):
         return None
     news = [(old, new) for old, new in zip(before.guards, now.guards, strict=True) if new != old]

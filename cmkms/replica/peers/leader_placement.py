@@ -1,7 +1,7 @@
-"""Decides which replica should lead: one with working guards, preferably the one that serves the node.
+"""Leader placement: prefer a replica with working guards, ideally the one that is connected to the node.
 
-A request through another replica takes a round trip more. This replica only offers its leadership, and elections
-decide. Pure.
+Forwarding a request through another replica costs an extra round trip. This replica only offers a leadership transfer;
+the leader election decides the outcome. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from cmkms.core.votes.names import KeyId, chain_of, number_of
 from cmkms.replica.chain.chain import Chain
 
 LOOK_SECONDS: Final = 0.4
-"""How often a leader without a node compares where requests come from. A transfer takes one or two round trips."""
+"""How often a leader without a node checks where requests come from. A transfer takes one or two round trips."""
 LOOK_BESIDE_A_NODE_SECONDS: Final = 10.0
-"""The same for a leader with a node, which may be quiet for a moment: of two nodes, both send requests."""
+"""The check interval for a leader with a node. It is longer because one of two voting nodes may pause briefly."""
 LOOK_AFTER_REQUEST_SECONDS: Final = 2.0
-"""The same after an operator chose the leader."""
+"""How long the check is delayed after an operator has chosen the leader."""
 MIN_ASKED: Final = 4
-"""So many requests through one other replica, and none from the own node, show that the own node does not vote."""
+"""Requests via a single peer, with none from the local node, after which we assume that our node is not voting."""
 
 
 class LeaderPlacement:
-    """Compares the replicas, and transfers the leadership to a better one."""
+    """Ranks the replicas, and transfers leadership to a better one."""
 
     def __init__(
         self,
@@ -40,7 +40,10 @@ class LeaderPlacement:
         nodes: Callable[[], int],
         unserved: Collection[KeyId],
     ) -> None:
-        """`nodes` counts the nodes that are served here. `unserved`: the chains that could not be opened here."""
+        """Initialize the placement.
+
+        `nodes` counts the locally served nodes, and `unserved` lists keys that failed to open.
+        """
         self._unserved = unserved
         self._chains = chains
         self._others = others
@@ -50,21 +53,24 @@ class LeaderPlacement:
         self._resigned = False
         self._left = False
         self._next: str | None = None
-        """The next leader, if an operator chose it."""
+        """The next leader, if an operator has chosen one."""
 
-    # ------------------------------------------------------------------------------------------ what is done about it
+    # ---------------------------------------------------------------------------------------------------------- actions
 
     def resign(self) -> bool:
-        """Never lead again in this process. Returns whether the leadership is being transferred."""
+        """Give up leadership for the rest of this process. Return True if a transfer has started."""
         self._resigned = True
         self.yield_leadership()
         leadership = self._others.leadership
         return leadership.leads and leadership.hand_over(self.better_leader())
 
     def hand_over(self, to: str | None) -> None:
-        """Transfer the leadership on an operator's order; by default to the best replica. Raises OperatorError.
+        """Transfer leadership at an operator's request, by default to the best candidate.
 
-        A replica that does not lead first asks the leader to transfer it to this one.
+        A follower first asks the leader for the leadership, and then passes it on.
+
+        Raises:
+            OperatorError: If the transfer is not possible.
         """
         leadership = self._others.leadership
         leader, _ = self._others.leader()
@@ -78,7 +84,8 @@ class LeaderPlacement:
             if not leadership.request_leadership(leader):
                 raise OperatorError(f"{leader} is the leader: run this there")
             self._next = None if to == self._others.me else to
-            # Nodes still ask the former leader, and some replicas do not know yet that it should not lead again.
+            # Nodes are still sending requests to the old leader, and some replicas have not yet heard that it should
+            # not lead again.
             self._looked = self._clock() + LOOK_AFTER_REQUEST_SECONDS
             return
         if not leadership.hand_over(to or self.better_leader()):
@@ -87,13 +94,13 @@ class LeaderPlacement:
 
     @property
     def has_handed_over(self) -> bool:
-        """Whether the leadership was transferred on purpose, and has not returned since."""
+        """Whether this replica deliberately gave up leadership and has not regained it."""
         self._left = self._left and not self._others.leadership.leads
         return self._left or self._resigned
 
     def yield_leadership(self) -> None:
-        """Offer the leadership to another replica if that is better."""
-        # During a change of members every replica looks unfit for a moment. So only a lasting difference counts.
+        """Offer leadership to a better candidate, if there is one."""
+        # During a membership change every replica briefly looks unfit, so ignore differences until it is over.
         changing = any(chain.guards.is_closed for chain in self._chains.values())
         fitter = None if changing else self.better_leader()
         self._others.leadership.yield_leadership(
@@ -101,15 +108,15 @@ class LeaderPlacement:
         )
 
     def reconsider(self) -> None:
-        """Check again whether this replica should not lead, if it does not: there is news.
+        """Re-evaluate a decision to yield leadership, after an update from a peer.
 
-        With outdated knowledge two replicas would transfer the leadership back and forth until their next heartbeats.
+        With stale information, two replicas would pass leadership back and forth until their next heartbeats.
         """
         if self._others.leadership.yields_leadership:
             self.yield_leadership()
 
     def offer(self) -> str | None:
-        """Transfer the leadership to a better replica, if there is one. Returns which."""
+        """Transfer leadership to a better replica if there is one, and return its ID."""
         leadership = self._others.leadership
         if self._next and leadership.leads and self._clock() > self._looked:
             following, self._next = self._next, None
@@ -117,17 +124,17 @@ class LeaderPlacement:
                 self.hand_over(following)
                 return following
             return None
-        # Also without the leadership, because requests before this replica led do not count.
+        # Call this on followers too, to discard the requests counted before this replica became leader.
         better = self.handover_target()
         return better if better and leadership.leads and leadership.hand_over(better) else None
 
-    # -------------------------------------------------------------------------------------------------- who would be it
+    # ------------------------------------------------------------------------------------------------ choosing a leader
 
     def better_leader(self) -> str | None:
-        """Return the replica that should lead instead of this one; None if this one is as good as any.
+        """Return the replica that should lead instead of this one, or None if this one is as good as any.
 
-        The first criterion is the number of chains for which a replica reaches a majority of guards. The second is
-        whether its own guards work.
+        Replicas are ranked first by the number of chains for which they can reach a quorum, and then by whether their
+        own guards work.
         """
         heard = [other for other in self._others if self._clock() - other.heard <= self._others.quiet]
         wanted = self._without_replaced(self._signed_for(heard))
@@ -139,11 +146,11 @@ class LeaderPlacement:
         return best if best and ranks[best] > (able, sound) else None
 
     def _signed_for(self, heard: Iterable[OtherReplica]) -> set[KeyId]:
-        """Return the chains that the leader should serve: those here, and those that most other replicas have guards
-        for.
+        """Return the keys that a leader should serve: ours, plus any with active guards on a majority of replicas.
 
-        A chain that could not be opened here must not wait for a leader that does not know it. If a chain is not even
-        configured here, the report of one replica is not enough: it could invent chains to become the best leader.
+        A chain that failed to open here must not be stuck with a leader that cannot serve it. For a chain that is not
+        even configured here, one peer's report is not enough, since a peer could invent chains to make itself the best
+        leader.
         """
         armed = Counter(
             key_id
@@ -155,7 +162,7 @@ class LeaderPlacement:
         return {*self._chains, *self._unserved, *(key_id for key_id, count in armed.items() if count >= quorum)}
 
     def _without_replaced(self, key_ids: Iterable[KeyId]) -> set[KeyId]:
-        """Drop the keys that signed before the present one of their chain: replicas retire them at different times."""
+        """Drop keys that a newer key has replaced, because replicas retire them at different times."""
         later = [
             key_id
             for key_id, chain in self._chains.items()
@@ -165,7 +172,7 @@ class LeaderPlacement:
         return {key_id for key_id in key_ids if not later or number_of(key_id) >= signed.get(chain_of(key_id), 1)}
 
     def handover_target(self) -> str | None:
-        """Return the replica that should lead now; None if this one is the best, or if it is too early."""
+        """Return the replica that should take over, or None if this one is best or it is too early to tell."""
         now = self._clock()
         if now - self._looked < LOOK_SECONDS or (now - self._looked < LOOK_BESIDE_A_NODE_SECONDS and self._nodes()):
             return None

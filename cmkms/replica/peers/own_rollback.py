@@ -1,9 +1,10 @@
-"""Signs how far the own guard files are. The others return these statements after a restart.
+"""Rollback detection for the local guards, using signed progress statements that peers store for us.
 
-A guard that was restored, or whose disk lost data, cannot notice that. The others can, but one of them may lie. So a
-guard believes only its own signature: a statement of an earlier process about a later state of its file. A statement of
-this process proves the same if a machine was restored with its memory. Of two processes with one identity, one stops in
-the same way.
+A guard cannot tell that it was restored from a snapshot or that its disk lost writes. Its peers can, but one of them
+might lie. Each replica therefore signs its guards' sequence numbers, and the peers send these statements back when it
+reconnects. A guard trusts only its own signature: a statement from an earlier process about a later state of its file
+proves a rollback. So does such a statement from the current process, if the host was restored along with its memory.
+The same mechanism stops one of two duplicate processes that share an identity.
 """
 
 from __future__ import annotations
@@ -20,19 +21,19 @@ from cmkms.replica.peers.peer_rollbacks import MOST_FILES
 
 
 class SignedSequences:
-    """The statements of this replica about its guards, and those that it keeps for the others."""
+    """This replica's signed statements about its guards, and those that it stores for its peers."""
 
     def __init__(self, chains: Mapping[KeyId, Chain], identity: bytes, boot: bytes, sign: Sign) -> None:
-        """`identity` is that of this replica; `boot` names its process."""
+        """Initialize the store. `identity` identifies this replica, and `boot` identifies the current process."""
         self._chains, self._identity, self._boot, self._sign = chains, identity, boot, sign
         self._own: dict[KeyId, tuple[GuardProgress, SignedSequence]] = {}
         self._kept: dict[tuple[str, KeyId], dict[bytes, tuple[GuardProgress, SignedSequence]]] = {}
-        """The last statements of the others, by replica, key and file. A restore can bring back a replaced file."""
+        """Each peer's latest statements, by key and file. Old files are kept because a restore can bring one back."""
         self._began: dict[KeyId, int] = {}
-        """The sequence number of each own guard file at the start of this process."""
+        """The sequence number of each local guard file when this process started."""
 
     def sign_changes(self) -> list[SignedSequence]:
-        """Sign the state of the own guards. Returns the statements that changed since the last call."""
+        """Sign the state of the local guards, and return the statements that changed since the last call."""
         found: list[SignedSequence] = []
         for key_id, chain in self._chains.items():
             record = None if chain.guard.disabled else chain.guard.record
@@ -48,19 +49,19 @@ class SignedSequences:
         return found
 
     def to_announce(self, member: str) -> list[SignedSequence]:
-        """Return what a replica receives when it connects: its own last statements, and those of this replica."""
+        """Return the statements to send to a newly connected peer: its own latest ones, followed by ours."""
         self.sign_changes()
         return [*self.sequences_of(member), *(message for _, message in self._own.values())]
 
     def sequences_of(self, member: str) -> list[SignedSequence]:
-        """Return the last statement of a replica about each of its guard files."""
+        """Return a peer's latest statement about each of its guard files."""
         kept = (files for (name, _), files in self._kept.items() if name == member)
         return [message for files in kept for _, message in files.values()]
 
     def store(self, member: str, identity: bytes, message: SignedSequence) -> None:
-        """Store the statement of a replica, or check one of this replica that another one returns.
+        """Store a peer's statement, or check one of our own that a peer has sent back.
 
-        `identity`: that of the sender; empty if it is connected to another process with this identity.
+        `identity` is the sender's identity, or empty if the sender is connected to another process with our identity.
         """
         chain, signed = (
             self._chains.get(message.chain_id),
@@ -76,7 +77,7 @@ class SignedSequences:
 
     def _keep(self, member: str, progress: GuardProgress, message: SignedSequence) -> None:
         files, nonce = self._kept.setdefault((member, message.chain_id), {}), progress.roster
-        # A replica with a rolled-back guard must get the statement from before.
+        # Keep the higher sequence number, which a peer with a rolled-back guard needs to see.
         if nonce not in files or progress.sequence >= files[nonce][0].sequence:
             files[nonce] = progress, message
         if len(files) > MOST_FILES:
@@ -88,7 +89,7 @@ class SignedSequences:
         try:
             before = read(signed, GuardProgress, record.nonce)
         except RosterError:
-            return  # It is about another file.
+            return  # The statement is about another file.
         began = self._began.setdefault(key_id, record.sequence)
         forgot = record.sequence < before.sequence if before.boot == self._boot else began <= before.sequence
         if forgot:

@@ -1,4 +1,4 @@
-"""Act on a peer whose guard was rolled back, or whose home runs twice: stop counting it, log it, and send it proof."""
+"""Respond to a peer's rollback or duplicate process: stop counting its guard, log it, and send it the proof."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from cmkms.replica.ports import Environment, Send
 
 
 class RollbackAlerts:
-    """Checks what the peers report about their guards against `RollbackWatch`."""
+    """Checks the peers' guard reports against a `RollbackWatch`, and acts on the result."""
 
     def __init__(
         self,
@@ -36,21 +36,21 @@ class RollbackAlerts:
         self._warnings: dict[str, RepeatFilter] = {}
 
     def peer_up(self, member: str) -> None:
-        """Send a peer what it needs to notice its own rollback."""
+        """Send a newly connected peer the evidence that it needs to detect its own rollback."""
         for statement in self._sequences.to_announce(member):
             self._send(member, statement)
         for key_id, rollback in self._watch.rollbacks_of(member):
             self._send(member, DisableGuard(key_id, rollback.nonce, rollback.seen))
 
     def counts(self, member: str, chain: Chain, answer: Answered | Peeked) -> bool:
-        """Check the answer of a peer's guard, and return whether it may count."""
-        # The answer to an accept has the HRS of the request. Only the answer to a peek has the guard's watermark.
+        """Check a response from a peer's guard, and return True if it may count toward the quorum."""
+        # A response to `Accept` echoes the request's HRS. Only a response to `Peek` carries the guard's watermark.
         mark = SeenWatermark(answer.roster_id, answer.hrs) if type(answer) is Peeked else None
         self._check(member, chain, answer, mark)
         return self._watch.trusts(member, chain.key_id, answer.nonce)
 
     def twin(self, member: str, boot: bytes) -> Iterable[Message]:
-        """See `PeerHandlers.twin`: two processes have one identity. If both are running, neither may answer."""
+        """Implement `PeerHandlers.twin`. If two live processes share an identity, neither may take part in signing."""
         if not self._watch.is_twin(member, boot):
             return ()
         self._log.critical("two live processes use the identity of one replica", peer=member)
@@ -68,11 +68,11 @@ class RollbackAlerts:
     def _check(
         self, member: str, chain: Chain, reported: GuardStatus | Answered | Peeked, mark: SeenWatermark | None
     ) -> None:
-        # A hostile replica may name any chain in an answer.
+        # Use our own key ID, because a malicious peer can put any chain in its response.
         key_id = chain.key_id
         rollback = self._watch.check(member, key_id, reported.nonce, reported.sequence, mark)
         if rollback is not None:
-            # A hostile replica can invent any number of files. An honest one has one file.
+            # Rate-limit the log, because a malicious peer can invent any number of files.
             if self._warnings.setdefault(member, RepeatFilter()).should_log(rollback, self._clock()):
                 self._log.critical(
                     "A GUARD WENT BACKWARDS: it forgot what it answered for, and is not counted any more",

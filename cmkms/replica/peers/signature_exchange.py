@@ -1,6 +1,6 @@
-"""Exchanges the last released signature between the chains of this replica and the replicated state.
+"""Synchronize each chain's last signature with the Raft-replicated state.
 
-Any member may write into the replicated state, so a chain takes only what its own key has signed.
+Any member can write to the replicated state, so a chain accepts only signatures that verify under its own key.
 """
 
 from __future__ import annotations
@@ -20,21 +20,21 @@ from cmkms.replica.chain.chain import Chain
 
 
 class SignatureExchange:
-    """The last released signature of each chain, as this replica and the replicated state have it."""
+    """Publishes each chain's last signature to the replicated state, and learns newer ones from it."""
 
     def __init__(self, chains: Mapping[KeyId, Chain]) -> None:
-        """`chains` may still be empty."""
+        """Initialize the exchange. `chains` is a live mapping that may still be empty."""
         self._chains = chains
         self._published: dict[KeyId, SignState | None] = {}
         self.view: Final = LocalView(self._admit, self._risen)
 
     def start_from(self, chain: Chain) -> None:
-        """Begin with the signature on this replica's disk, before any peer is connected."""
+        """Seed the view with the signature from the local disk, before any peer connects."""
         if chain.signatures.last is not None:
             self.view.states[chain.key_id] = chain.signatures.last
 
     def publish_new(self, release: Callable[[View], None]) -> None:
-        """Publish signatures that were released here and are not published yet."""
+        """Publish any signatures that this replica has issued since the last call."""
         for key_id, chain in self._chains.items():
             released = chain.signatures.last
             if released is not self._published.get(key_id) and released is not None and released.signature is not None:
@@ -42,12 +42,12 @@ class SignatureExchange:
                 release(View({key_id: released}))
 
     def _admit(self, key_id: KeyId, state: SignState) -> SignState | None:
-        """Verify a signature of the replicated state: its height is that of the bytes, and our key has signed them."""
+        """Validate a replicated signature: its HRS must match the sign-bytes, and our key must have signed them."""
         chain = self._chains.get(key_id)
         if chain is None or state.sign_bytes is None or state.signature is None:
             return None
         if state is chain.signatures.last:
-            return state  # It was made here, or verified before.
+            return state  # We issued this signature or have already verified it.
         try:
             signed_on, hrs = place_of(state.sign_bytes)
         except SignBytesError:
@@ -58,13 +58,13 @@ class SignatureExchange:
             or not chain.files.verify(state.sign_bytes, state.signature)
         ):
             return None
-        # A signature does not contain the member list. With a future one it would take precedence over all later
-        # signatures.
+        # The signature does not cover the roster number, so cap it. A future number would take precedence over all
+        # later signatures.
         newest = chain.roster.number if chain.roster is not None else FIRST_ROSTER
         return replace(state, roster_number=min(state.roster_number, newest))
 
     def _risen(self, key_id: KeyId) -> None:
-        """The replicated state has a newer signature. Use it to answer repeated requests."""
+        """Adopt a newer signature from the replicated state, so that we can answer repeated requests with it."""
         state = self.view.released(key_id)
         if state is not None and state is not self._chains[key_id].signatures.last:
             self._published[key_id] = state

@@ -1,1 +1,1 @@
-"""Key rotation: create a validator's next key, keep the replicas' keys in step, and retire the old key."""
+"""Key rotation: create a validator's next consensus key, distribute it to the replicas and retire the old one."""

@@ -1,11 +1,12 @@
-"""Keep the keys of all members in step, by exchanging key tables and the keys themselves.
+"""Synchronize keys between members during a key rotation, by exchanging key tables and the keys themselves.
 
-1. A new key is pushed to the members until its guards are activated. It has signed nothing, so one member may do that.
-2. A replica that lacks an activated key, after a restore or on a new machine, fetches it once most other members
-   report it. Until then the replica serves no node, because it might give the node the wrong key.
-3. Whole keys go only to members, by the identity that TLS has proven. Fetching one also takes a signature by another of
-   the chain's keys, so that a stolen disk without its passphrase or store credential gets nothing.
-4. One member's word is enough to discard a pending key, because that only stops the key from being offered.
+1. A new key is pushed to the members until its guards are activated. It has never signed, so any one member may do
+   this.
+2. A replica that is missing an activated key, after a restore or on a new host, fetches it once a majority of the other
+   members report it. Until then it serves no node, because it might give the node the wrong key.
+3. Whole keys are sent only to members, as authenticated by mTLS. Fetching one also requires a signature from another of
+   the chain's keys, so a stolen disk is useless without its passphrase or key store credential.
+4. A single member's report is enough to discard a pending key, because that only stops the key from being offered.
 """
 
 from __future__ import annotations
@@ -44,12 +45,12 @@ from cmkms.signing.shares.sharing import Sharing
 
 _RECEIVED: Final = Path("the key of another replica")
 _REQUEST: Final = b"\0cmkms key request v1"
-"""Sign-bytes begin with their length, so a text that begins with a zero is never a vote."""
+"""Domain separation tag. Sign-bytes start with their length, so a leading zero byte can never be a vote."""
 _ENDED: Final = {KeyState.RETIRED, KeyState.DELETED}
 
 
 class KeyExchange:
-    """One replica's part in the exchange."""
+    """One replica's side of the key exchange."""
 
     def __init__(
         self,
@@ -65,25 +66,25 @@ class KeyExchange:
         self._others = others
         self._send = send
         self._tables: dict[ChainId, KeyTable] = {}
-        """The table that the others last received for each chain."""
+        """The table last sent to the peers for each chain."""
 
-    # ------------------------------------------------------------------------------------------ what the members report
+    # --------------------------------------------------------------------------------------------------- member reports
 
     def members(self, keys: ValidatorKeys) -> list[OtherReplica]:
-        """Return the connected replicas that are members for the key in use."""
+        """Return the connected peers that are members for the current key."""
         roster = keys.in_use.roster
         identities = {} if roster is None else {member.id: member.identity for member in roster.members}
         return [other for other in self._others if identities.get(other.member) == other.identity]
 
     def reports(self, keys: ValidatorKeys) -> Iterator[tuple[str, KeyReport]]:
-        """Yield each member with each key that it reports for this chain."""
+        """Yield a `(member, report)` pair for each key that a member reports for this chain."""
         for other in self.members(keys):
             reported = other.key_table(keys.chain).keys
             for report in {one.key_id: one for one in reported if _is_valid(one, keys.chain)}.values():
                 yield other.member, report
 
     def newest_number(self, keys: ValidatorKeys) -> int:
-        """Return the highest key number that this replica or most other members have used."""
+        """Return the highest key number used by this replica or by a majority of the other members."""
         newest = Counter[str]()
         for member, report in self.reports(keys):
             newest[member] = max(newest[member], number_of(report.key_id))
@@ -91,10 +92,11 @@ class KeyExchange:
         return max([number_of(keys.newest), *numbers])
 
     def missing(self, keys: ValidatorKeys) -> list[KeyReport]:
-        """Return the activated keys that the members have, and that this replica cannot sign with."""
+        """Return the activated keys that the members have but this replica cannot sign with."""
         active = [report for _, report in self.reports(keys) if report.is_active and report.state not in _ENDED]
         counts = Counter((report.key_id, report.pub_key, report.in_shares) for report in active)
-        # After a restore, most members that this replica knows may be gone. Then its own RPC is the second source.
+        # After a restore, most of the members that we remember may be gone. In that case our own RPC serves as the
+        # second source.
         on_chain = keys.in_use.on_chain.newest_report
         is_outside = on_chain is not None and on_chain.is_outside
         confirmed = {
@@ -106,9 +108,10 @@ class KeyExchange:
         return [report for report in confirmed.values() if _is_missing(keys, report)]
 
     def _wanted(self, keys: ValidatorKeys) -> list[KeyReport]:
-        """Return the keys to fetch. One member's word is enough for a discarded key, because it is never offered.
+        """Return the keys to fetch.
 
-        That matters when a cluster grows so much that most of its members are new.
+        One member's report is enough for a discarded key, because such a key is never offered. This matters when a
+        cluster grows so much that most of its members are new.
         """
         discarded = (report for _, report in self.reports(keys) if report.state is KeyState.DISCARDED)
         reports = [*self.missing(keys), *(one for one in discarded if one.is_active and _is_missing(keys, one))]
@@ -121,7 +124,7 @@ class KeyExchange:
     # ---------------------------------------------------------------------------------------------------- local changes
 
     def step(self, keys: ValidatorKeys) -> None:
-        """Act on what the members report, and report what has changed here."""
+        """Act on the members' reports, and publish any local changes."""
         self._adopt_id(keys)
         for key_id in keys.having(KeyState.PENDING, KeyState.DISCARDED):
             if not keys.entry(key_id).is_discarded and (reason := self._why_discarded(keys, key_id)):
@@ -133,12 +136,12 @@ class KeyExchange:
         self._publish(self._table(keys))
 
     def withdraw(self, chain: ChainId) -> None:
-        """Tell the others that a chain is no longer served here."""
+        """Tell the peers that this replica no longer serves a chain."""
         if chain in self._tables:
             self._publish(KeyTable(chain))
 
     def _adopt_id(self, keys: ValidatorKeys) -> None:
-        """Learn the id of the key that a new machine was set up with. Its operator gave only the chain id."""
+        """Learn the key ID of the key that a new replica was set up with, since its operator gave only the chain ID."""
         own = keys.in_use
         if len(keys.served) > 1 or own.guard.phase is not GuardPhase.UNBOUND or own.guard.joins:
             return
@@ -169,7 +172,7 @@ class KeyExchange:
         if key is None and sharing is not None and not sharing.key:
             for other in self.members(keys):
                 self._send(other.member, NewKey(key_id))
-                sharing.peer_up(other.member, other.identity)  # It ignored our messages until it knew the id.
+                sharing.peer_up(other.member, other.identity)  # It ignored our messages until it had the key ID.
         elif key is not None and not key.is_active and isinstance(key.key, WholeKey):
             for other in self.members(keys):
                 if key_id not in other.guards:
@@ -203,7 +206,7 @@ class KeyExchange:
         return KeyTable(keys.chain, tuple(reports), text_of(self.local_problem(keys)), retired_at)
 
     def local_problem(self, keys: ValidatorKeys) -> Problem | None:
-        """Return why this replica could not switch to a new key."""
+        """Return the reason, if any, why this replica could not switch to a new key."""
         pending = None if keys.pending is None else keys.served.get(keys.pending)
         if (problem := self._home.problem(keys.chain)) or pending is None:
             return problem
@@ -233,7 +236,7 @@ class KeyExchange:
             other.key_tables[table.chain_id] = table
 
     def receive_key(self, keys: ValidatorKeys, other: OtherReplica, message: NewKey) -> None:
-        """Store a key that this replica has asked for, or a member's new key."""
+        """Store a key that this replica requested, or a member's new key."""
         key_id = message.chain_id
         if other not in self.members(keys) or key_id in keys.served or not keys.has_room:
             return
@@ -246,7 +249,7 @@ class KeyExchange:
             if key is not None and key.pub_key == wanted.pub_key and not wanted.in_shares:
                 self._home.add(key_id, key, _entry_for(keys, wanted))
         elif number_of(keys.newest) < number_of(key_id) <= self.newest_number(keys) + 1 and (
-            key is None or keys.in_use.sharing is None  # The sender knows a whole key, so none may follow shares.
+            key is None or keys.in_use.sharing is None  # Never follow shares with a whole key, which the sender knows.
         ):
             self._home.add(key_id, key, keys.new_entry())
 
@@ -254,14 +257,15 @@ class KeyExchange:
         key = keys.served.get(request.chain_id)
         if key is None or not isinstance(key.key, WholeKey) or other not in self.members(keys):
             return
-        # Where the key in use is in shares, no replica can give a proof, and a whole key has never signed.
+        # If the current key is split into shares, no replica can produce a proof, so hand out a whole key as long as it
+        # has never signed.
         is_unused = keys.in_use.sharing is not None and not key.guards.voted_height
         if is_unused or _is_proven(keys, _request_text(other.identity, request.chain_id), request.proof):
             self._send(other.member, NewKey(request.chain_id, key=encode_key(key.key)))
 
 
 def _is_valid(report: KeyReport, chain: ChainId) -> bool:
-    """Return whether an honest replica could have sent this report."""
+    """Return True if an honest replica could have sent this report."""
     has_key = len(report.pub_key) == ED25519.pub_key_bytes if report.in_shares else bool(report.pub_key)
     return report.chain_id == chain and (has_key or not report.is_active)
 
@@ -270,7 +274,7 @@ def _is_missing(keys: ValidatorKeys, report: KeyReport) -> bool:
     if (key := keys.served.get(report.key_id)) is not None:
         return not key.is_active
     entry = keys.entry(report.key_id)
-    # A discarded key may have been deleted here before its transaction reached the chain.
+    # A discarded key may have been deleted here before its transaction was included in a block.
     return not entry.has_ended or (entry.is_deleted and not entry.last_height and report.state is KeyState.SIGNING)
 
 
@@ -285,7 +289,7 @@ def _request_text(identity: bytes, key_id: KeyId) -> bytes:
 
 
 def _is_proven(keys: ValidatorKeys, text: bytes, proof: bytes) -> bool:
-    """Return whether any key that the chain has had made this signature."""
+    """Return True if `proof` is a signature by any of the chain's past or present keys."""
     for key_id in keys.states:
         with suppress(ValueError):
             served = keys.served.get(key_id)

@@ -1,4 +1,4 @@
-"""Write rotated keys to the home or a key store, and their states to `keys.json`. These calls block."""
+"""Write rotated keys to the home directory or a key store, and their states to `keys.json`. These calls block."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from cmkms.replica.ports import NewKeyMaterial
 from cmkms.signing.shares.store import KeyMarker, read_key_marker, write_key_marker
 
 _SUFFIX_LENGTH: Final = 8
-"""Characters of its address that distinguish a rotated key in a store."""
+"""The number of address characters appended to a rotated key's name in a key store."""
 _SUFFIX: Final = re.compile(rf"(_[0-9A-F]{{{_SUFFIX_LENGTH}}})+$")
 
 
 def store_key(config: NodeConfig, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
-    """Store a key in the same way as the chain's key in use, and list it. Raises CmkmsError."""
+    """Store a key the same way as the chain's current key, and add it to `keys.json`. May raise `CmkmsError`."""
     home, in_use = config.home, stored_key_in_use(config, chain_of(key_id))
     if isinstance(key, WholeKey):
         listed = (one.key for one in config.chains if one.id == key_id)
@@ -50,14 +50,14 @@ def store_key(config: NodeConfig, key_id: KeyId, key: NewKeyMaterial, entry: Rot
 
 
 def place_beside(other: KeyReference, home: Home, address: str) -> KeyReference:
-    """Return the place for the key with this address, in the same store as another key of its chain."""
+    """Return a location for the key with this address, in the same key store as `other`."""
     if other.path is None:
         return KeyReference(other.store, f"{_SUFFIX.sub('', other.name)}_{address[:_SUFFIX_LENGTH]}")
     return KeyReference(other.store, str(home.priv_dir / "keys" / f"{address}{other.path.suffix}"))
 
 
 def store_retirement(home: Home, key: ChainConfig, pub_key: bytes, last_height: int, successor: KeyId) -> None:
-    """List a key as retired, with the chain's limits for evidence against it. Raises CmkmsError."""
+    """Mark a key as retired, and record when evidence against it expires. May raise `CmkmsError`."""
     blocks, seconds = evidence_age(key.rpc)
     with editing_rotated_keys(home) as keys:
         keys[key.id] = RotatedKey(
@@ -71,7 +71,7 @@ def store_retirement(home: Home, key: ChainConfig, pub_key: bytes, last_height: 
 
 
 def store_renamed_key(home: Home, key: ChainConfig, key_id: KeyId) -> None:
-    """List a configured key under another id. Raises CmkmsError."""
+    """Record a configured key under a different key ID. May raise `CmkmsError`."""
     marker = read_key_marker(home, key.id)
     if marker is not None:
         write_key_marker(home, key_id, marker)
@@ -81,7 +81,7 @@ def store_renamed_key(home: Home, key: ChainConfig, key_id: KeyId) -> None:
 
 
 def retired_addresses(home: Home, chain: ChainId) -> set[str]:
-    """Return the addresses that the validator had on this chain before."""
+    """Return the validator's previous addresses on this chain."""
     entries = read_rotated_keys(home)
     pub_keys = (entries[key_id].pub_key for key_id in keys_of(chain, entries))
     return {address_of(bytes.fromhex(pub_key)) for pub_key in pub_keys if pub_key}

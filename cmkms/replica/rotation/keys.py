@@ -14,18 +14,21 @@ from cmkms.replica.chain.chain import Chain
 from cmkms.replica.home.key_life import key_in_use, key_states
 
 MAX_LIVE_KEYS: Final = 8
-"""For each chain. Every live key has its own guards, and a hostile replica could otherwise add keys without end."""
+"""Upper bound on live keys per chain.
+
+Each has its own guards, and a malicious peer could otherwise add keys forever.
+"""
 
 
 class ValidatorKeys:
-    """The keys of one chain at this moment.
+    """A point-in-time view of one chain's keys.
 
     Attributes:
-        served: The keys that this replica has loaded, the oldest first.
+        served: The keys that this replica has loaded, oldest first.
         heights: The height of each served key's last vote, or 0.
-        states: The state of every key that the chain has had here, the oldest first.
-        in_use: The key that signs now.
-        stale: The pending keys that are discarded because the members have changed, until that is stored.
+        states: The state of every key that this replica has had for the chain, oldest first.
+        in_use: The current signing key.
+        stale: Pending keys that a membership change has invalidated, but that are not yet stored as discarded.
     """
 
     def __init__(self, served: Sequence[Chain], stored: Mapping[KeyId, RotatedKey]) -> None:
@@ -42,7 +45,7 @@ class ValidatorKeys:
         return self._stored.get(key_id, RotatedKey())
 
     def having(self, *states: KeyState) -> list[KeyId]:
-        """Return the keys in any of these states, the oldest first."""
+        """Return the keys in any of the given states, oldest first."""
         return [key_id for key_id, state in self.states.items() if state in states]
 
     @property
@@ -62,20 +65,20 @@ class ValidatorKeys:
         return self.entry(key_id).key == IN_SHARES if key is None else key.sharing is not None
 
     def new_entry(self) -> RotatedKey:
-        """Return the entry for a key that is created now, which ties it to the current members."""
+        """Return the `keys.json` entry for a new key, which ties it to the current members."""
         return RotatedKey(made_for=members_digest(self.in_use.roster))
 
     def _has_other_members(self, key_id: KeyId) -> bool:
         key, made_for = self.served.get(key_id), self.entry(key_id).made_for
         if self.in_use.roster is None or (key is None and not made_for):
             return False
-        if key is not None and not made_for:  # An earlier release created it, so only its first roster tells.
+        if key is not None and not made_for:  # An earlier release created it, so use its first roster.
             proofs = key.roster_change.proofs
             made_for = members_digest(proofs[0].before if proofs else key.roster)
         return made_for != members_digest(self.in_use.roster)
 
 
 def members_digest(roster: Roster | None) -> str:
-    """Identify the machines of a roster. A renewed guard or another threshold does not change the result."""
+    """Return a digest of a roster's replicas. It is unaffected by a renewed guard or a new threshold."""
     members = () if roster is None else sorted((member.id, member.identity.hex()) for member in roster.members)
     return hashlib.sha256(repr(members).encode()).hexdigest()[:32]

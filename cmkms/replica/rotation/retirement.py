@@ -1,8 +1,8 @@
-"""Decide when a key has been replaced for good, and retire it.
+"""Decide when a key has been permanently replaced, and retire it.
 
-That takes two independent sources. The guards must show that another key has voted at a later height, which a hostile
-replica could arrange. And this replica's own RPC must show that key in a block and the old key outside the validator
-set, which a faulty node could claim.
+We require two independent sources, because either one alone could be wrong. The guards must show that another key has
+voted at a later height, which a malicious replica could arrange. This replica's own RPC endpoint must also show that
+key in a block and the old key outside the validator set, which a faulty node could misreport.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from cmkms.replica.ports import KeyHome
 from cmkms.replica.rotation.keys import ValidatorKeys
 
 RETIRED_AFTER_HEIGHTS: Final = 10
-"""Another node of the validator may be a few blocks behind, and still ask for votes by the old key."""
+"""Heights to wait before retiring a key. Another of the validator's nodes may lag and still need the old key."""
 _TURN_HEIGHTS: Final = 3
-"""Replicas retire a key in turn, so that they do not all reload their keys at once."""
+"""Heights by which replicas stagger a retirement, so that they do not all reload their keys at once."""
 
 
 class Retirement:
-    """The replaced keys of all chains."""
+    """Tracks and retires the replaced keys of all chains."""
 
     def __init__(self, home: KeyHome, me: str) -> None:
         self._home = home
@@ -34,7 +34,7 @@ class Retirement:
         self._replaced: set[KeyId] = set()
 
     def is_replaced(self, key_id: KeyId) -> bool:
-        """Return whether a key's successor is in a block."""
+        """Return True if the key's successor has signed a block."""
         return key_id in self._replaced
 
     def standing(self, key: Chain) -> KeyStanding:
@@ -57,12 +57,16 @@ class Retirement:
             if keys.heights[successor] >= keys.heights[key_id] + RETIRED_AFTER_HEIGHTS + turn * _TURN_HEIGHTS:
                 record = old.guard.record
                 if record is not None and record.armed and not record.is_exported and not old.guard.disabled:
-                    with suppress(DiskError):  # That disables the guard, which has the same effect.
+                    with suppress(DiskError):  # This disables the guard, which has the same effect.
                         old.guard.give_away()
                 self._home.retire(old.loaded, _last_height(keys, key_id), successor)
 
     def _find_foreign(self, keys: ValidatorKeys) -> None:
-        """A true successor first signs after its predecessor's last vote. One that signs earlier is someone else's."""
+        """Discard candidate keys that belong to another validator.
+
+        A real successor starts signing only after its predecessor's last vote, so a key that signed earlier is not
+        ours.
+        """
         candidates = [key_id for key_id in keys.served if keys.entry(key_id).is_candidate]
         last_vote = max((height for key_id, height in keys.heights.items() if key_id not in candidates), default=0)
         for key_id in candidates:
@@ -72,7 +76,7 @@ class Retirement:
 
 
 def _last_height(keys: ValidatorKeys, key_id: KeyId) -> int:
-    """Return where a replaced key stopped. A replica that missed its last votes takes that from the others."""
+    """Return a replaced key's last height, using the peers' reports if this replica missed its last votes."""
     own, others = keys.heights[key_id], keys.served[key_id].guards.others
     if any(key_id in other.guards for other in others):
         return own
@@ -81,7 +85,7 @@ def _last_height(keys: ValidatorKeys, key_id: KeyId) -> int:
 
 
 def _chain_shows_change(old: Chain, new: Chain) -> bool:
-    """Return whether the RPC shows the new key in a block and the old one outside the set; if not, ask it again."""
+    """Return True if RPC shows the new key in a block and the old one outside the set. Otherwise, poll again."""
     of_old, of_new = old.on_chain.newest_report, new.on_chain.newest_report
     if of_old is not None and of_new is not None and of_old.is_outside and of_new.signed > old.guards.voted_height:
         return True

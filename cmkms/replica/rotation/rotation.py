@@ -1,7 +1,7 @@
-"""The rotation of a validator's key, as one replica carries it out for `cmkms key rotate`.
+"""One replica's side of a consensus key rotation (`cmkms key rotate`).
 
-The replica on which the command runs creates the key. `exchange.py` takes it to the other members, and `retirement.py`
-ends the old key. Every step can be repeated, so an interrupted command is simply run again.
+The replica on which the command runs creates the key. `exchange.py` distributes it to the other members, and
+`retirement.py` retires the old key. Every step is idempotent, so an interrupted command can simply be run again.
 """
 
 from __future__ import annotations
@@ -50,14 +50,14 @@ from cmkms.signing.shares.sharing import Sharing
 
 
 class Obstacle(Struct, frozen=True):
-    """Why a new key is not ready. Unless `needs_operator`, the replicas are still working on it."""
+    """Why a new key is not ready. Unless `needs_operator` is set, the replicas are still working on it."""
 
     problem: Problem
     needs_operator: bool = True
 
 
 class KeyRotation:
-    """The keys of all chains at one replica."""
+    """Coordinates the key rotations of all chains on one replica."""
 
     def __init__(
         self,
@@ -69,10 +69,13 @@ class KeyRotation:
         send: Send,
         on_eligibility: Callable[[], None],
     ) -> None:
-        """`keys_of` returns a chain's keys, the oldest first. `on_eligibility` is called when `ineligible` changes."""
+        """Initialize the coordinator.
+
+        `keys_of` returns a chain's keys, oldest first. `on_eligibility` is called when `ineligible` changes.
+        """
         self._on_eligibility = on_eligibility
         self.ineligible: Final = set[ChainId]()
-        """The chains whose nodes this replica must not serve, because it lacks a key or is no member for it."""
+        """The chains whose nodes this replica must not serve, because it is missing a key or is not a member."""
         self._chains = chains
         self._keys_of = keys_of
         self._sharings = sharings
@@ -81,15 +84,18 @@ class KeyRotation:
         self.retirement: Final = Retirement(home, others.me)
         self.exchange: Final = KeyExchange(home, self.retirement, sharings, others, send)
         self._unstored: dict[KeyId, WholeKey] = {}
-        """A new key stays the same until it is stored, so that a failing store is not filled with keys."""
+        """New keys that are not stored yet.
+
+        Retries reuse them, so that a failing key store does not fill up with keys.
+        """
 
     def keys(self, chain: ChainId) -> ValidatorKeys | None:
-        """Return the keys of a chain, or None if none is served."""
+        """Return a chain's keys, or None if none is being served."""
         served = self._keys_of(chain)
         return ValidatorKeys(served, self.home.stored) if served else None
 
     def run_periodic(self) -> None:
-        """Continue the rotations of all chains. Call this every second."""
+        """Advance the rotations of all chains. Call this once a second."""
         rotated: set[ChainId] = {
             chain_of(key_id) for key_id in (*self._chains, *self.home.stored) if number_of(key_id) > 1
         }
@@ -100,7 +106,7 @@ class KeyRotation:
             self.synchronise(chain)
 
     def synchronise(self, chain: ChainId) -> None:
-        """Compare the keys of a chain with those of the other members, and act on the differences."""
+        """Compare a chain's keys with those of the other members, and act on any differences."""
         if (keys := self.keys(chain)) is None:
             self.exchange.withdraw(chain)
             self.ineligible.discard(chain)
@@ -111,7 +117,7 @@ class KeyRotation:
             self._on_eligibility()
 
     def predecessor(self, key: Chain) -> Guard | None:
-        """Return the guard whose members activate a rotated key: that of the key in use."""
+        """For an inactive rotated key, return the current key's guard, whose members will activate it."""
         keys = self.keys(key.chain_id) if key.config.is_rotated and not key.is_active else None
         return None if keys is None or keys.in_use is key else keys.in_use.guard
 
@@ -126,14 +132,18 @@ class KeyRotation:
             self.exchange.answer_request(keys, other, message)
         elif not message.makes:
             self.exchange.receive_key(keys, other, message)
-        elif other in self.exchange.members(keys):  # An earlier release leaves creating the key to the leader.
+        elif other in self.exchange.members(keys):  # Earlier releases ask the leader to create the key.
             with suppress(OperatorError):
                 self.advance(keys, self.plan(keys, shares=False).key_id, shares=False)
 
-    # -------------------------------------------------------------------------------------------------- by the operator
+    # ------------------------------------------------------------------------------------------------- operator actions
 
     def plan(self, keys: ValidatorKeys, *, shares: bool) -> RotationPlan:
-        """Choose the key to offer. `shares` asks for a key in shares. Raises OperatorError if there can be none."""
+        """Choose the key to rotate to. `shares` requests a key that is generated as shares.
+
+        Raises:
+            OperatorError: If the key cannot be rotated.
+        """
         signing, key_id = keys.in_use, keys.pending
         shares = shares or signing.sharing is not None
         _check_signing_key(signing)
@@ -155,7 +165,7 @@ class KeyRotation:
         )
 
     def advance(self, keys: ValidatorKeys, key_id: KeyId, *, shares: bool) -> Obstacle | None:
-        """Create and activate the planned key. Call this until it returns None. Raises OperatorError."""
+        """Create and activate the planned key. Call this until it returns None. May raise `OperatorError`."""
         state = keys.states.get(key_id)
         if key_id != self.plan(keys, shares=shares).key_id:
             raise OperatorError(
@@ -167,13 +177,13 @@ class KeyRotation:
         self._unstored.pop(key_id, None)
         new = keys.served.get(key_id)
         if new is not None and not new.is_active and _is_unknown_to_chain(new) and not self.exchange.missing(keys):
-            with suppress(OperatorError):  # `obstacle` reports why the key stays inactive.
+            with suppress(OperatorError):  # `obstacle` reports why the key is still inactive.
                 new.activation.begin(NEVER_SIGNED, tuple(sorted(member for member, _ in keys.in_use.guard.founders)))
         self.exchange.step(keys)
         return self.obstacle(keys, key_id)
 
     def abort(self, keys: ValidatorKeys, key_id: KeyId) -> list[str]:
-        """Discard a key. Returns the connected members, this one included, where it is still pending."""
+        """Discard a key, and return the connected members (including this one) on which it is still pending."""
         if keys.states.get(key_id) not in {KeyState.PENDING, KeyState.DISCARDED}:
             raise OperatorError(f"it is too late to abort: the key is {keys.states.get(key_id, 'unknown')}")
         if not keys.entry(key_id).is_discarded:
@@ -184,7 +194,7 @@ class KeyRotation:
         return [member for member, report in reports if (report.key_id, report.state) == (key_id, KeyState.PENDING)]
 
     def obstacle(self, keys: ValidatorKeys, key_id: KeyId) -> Obstacle | None:
-        """Return why the transaction of a pending key must not be sent yet."""
+        """Return the reason, if any, why a pending key's rotation transaction must not be sent yet."""
         if problem := self._absent(keys) or self._problems(keys):
             return problem
         new, sharing = keys.served.get(key_id), self._sharings.get(key_id)
@@ -206,7 +216,7 @@ class KeyRotation:
         ]
         return Obstacle(AwaitingKeyReports(tuple(late)), needs_operator=False) if late else None
 
-    # ----------------------------------------------------------------------------------------------------------- inside
+    # -------------------------------------------------------------------------------------------------------- internals
 
     def _create(self, keys: ValidatorKeys, key_id: KeyId, *, shares: bool) -> Obstacle:
         signing, key = keys.in_use, None
@@ -242,7 +252,7 @@ class KeyRotation:
 
 
 def _why_degraded(key: Chain) -> Obstacle | None:
-    """Apply the test for CAN SIGN, and require in addition that every member takes part."""
+    """Return an obstacle unless the key passes the CAN SIGN check with every member taking part."""
     health = evaluate(key.situation)
     problem = health.obstacle or all_of(health.lacking)
     return None if problem is None else Obstacle(problem)
@@ -277,6 +287,6 @@ def _check_new_key(signing: Chain, *, shares: bool) -> None:
 
 
 def _is_unknown_to_chain(new: Chain) -> bool:
-    """Return whether the RPC confirms that a key is no validator, so that its guards may start from nothing."""
+    """Return True if RPC confirms that the key is not a validator, so that its guards may start from zero."""
     report = new.on_chain.newest_report
     return report is not None and report.is_outside

@@ -1,1 +1,1 @@
-"""Build the status of chains and peers from a running replica. `cmkms.monitoring` evaluates and shows it."""
+"""Collect chain and peer status from a running replica. `cmkms.monitoring` evaluates and displays it."""

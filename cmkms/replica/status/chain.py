@@ -1,4 +1,4 @@
-"""The status of one key: whether it can sign, its guard, and what it has signed and missed."""
+"""Build a key's status: whether it can sign, the state of its guard, and what it has signed and missed."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ from cmkms.replica.membership.history import roster_status
 from cmkms.replica.ports import Environment
 
 _FIRST_BLOCK_SECONDS: Final = 20.0
-"""How long `cmkms cluster wait --all` waits for the first block after a start. The chain may stand still."""
+"""How long `cmkms cluster wait --all` waits for the first block after startup, in case the chain is halted."""
 
 
 class ChainStatuses:
-    """Combines the state of a chain with the recent requests of its nodes."""
+    """Combines a chain's state with its nodes' recent requests."""
 
     def __init__(self, recent: RecentRequests, environment: Environment) -> None:
         self._recent = recent
         self._clock = environment.clock
         self._wall = environment.wall
         self._since = WeakKeyDictionary[Chain, tuple[bool, float]]()
-        """Whether each chain could sign when it was last evaluated, and since when."""
+        """Whether each chain could sign at its last evaluation, and when that last changed."""
 
     def evaluate(self, chain: Chain, on_chain: OnChain | None) -> Verdict:
-        """Return whether the replicas can sign, and whether the nodes ask for what they may sign."""
+        """Evaluate whether the cluster can sign, and whether the nodes are requesting votes that it may sign."""
         recent, name = self._recent, chain.chain_id
         refused = recent.refused(name)
         verdict = judge(
@@ -87,13 +87,17 @@ class ChainStatuses:
         )
 
     def _awaits_block(self, chain: Chain) -> bool:
-        """Whether the guard was opened a moment ago, and would first wait for a sentry if a vote needed it."""
+        """Return True if the guard was just opened, and would have to wait for a sentry before accepting a vote."""
         is_new = self._clock() < chain.opened_at + _FIRST_BLOCK_SECONDS and chain.guard.phase is GuardPhase.ARMED
         return is_new and bool(chain.config.rpc) and not chain.guard.doubts.is_over and chain.key_handover.is_served
 
 
 def _awaits_cut_over(chain: Chain) -> bool:
-    """False on a new machine that has yet to join: the signer that it sees on the chain may be its own cluster."""
+    """Return True if every guard is still unbound, so that the old signer is expected to be signing.
+
+    This is False on a new replica that has yet to join, because the signer that it sees on chain may be its own
+    cluster.
+    """
     if chain.is_active or chain.guard.joins:
         return False
     unused = [guard for guard in chain.guards.all.values() if guard.claim.phase is GuardPhase.UNBOUND]

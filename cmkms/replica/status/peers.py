@@ -1,4 +1,4 @@
-"""The status of the other replicas."""
+"""Build the status of a replica's peers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from cmkms.replica.home.guard_status import guard_state_name
 
 
 def peer_statuses(links: Iterable[PeerLinkStatus], others: OtherReplicas) -> tuple[PeerStatus, ...]:
-    """Combine the state of each connection with the reports of its replica."""
+    """Combine the state of each connection with that peer's reports."""
     return tuple(_peer(link, others) for link in links)
 
 
@@ -41,7 +41,7 @@ def _peer(link: PeerLinkStatus, others: OtherReplicas) -> PeerStatus:
 
 
 def _page(other: OtherReplica | None) -> str | None:
-    """Return a link to the page that a replica reports; None if it is no address."""
+    """Return the URL of a peer's status page, or None if it has not reported a valid address."""
     if other is None or other.node_info is None:
         return None
     with suppress(ValueError):

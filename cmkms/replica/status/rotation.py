@@ -1,4 +1,4 @@
-"""What `cmkms status` says about a chain's keys."""
+"""Describe a chain's keys and key rotation progress for `cmkms status`."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ def key_statuses(keys: ValidatorKeys) -> tuple[KeyStatus, ...]:
 
 
 def missing_key(rotation: KeyRotation, keys: ValidatorKeys) -> Problem | None:
-    """Return why this replica serves no node, if it lacks a key."""
+    """Return the problem to report if this replica serves no node because it is missing a key."""
     outlook = rotation.exchange.local_problem(keys) or FetchingKey()
     missing = tuple(address_of(report.pub_key) for report in rotation.exchange.missing(keys))
     return KeyMissing(missing, outlook) if missing else None
 
 
 def rotation_note(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[Chain]) -> str:
-    """Return how far a rotation is, and what the operator has to do. `served`: the keys of all chains."""
+    """Describe a rotation's progress and the operator's next step. `served` holds the keys of all chains."""
     return text_of(missing_key(rotation, keys)) or ". ".join(_notes(rotation, keys, served))
 
 
@@ -71,7 +71,7 @@ def _address(keys: ValidatorKeys, key_id: KeyId) -> str:
 
 
 def danger_of(key: RotatedKey) -> str:
-    """Return until when a thief of a retired key can harm the validator."""
+    """Return a warning about how long a stolen retired key can still get the validator slashed."""
     until = (
         f"until both {rfc3339(key.evidence_until)[:10]} and height {key.evidence_height} have passed"
         if key.evidence_until
