@@ -1,1 +1,4 @@
-"""Status, log, metrics and history of a replica. None of them delays or prevents a signature."""
+"""Observability: status, health checks, logging, Prometheus metrics and event history.
+
+Nothing in this package may delay or prevent a signature.
+"""

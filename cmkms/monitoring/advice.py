@@ -1,4 +1,7 @@
-"""The advice below a headline: what to run, and on which replica. It depends on codes and remedies, never on texts."""
+"""The advice shown under a status headline: which command to run, and on which replica.
+
+Advice is chosen by problem code and remedy, never by matching message text.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ _COPY_LINE: Final = "copy the LINE that `cmkms identity show` prints here"
 
 
 def advice(status: NodeStatus, shown: Headline) -> list[tuple[str, str]]:
-    """Return the advice for each code of a headline, with the chains that it is about."""
+    """Return a `(chains, advice)` pair for each problem code in a headline."""
     found = []
     for code, about in shown.codes.items():
         chains = [chain for chain in status.chains if chain.code == code]
@@ -34,7 +37,7 @@ def advice(status: NodeStatus, shown: Headline) -> list[tuple[str, str]]:
 
 
 def remedies(status: NodeStatus, code: str, chains: Sequence[ChainStatus]) -> list[Remedy]:
-    """Return the commands for the chains with this code. Without any, the manual says what to do."""
+    """Return the commands that fix the chains with this code. If there are none, the manual's remedy applies."""
     others = [peer.id for peer in status.peers]
     lacking = {part.replica: part for chain in chains for part in chain.parts if part.trouble or part.node}
     steps = [step for part in lacking.values() for step in _steps_for(part)]
@@ -61,10 +64,10 @@ def remedies(status: NodeStatus, code: str, chains: Sequence[ChainStatus]) -> li
 
 
 def _entry_code(status: NodeStatus, code: str, chains: Sequence[ChainStatus]) -> str:
-    """Return the most specific entry of the manual for a code."""
+    """Return the code of the most specific manual entry for `code`."""
     if code == Code.THIS_MACHINE:
         codes = [problem.code for problem in status.problems if problem.code != RestartNeeded.code]
-        # It comes first, because the replica would not start again with such settings.
+        # An unreadable configuration takes priority, because the replica could not restart with it.
         return ConfigUnreadable.code if ConfigUnreadable.code in codes else next(iter(codes), Verbatim.code)
     if code == Code.NOT_READY:
         return next((chain.cause for chain in chains if chain.cause), Verbatim.code)

@@ -1,7 +1,7 @@
-"""Judges whether the next vote of a chain would be signed, why not, and how many more replicas can fail.
+"""Health evaluation: whether a chain's next vote would be signed, why not, and the remaining fault tolerance.
 
-Status, probes and alerts show this `Verdict`. The guards do not use it. Programs compare the `Code` of a verdict, so
-its texts can change.
+The status, health checks and alerts all show the resulting `Verdict`. The guards never consult it. Programs should
+compare a verdict's `Code`, because its text may change.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ from cmkms.problems.signing import (
 
 
 class Code(StrEnum):
-    """The kind of a verdict. `problems/manual.toml` has an entry for each."""
+    """A stable identifier for the kind of verdict. Each one has an entry in `problems/manual.toml`."""
 
     ANOTHER_SIGNER = "another-signer"
     NODE_TAKEN = "node-taken"
@@ -85,23 +85,26 @@ class Code(StrEnum):
 
 
 DANGERS: Final = frozenset({Code.ANOTHER_SIGNER, Code.NODE_TAKEN})
-"""Another signer uses the key, or may use it, so the validator may double-sign."""
+"""Codes that mean another signer is or may be using the key, so the validator could double-sign."""
 
 ELSEWHERE_SECONDS: Final = 10
-"""A node accepts the next signer and sends a request within 4 s, and within 9 s after it lost a signer."""
+"""How long a node may ignore us before we suspect that it is using another signer.
+
+A node normally accepts a signer and sends a request within 4 s, or within 9 s of losing its previous signer.
+"""
 UNANSWERED_SECONDS: Final = 6.0
-"""Longer than one attempt of a node. A shorter outage is shown as late votes."""
+"""Wait after which requests count as unanswered. It exceeds one node attempt; shorter outages show as late votes."""
 SEEN_ON_CHAIN_SECONDS: Final = 150
-"""By then the RPC, which is asked once a minute, shows the signatures of another signer."""
+"""How long another signer's signatures take to show up through RPC, which is polled once a minute."""
 NIL_HEIGHTS: Final = 5
-"""If a proposer is offline, a node votes nil once or twice. If it votes nil more often, the node has a problem."""
+"""Consecutive nil votes that indicate a faulty node. An offline proposer causes only one or two."""
 
 QUIET_SECONDS: Final = 600.0
-"""A healthy node asks for three signatures a block."""
+"""Silence after which a node is reported as quiet. A healthy node requests up to three signatures per block."""
 
 
 class Refused(Struct, frozen=True):
-    """A refused request of a node, with the label of the reason."""
+    """A node's refused request, with a label for the reason."""
 
     chain_id: str
     height: int
@@ -110,15 +113,15 @@ class Refused(Struct, frozen=True):
 
 
 class Participant(Struct, frozen=True):
-    """What one replica cannot contribute to a signature.
+    """One replica's ability to take part in signing.
 
     Attributes:
-        replica: Its id.
-        guard: Why its guard does not answer.
+        replica: The replica ID.
+        guard: Why its guard is not responding.
         key: Why it cannot sign with its key or key share.
         node: Why it cannot serve a node.
-        left: Whether it has just disconnected, so that a node may still wait for its answer.
-        away: Whether it is not connected.
+        left: Whether it has only just disconnected, so that a node may still be waiting for its response.
+        away: Whether it is disconnected.
     """
 
     replica: str
@@ -130,12 +133,12 @@ class Participant(Struct, frozen=True):
 
     @property
     def trouble(self) -> Problem | None:
-        """Why it does not take part in a signature."""
+        """The reason, if any, why the replica cannot take part in signing."""
         return self.guard or self.key
 
 
 class ReplicaHealth(Struct, frozen=True):
-    """A `Participant` as the status shows it, with the command that ends its problem. An empty text means none."""
+    """A `Participant` rendered for the status, with the command that fixes it. Empty text means no problem."""
 
     replica: str
     guard: str = ""
@@ -151,58 +154,63 @@ class ReplicaHealth(Struct, frozen=True):
 
 
 class ChainView(Struct, frozen=True):
-    """What a replica knows of one chain.
+    """One replica's view of a chain, which is the input to `evaluate`.
 
-    `parts`: the members. A vote is accepted by `needed` of them. With a `shared` key they also sign together, else the
-    leader signs.
+    Attributes:
+        parts: The members.
+        needed: The number of members that must accept a vote.
+        shared: Whether those members also sign together with key shares. Otherwise the leader signs.
     """
 
     parts: tuple[Participant, ...]
     needed: int
     shared: bool = False
     first: Problem | None = None
-    """What must happen first, such as the activation."""
+    """A precondition for signing that has not been met, such as activation."""
     why_no_leader: Problem | None = None
-    """Why this replica reaches no leader."""
+    """Why this replica cannot reach a leader."""
     holder: str = ""
     """The leader, if that is another replica."""
     is_able: bool = True
-    """Whether the leader can sign, by its own report or as far as this replica sees."""
+    """Whether the leader can sign, according to its own report or else this replica's view."""
     key: Problem | None = None
-    """Why the leader's key does not sign."""
+    """Why the leader's key cannot sign."""
     hears: Mapping[str, frozenset[str]] = {}
-    """The replicas that each replica reaches, by its own report."""
+    """The peers that each replica reports being able to reach."""
     nodes: Mapping[str, tuple[NodeSeen, ...]] = {}
-    """The nodes of the chain as each replica sees them."""
+    """Each replica's view of the chain's nodes."""
     passed: HRS = NEVER
-    """Enough guards have passed this vote, so nothing new is signed there or below."""
+    """The HRS that a quorum of guards has reached. Nothing new can be signed at or below it."""
     on_chain: int | None = None
-    """The newest height with a signature of this key on the chain; None if no RPC is asked."""
+    """The latest height with an on-chain signature by this key, or None without RPC."""
     signed_elsewhere: int = 0
-    """A recent height with a signature of this key that no replica made; 0 for none."""
+    """A recent height at which the key signed outside this cluster, or 0."""
     rivals: tuple[str, ...] = ()
     """Replicas of another cluster that sign with this key."""
     skipped: int = 0
-    """The height that the guards skipped, if the node has requested nothing above it since; else 0."""
+    """The height that the guards skipped if the node has not requested a higher one since, otherwise 0."""
     refused: Refused | None = None
-    """The last request, if nodes requested nothing else recently."""
+    """The last refused request, if the nodes have recently sent only requests that were refused."""
     in_vain: float = 0.0
-    """How long nodes have waited for a signature (s)."""
+    """How long the nodes have been waiting for a signature, in seconds."""
     nil_heights: int = 0
-    """How many of the last heights in a row the node has voted nil."""
+    """The number of consecutive recent heights at which the node voted nil."""
     standing: OnChain = OnChain()
-    """Whether the validator is in the validator set, or jailed."""
+    """The validator's on-chain status, such as whether it is in the validator set or jailed."""
     awaits_cut_over: bool = False
-    """Whether all replicas are connected and none is activated, so that whoever signs is not one of them."""
+    """Whether all replicas are connected but inactive, so that any signatures must come from the old signer."""
     quiet: float = 0.0
-    """How long ago a node sent the last request (s)."""
+    """Seconds since a node last sent a request."""
 
 
 class Verdict(Struct, frozen=True, kw_only=True):
-    """The result for a chain. `waiting_for`: why nothing is signed, and the remedy; empty if it can sign.
+    """The health of one chain.
 
-    `spare`: how many more replicas can fail in any combination before signing stops; None from an older release.
-    `needed`: how many of `parts` must take part.
+    Attributes:
+        waiting_for: Why the cluster cannot sign, with the remedy. Empty if it can.
+        spare: The fault tolerance, or how many more replicas can fail in any combination before signing stops. None if
+            reported by an earlier release.
+        needed: The number of `parts` that must take part in a signature.
     """
 
     can_sign: bool = False
@@ -211,23 +219,23 @@ class Verdict(Struct, frozen=True, kw_only=True):
     needed: int = 0
     parts: tuple[ReplicaHealth, ...] = ()
     elsewhere: str = ""
-    """The address of a node that seems to use another signer, or empty."""
+    """The address of a node that appears to be using another signer, or empty."""
     alarm: str = ""
-    """What the operator must do at once, even if the cluster can sign."""
+    """A problem that needs immediate attention, even if the cluster can sign."""
     notice: str = ""
-    """What is wrong outside cmkms, though the cluster can sign."""
+    """A problem outside cmkms, which does not keep the cluster from signing."""
     code: str = ""
-    """The `Code` of the worst trouble; empty if there is none."""
+    """The `Code` of the most serious problem, or empty if there is none."""
     next: HRS = NEVER
     """The lowest height, round and step that can still be signed."""
     since: str = ""
-    """Since when the cluster can sign, or cannot."""
+    """When `can_sign` last changed."""
     served: int | None = None
-    """How many connections to its nodes are in use, at all replicas; None if a replica does not report it."""
+    """The number of node connections in use across all replicas, or None if a replica does not report it."""
     cause: str = ""
-    """The code of the problem behind `code`, which may be more specific."""
+    """The code of the underlying problem, which may be more specific than `code`."""
     remedy: Remedy | None = None
-    """The command that ends that problem, if there is one."""
+    """The command that fixes that problem, if there is one."""
 
     @property
     def is_danger(self) -> bool:
@@ -235,7 +243,7 @@ class Verdict(Struct, frozen=True, kw_only=True):
 
     @property
     def prospects(self) -> str:
-        """How many replicas can still fail, and before the first signature, where signing starts."""
+        """A phrase that gives the fault tolerance and, before the first signature, the starting height."""
         is_unused = self.next.height > 0 and (self.next.round, self.next.step) == (0, Step.PROPOSE)
         starts = f"from height {self.next.height} on, " if is_unused else ""
         if self.spare is None:
@@ -248,12 +256,12 @@ class Verdict(Struct, frozen=True, kw_only=True):
 
     @property
     def lacking(self) -> tuple[str, ...]:
-        """Which replicas do not take part, with reason and remedy."""
+        """A line for each replica that is not taking part, with the reason and remedy."""
         return tuple(f"{part.replica}: {why}" for part in self.parts if (why := part.trouble or part.node))
 
 
 class Health(Struct, frozen=True):
-    """The problems of a chain as values. `Verdict` has the same fields as text, and `obstacle` as `waiting_for`."""
+    """A chain's problems as typed values. `Verdict` renders them as text, with `obstacle` as `waiting_for`."""
 
     parts: tuple[Participant, ...]
     obstacle: Problem | None
@@ -274,7 +282,7 @@ def evaluate(view: ChainView) -> Health:
     answering = sum(not part.guard for part in view.parts)
     signing = sum(not (part.trouble if view.shared else part.key) for part in view.parts)
     obstacle = _why_unable(view, min(answering, signing) if view.shared else answering) or _why_height_refused(view)
-    # Before the activation, the node still uses the old signer.
+    # Before activation, the node is expected to be using the old signer.
     address = None if view.first or _may_be_served(view) else node_served_elsewhere(view.nodes)
     alarm = _alarm(view, address)
     obstacle = obstacle or (alarm if address and not _served(view) else None) or _why_unanswered(view)
@@ -306,7 +314,7 @@ _V = TypeVar("_V", bound=Verdict)
 
 
 def explained_by(verdict: _V, worst: Problem) -> _V:
-    """Return a verdict with the code and the remedy of this problem."""
+    """Return `verdict` with the code and remedy of `worst`."""
     cause = worst.cause if isinstance(worst, NotReady) else worst
     return replace(verdict, code=worst.code, cause=cause.code, remedy=worst.remedy)
 
@@ -323,7 +331,7 @@ def _rendered(part: Participant) -> ReplicaHealth:
 def _spare(
     parts: tuple[Participant, ...], needed: int, shared: bool, hears: tuple[tuple[str, frozenset[str]], ...]
 ) -> int:
-    """Return how many replicas can fail in any combination while the others still sign."""
+    """Return how many replicas can fail, in any combination, without stopping signing."""
     lost = 0
     while lost < len(parts) and all(
         _signs(tuple(part for part in parts if part not in failed), needed, shared, dict(hears))
@@ -334,7 +342,7 @@ def _spare(
 
 
 def _signs(parts: tuple[Participant, ...], needed: int, shared: bool, hears: Mapping[str, frozenset[str]]) -> bool:
-    """Return whether one of these replicas could lead: it reaches enough guards, a key, and a replica with a node."""
+    """Return True if one of these replicas could lead, with access to a quorum, a key and a node."""
     all_ids = frozenset(part.replica for part in parts)
     for leader in parts:
         if leader.away or (leader.key and not shared):
@@ -352,7 +360,7 @@ def _served(view: ChainView) -> int:
 
 
 def _with_node_troubles(view: ChainView) -> tuple[Participant, ...]:
-    """Add a trouble to each replica that reaches no node, while another replica serves one."""
+    """Flag each replica that cannot reach any node while another replica is serving one."""
     isolated = {
         replica
         for replica, seen in view.nodes.items()
@@ -366,7 +374,7 @@ def _with_node_troubles(view: ChainView) -> tuple[Participant, ...]:
 
 
 def _may_be_served(view: ChainView) -> bool:
-    """Return whether disconnected replicas may serve the nodes: one that has just left, or enough to sign."""
+    """Return True if disconnected replicas may be serving the nodes: one just left, or they form a quorum."""
     return any(part.left for part in view.parts) or sum(part.away for part in view.parts) >= view.needed
 
 
@@ -384,7 +392,7 @@ def _alarm(view: ChainView, address: str | None) -> Problem | None:
 
 
 def _notice(view: ChainView) -> Problem | None:
-    """Return what is wrong outside cmkms."""
+    """Return the problem outside cmkms, if there is one."""
     if (excluded := exclusion(view.standing)) is not None:
         return excluded
     if view.awaits_cut_over:
@@ -396,7 +404,7 @@ def _notice(view: ChainView) -> Problem | None:
 
 
 def exclusion(report: OnChain) -> Problem | None:
-    """Return why the validator's votes do not count."""
+    """Return the reason, if any, why the validator's votes do not count."""
     if report.is_tombstoned:
         return Tombstoned()
     if report.is_jailed:
@@ -405,7 +413,7 @@ def exclusion(report: OnChain) -> Problem | None:
 
 
 def _old_signer(view: ChainView) -> Problem | None:
-    """Return the evidence that the cut-over has not happened yet."""
+    """Return any evidence that the cutover from the old signer has not happened yet."""
     if view.on_chain:
         return OldSignerSigns()
     address = node_served_elsewhere(view.nodes)
@@ -413,16 +421,16 @@ def _old_signer(view: ChainView) -> Problem | None:
 
 
 def _why_unanswered(view: ChainView) -> Problem | None:
-    """Return the trouble if a node gets no signature, though no other reason is known."""
+    """Return a problem if a node is getting no signatures and no other cause is known."""
     if view.in_vain < UNANSWERED_SECONDS:
         return None
-    # If guards accepted different votes of two nodes, only the missing guards decide which vote wins.
+    # If the guards accepted conflicting votes from two nodes, only the missing guards can break the tie.
     lacking = _lacking(view.parts)
     return UnansweredWithoutReplica(view.in_vain, lacking) if lacking else Unanswered(view.in_vain)
 
 
 def node_served_elsewhere(nodes: Mapping[str, tuple[NodeSeen, ...]], seconds: int = ELSEWHERE_SECONDS) -> str | None:
-    """Return the address of a node that has let every replica wait for so long."""
+    """Return the address of a node that has kept every replica waiting for at least `seconds`, if any."""
     waited = [
         {node.address for node in seen if node.state == "waits" and node.seconds >= seconds} for seen in nodes.values()
     ]
@@ -430,7 +438,7 @@ def node_served_elsewhere(nodes: Mapping[str, tuple[NodeSeen, ...]], seconds: in
 
 
 def _why_unable(view: ChainView, count: int) -> Problem | None:
-    """Return why the replicas cannot sign; None if they can. `count`: how many take part, as seen from here."""
+    """Return why the cluster cannot sign, or None if it can. `count` is the number of available members."""
     if view.is_able and not view.why_no_leader:
         return None
     if view.first:
@@ -451,7 +459,7 @@ def _next_hrs(passed: HRS) -> HRS:
 
 
 def _why_height_refused(view: ChainView) -> Problem | None:
-    """Return why guards refuse the node's request, whichever replicas are online; None if they do not."""
+    """Return why the guards would refuse the node's request even with all replicas online, or None."""
     asked, passed = view.refused, view.passed
     if view.skipped:
         return HeightSkipped(view.skipped)

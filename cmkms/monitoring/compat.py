@@ -1,4 +1,4 @@
-"""What the log keeps for operators of earlier releases."""
+"""Backward compatibility for log filters written against earlier releases."""
 
 from __future__ import annotations
 
@@ -19,4 +19,4 @@ FORMER_EVENTS: Final[Mapping[str, str]] = {
         "FUSE BLOWN: this replica's guard answers nothing any more; the other replicas sign without it"
     ),
 }
-"""The earlier name of each renamed event. The line has it in the field `formerly`, so that old filters still match."""
+"""The previous name of each renamed event. It is logged in the `formerly` field so that old filters still match."""

@@ -1,4 +1,4 @@
-"""Events for the log and metrics that stay on this replica: raw-bytes requests and node connections."""
+"""Local events for the log and metrics: raw-bytes requests and changes in node connections."""
 
 from __future__ import annotations
 
@@ -12,10 +12,14 @@ RawBytesResult = Literal["signed", "refused", "gone"]
 
 
 class RawBytesEvent(Struct, frozen=True):
-    """One request for a signature over raw bytes, and its result.
+    """A request to sign raw bytes, and its result.
 
-    `chain_id`: the chain of the connection. `unique_id`: an id of the configuration; empty for an unknown id. `size`:
-    in bytes. The other fields are as in `SignEvent`.
+    Attributes:
+        chain_id: The chain of the connection.
+        unique_id: One of the configured IDs, or empty if the requested ID is unknown.
+        size: The length of the payload in bytes.
+
+    The other fields are as in `SignEvent`.
     """
 
     chain_id: ChainId
@@ -28,11 +32,15 @@ class RawBytesEvent(Struct, frozen=True):
 
 
 class ConnectionEvent(Struct, frozen=True):
-    """One change of a connection to a node.
+    """A change in the state of a node connection.
 
-    `address`: the configured address. `state`: dialling, waiting, handshaking or connected. `reason`: a fixed label of
-    the trouble (refused, closed, wrong_id, ...), or empty; a connection that is still `connected` continues after it.
-    `detail`: a sentence for the log. `remote_id`: the id of the node, if known.
+    Attributes:
+        address: The configured address.
+        state: One of "dialling", "waiting", "handshaking" or "connected".
+        reason: A fixed label for the problem ("refused", "closed", "wrong_id" and so on), or empty. If the state is
+            still "connected", the connection survived the problem.
+        detail: A human-readable description for the log.
+        remote_id: The node's ID, if known.
     """
 
     chain_id: ChainId

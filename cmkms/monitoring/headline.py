@@ -1,6 +1,6 @@
-"""The headline of a cluster, and the tables of its replicas and chains, for the status page and `cmkms status`.
+"""Build the cluster's headline and its replica and chain tables, for the status page and `cmkms status`.
 
-With many chains, the headline counts them, and shows a common trouble once.
+With several chains, the headline counts them and shows each shared problem only once.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from cmkms.monitoring.times import duration, to_minute, unix
 from cmkms.problems.signing import NotListed, Removed, TurnedAway
 
 _TRANSIENT_STATES: Final = frozenset({"unborn", "bound", "moved", "missing"})
-"""States of a guard that need no repair. `missing`: the replica does not sign for a chain, or not yet."""
+"""Guard states that need no repair. "missing" means that the replica does not sign for a chain, or not yet."""
 
 
 class Outcome(StrEnum):
-    """The first words of a headline, the worst first."""
+    """The opening words of a headline, from worst to best."""
 
     DANGER = "Danger"
     TOMBSTONED = "Tombstoned"
@@ -56,22 +56,22 @@ _COUNTS: Final[Mapping[Outcome, str]] = {
 
 
 class Headline(Struct, frozen=True):
-    """Whether the cluster can sign, how many more replicas can fail, and all troubles."""
+    """A summary of whether the cluster can sign, its fault tolerance and all of its problems."""
 
     tone: Tone
     verdict: Outcome
     prospects: str
     lines: tuple[str, ...]
     since: str = ""
-    """As RFC 3339; empty if it is not known."""
+    """When the current state began, as an RFC 3339 timestamp. Empty if unknown."""
     codes: Mapping[str, str] = {}
-    """The `Code` of each trouble, with its chains; empty for all chains."""
+    """The `Code` of each problem, mapped to the affected chains or to an empty string if it affects all."""
     count: str = ""
-    """With many chains: "23 of 24 chains"."""
+    """With several chains, a count such as "for 23 of 24 chains"."""
 
     @property
     def code(self) -> str | None:
-        """The `Code` of the worst trouble."""
+        """The `Code` of the most serious problem."""
         return next(iter(self.codes), None)
 
 
@@ -88,7 +88,7 @@ def headline(status: NodeStatus) -> Headline:
         if (members := chain.roster.members if chain.roster else chain.guard.members) and status.id not in members
     ]
     if first := status.troubles + ((str(Removed(status.id, name_some(left))),) if left else ()):
-        # Only a danger comes before what is wrong here.
+        # Local problems come first, unless there is a danger of double-signing.
         lines = summary.lines + first if status.dangers else first + summary.lines
         codes = summary.codes if status.dangers or not status.troubles else {Code.THIS_MACHINE: ""}
         summary = replace(summary, tone=_at_best_doubtful(summary), lines=lines, codes=codes)
@@ -109,7 +109,7 @@ def _rank(summary: Headline) -> tuple[int, int, bool]:
 
 
 def _many_chains_headline(status: NodeStatus) -> Headline:
-    """Return the headline of several chains: it counts them, and names those with troubles."""
+    """Return the headline for several chains, which counts them and names those with problems."""
     all_headlines = chain_summaries(status)
     by_chain = {chain.chain_id: summary for chain, summary in all_headlines}
     worst = next(iter(by_chain.values()))
@@ -141,7 +141,7 @@ def _own_lines(chain: ChainStatus, summary: Headline) -> tuple[str, ...]:
     lines = tuple(line.removeprefix(f"{chain.chain_id}: ") for line in summary.lines)
     if summary.verdict != Outcome.NO_NODE:
         return lines
-    # Chains with a node may have the same troubles of replicas.
+    # Keep replica problems on separate lines, so that they merge with the same problems on chains that have a node.
     why = "; ".join(line for line in lines if line not in chain.lacking)
     return (": ".join(filter(None, ("no node is connected", why))), *chain.lacking)
 
@@ -157,7 +157,7 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
     alarms = (f"{name}: {chain.alarm}",) if chain.alarm else ()
     notices = tuple(f"{name}: {why}" for why in (chain.notice, *chain.rpc_lines) if why)
     if chain.jail == "Tombstoned":
-        # Advice on how to sign again would be pointless, but another signer may still endanger other chains.
+        # Advice on resuming signing would be pointless, but another signer may still endanger other chains.
         codes = {Code.TOMBSTONED: ""} | (codes if chain.is_danger else {})
         return Headline("bad", Outcome.TOMBSTONED, "", notices + alarms, "", codes)
     if chain.is_danger:
@@ -170,7 +170,7 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
         rejected = NotListed(peers) if chain.guard.state == "unborn" else TurnedAway(peers)
         return Headline("bad", Outcome.CANNOT_SIGN, "", (str(rejected), *unable), chain.since, {rejected.code: ""})
     if not chain.can_sign:
-        # The other replicas may sign without this one.
+        # The other replicas may be signing without this one.
         reached = sum(not part.away for part in chain.parts)
         sees = f"as far as {status.id} can see: it reaches {reached} of {len(chain.parts)} replicas"
         is_cut_off = bool(chain.parts) and len(chain.parts) - reached >= chain.needed
@@ -195,7 +195,7 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
 
 
 def _jailed_headline(status: NodeStatus, chain: ChainStatus, lines: tuple[str, ...]) -> Headline:
-    """What caused the jail must be repaired before the unjail, so its advice comes first."""
+    """Return a jailed validator's headline. The cause must be fixed before unjailing, so its advice comes first."""
     prospects, cause = "the replicas are ready to sign", chain.code
     if not chain.can_sign:
         prospects = "and the replicas cannot sign"
@@ -204,11 +204,11 @@ def _jailed_headline(status: NodeStatus, chain: ChainStatus, lines: tuple[str, .
     return Headline("bad", Outcome.JAILED, prospects, tuple(dict.fromkeys(lines)), "", {cause: "", Code.JAILED: ""})
 
 
-# ----------------------------------------------------------------------------------------------------------- the chains
+# --------------------------------------------------------------------------------------------------------------- chains
 
 
 class ChainRow(Struct, frozen=True):
-    """A row of the table of chains. `state`: "signs", or the trouble with its `Code`."""
+    """A row of the chain table. `state` is "signs", or the problem with its `Code`."""
 
     id: str
     tone: Tone
@@ -220,7 +220,7 @@ class ChainRow(Struct, frozen=True):
 
 
 def chain_rows(status: NodeStatus, now: float) -> list[ChainRow]:
-    """Return a row for every chain, the worst first. `now`: Unix seconds."""
+    """Return a row for every chain, worst first. `now` is the Unix time."""
     return [_chain_row(chain, summary, now) for chain, summary in chain_summaries(status)]
 
 
@@ -242,14 +242,15 @@ def _chain_row(chain: ChainStatus, summary: Headline, now: float) -> ChainRow:
     )
 
 
-# -------------------------------------------------------------------------------------------------------- the replicas
+# ------------------------------------------------------------------------------------------------------------- replicas
 
 
 class Row(Struct, frozen=True):
-    """A row of the table of replicas.
+    """A row of the replica table.
 
-    `tone`: empty if the guard is ready. `reported_by`: another replica that reports this row, because this replica has
-    no connection there.
+    Attributes:
+        tone: Empty if the guard is ready.
+        reported_by: The peer that supplied this row, if this replica has no direct connection.
     """
 
     id: str
@@ -262,7 +263,7 @@ class Row(Struct, frozen=True):
 
 
 def table(status: NodeStatus) -> tuple[Row, ...]:
-    """Return a row for every replica of the cluster, in the order of their ids."""
+    """Return a row for every replica in the cluster, sorted by ID."""
     isolated = {part.replica for chain in status.chains for part in chain.parts if part.node}
     shown = "\n".join(headline(status).lines)
     return tuple(
@@ -306,7 +307,7 @@ def _describe_guards(states: list[str]) -> str:
 
 
 def _describe_nodes(status: NodeStatus, replica: PeerStatus) -> str:
-    """Return how many nodes a replica serves. A relay is connected to all replicas, and asks one of them first."""
+    """Describe how many nodes a replica serves. A relay connects to all replicas, but prefers one of them."""
     preferred = {link.relay for chain in status.chains for link in chain.connections if link.relay}
     if not preferred or not replica.nodes:
         return _serves(replica.nodes)

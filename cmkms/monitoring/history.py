@@ -1,6 +1,7 @@
-"""The history of this cluster as this replica saw it: new leaders and why, lost votes, changed guards.
+"""The cluster's event history as seen by this replica: leader changes, missed votes and guard changes.
 
-It compares each status with the last one, and keeps entries in a small file for people. No signature waits for it.
+We compare each status with the previous one, and keep human-readable entries in a small file. Signing never waits for
+this.
 """
 
 from __future__ import annotations
@@ -32,43 +33,43 @@ from cmkms.monitoring.status import (
 from cmkms.monitoring.times import duration, rfc3339, short_duration, to_minute, unix
 
 Kind = Literal["good", "note", "doubt", "bad"]
-"""`bad`: something was not signed, or could not be. `doubt`: something is missing that may be needed."""
+"""An entry's severity. "bad" means that signing failed or was impossible, and "doubt" is a warning."""
 
 _MAX_ENTRIES: Final = 1000
-"""Entries in the file: years of a quiet cluster, days of one with troubles."""
+"""Entries kept in the file, enough for years in a quiet cluster or days in a troubled one."""
 
 _SHOWN: Final = 12
-"""Entries on the status page."""
+"""Entries shown on the status page."""
 
 _MAX_CHARS: Final = 1000
-"""Characters of one entry, which may quote another replica."""
+"""Maximum length of an entry, which may quote a peer."""
 
 MAX_FILE_BYTES: Final = 4 * _MAX_ENTRIES * _MAX_CHARS
 
 _KINDS: Final[dict[str, Kind]] = {"armed": "good", "bound": "note"}
-"""The kind of an entry about a guard's new state; else `doubt`."""
+"""The severity of an entry about a guard's new state. Any other state is a warning."""
 
 MAINTENANCE_SECONDS: Final = 24 * 3600
-"""A longer maintenance would hide a fault."""
+"""Upper bound on a maintenance window. A longer one could mask a real outage."""
 
 _CLOCKS_DIFFER_SECONDS: Final = 60
-"""An announcement from further in the future could not be withdrawn."""
+"""Tolerated clock skew. An announcement from further in the future could not be withdrawn."""
 
 _LATE_SECONDS: Final = 1.0
-"""CometBFT's default time to wait for votes."""
+"""Delay after which a signature counts as late. This is CometBFT's default vote timeout."""
 
 _LAG_REPEAT_SECONDS: Final = 600.0
-"""An entry about a node that is behind is repeated after this time without a refusal."""
+"""A lagging node gets a new entry only after this long without a refusal."""
 
 _MAX_MERGED: Final = 100
-"""Entries to which further chains can be added."""
+"""The number of recent entries that more chains can still be merged into."""
 _MERGE_SECONDS: Final = 10.0
-"""An event of all chains reaches them within this time."""
+"""Window for merging entries. An event that affects all chains reaches them within this time."""
 
 _UNABLE_CHECKS: Final = 2
-"""A check is made every two seconds. An election is over by the next one."""
+"""Consecutive checks, two seconds apart, before an outage is recorded. An election ends within one interval."""
 _NO_NODE_CHECKS: Final = 5
-"""A node that changes its replica or restarts is back by then."""
+"""Consecutive checks before a missing node is recorded, enough for it to restart or switch replicas."""
 
 _REFUSALS: Final = {
     "conflict": "cmkms has signed another block there. Do two nodes disagree?",
@@ -78,7 +79,7 @@ _REFUSALS: Final = {
 
 
 class Entry(Struct, frozen=True):
-    """One event. `time` is as in the status; `until`: the end of a maintenance, in Unix seconds."""
+    """One event. `time` is an RFC 3339 timestamp, and `until` is the Unix time at which maintenance ends."""
 
     time: str
     kind: Kind
@@ -87,7 +88,7 @@ class Entry(Struct, frozen=True):
 
 
 class _MergedEntry(Struct):
-    """An entry about several chains with the same event. `subjects`: the text for each chain."""
+    """An entry that covers the same event on several chains. `subjects` holds each chain's text."""
 
     when: float
     entry: Entry
@@ -96,10 +97,10 @@ class _MergedEntry(Struct):
 
 
 class History:
-    """Detects changes, and keeps them."""
+    """Detects changes in the status and records them as entries."""
 
     def __init__(self, path: Path, clock: Callable[[], float] = time.time) -> None:
-        """`clock`: Unix seconds."""
+        """Initialize the history. `clock` returns the Unix time."""
         self._path = path
         self._clock = clock
         self._before: NodeStatus | None = None
@@ -109,18 +110,18 @@ class History:
         self._slow: set[str] = set()
         self._jails: dict[str, str] = {}
         self._no_node: dict[str, int] = {}
-        """For how many checks in a row no node was connected, by chain."""
+        """The number of consecutive checks without a connected node, by chain."""
         self._unable: dict[str, int] = {}
-        """For how many checks in a row nothing could be signed, by chain."""
+        """The number of consecutive checks at which the cluster could not sign, by chain."""
         self._last_regression: dict[str, float] = {}
-        """When a node that is behind was last refused, by chain."""
+        """When a lagging node was last refused, by chain."""
         self.is_written = True
-        """Whether all entries are in the file."""
+        """Whether all entries have been written to the file."""
         self._announced = Maintenance()
 
     @property
     def maintenance(self) -> Maintenance:
-        """The last announcement at any replica. One from the future does not count, because a clock was wrong."""
+        """The latest maintenance window from any replica. One announced in the future is ignored as a clock error."""
         return Maintenance() if self._is_future(self._announced) else self._announced
 
     def _is_future(self, window: Maintenance) -> bool:
@@ -135,7 +136,7 @@ class History:
         self.is_written = False
 
     def _note_chain(self, chain_id: str, kind: Kind, before: str, after: str = "", *, what: str = "") -> None:
-        """Add an entry about one chain, or add the chain to a recent entry with the same event."""
+        """Add an entry about one chain, or merge the chain into a recent entry for the same event."""
         what, now = what or chain_id, self._clock()
         of_any_chain = mask_chain_id(chain_id, after)
         key = kind, before, mask_variable_parts(of_any_chain)
@@ -143,7 +144,7 @@ class History:
         is_over = merged is None or now - merged.when > _MERGE_SECONDS or chain_id in merged.subjects
         if merged is None or is_over or merged.entry not in self._entries:
             self.note(kind, before + what + after)
-            if len(self._merged) >= _MAX_MERGED:  # Other replicas can report any number of events.
+            if len(self._merged) >= _MAX_MERGED:  # Peers can report any number of events.
                 del self._merged[next(iter(self._merged))]
             self._merged.pop(key, None)
             self._merged[key] = _MergedEntry(now, self._entries[-1], {chain_id: what}, of_any_chain)
@@ -157,12 +158,12 @@ class History:
         self.is_written = False
 
     def announce(self, seconds: int) -> None:
-        """Announce a maintenance from now on, or its end with 0 `seconds`."""
+        """Announce a maintenance window that starts now, or end the current one if `seconds` is 0."""
         announced_at = max(int(self._clock()), self.maintenance.said + 1)
         self.maintain(Maintenance(announced_at, announced_at + seconds))
 
     def maintain(self, window: Maintenance) -> None:
-        """Apply an announcement of this or another replica, if it is the newest."""
+        """Apply a maintenance announcement from any replica, if it is the newest one."""
         if window <= self.maintenance or self._is_future(window) or window.until > window.said + MAINTENANCE_SECONDS:
             return
         self._announced = window
@@ -176,13 +177,13 @@ class History:
 
     @property
     def is_steady(self) -> bool:
-        """Whether every chain of the last status can sign, and either has a node or an entry that says it has none."""
+        """Whether every chain could sign at the last check, and either had a node or was recorded as having none."""
         return self._before is not None and all(
             chain.can_sign and not 0 < self._no_node[chain.chain_id] < _NO_NODE_CHECKS for chain in self._before.chains
         )
 
     def check_disks(self, disks: Mapping[str, float]) -> None:
-        """Add an entry when a disk becomes slow or recovers. `disks`: the time of a write at each replica (s)."""
+        """Add an entry when a disk becomes slow or recovers. `disks` maps replicas to write latency in seconds."""
         for member, seconds in disks.items():
             if seconds >= SLOW_SYNC_SECONDS and member not in self._slow:
                 self._slow.add(member)
@@ -192,7 +193,7 @@ class History:
                 self.note("good", f"The disk of {member} is fast again: a write takes {short_duration(seconds)}")
 
     def record_changes(self, status: NodeStatus, disks: Mapping[str, float]) -> None:
-        """Compare a status with the last one. `disks`: as for `check_disks`."""
+        """Record the differences from the previous status. `disks` is as for `check_disks`."""
         self.check_disks(disks)
         before, self._before = self._before, status
         if before is not None:
@@ -200,14 +201,14 @@ class History:
                 self.note(kind, text)
             self._compare_chains(before, status)
             if not status.leader_id:
-                # During an election, compare the next status with the last leader.
+                # During an election, remember the last leader so that the next status is compared with it.
                 self._before = replace(status, leader_id=before.leader_id, term=before.term)
         for chain in status.chains:
             self._check_chain(chain, served=status.served(chain))
             self._check_jail(chain)
 
     def _check_jail(self, chain: ChainStatus) -> None:
-        """Add an entry when the validator is jailed, tombstoned or released, also if that was before this start."""
+        """Add an entry when the validator is jailed, tombstoned or unjailed, including a jailing before startup."""
         name = chain.chain_id
         if chain.on_chain is None or chain.jail == self._jails.get(name, ""):
             return
@@ -218,7 +219,7 @@ class History:
             self._note_chain(name, "good", "No longer jailed on ")
 
     def _check_chain(self, chain: ChainStatus, *, served: int) -> None:
-        """Add an entry if nothing can be signed, or no node is connected, for some checks, and when that is over."""
+        """Add an entry when a signing outage or the lack of a node persists for several checks, and when it ends."""
         name = chain.chain_id
         checks = 0 if chain.can_sign else self._unable.get(name, 0) + 1
         if checks == _UNABLE_CHECKS:
@@ -226,7 +227,7 @@ class History:
         elif not checks and self._unable.get(name, 0) >= _UNABLE_CHECKS:
             self._note_chain(name, "good", "Signing works again for ")
         self._unable[name] = checks
-        # A replica that is cut off cannot sign, and does not see the nodes of the others.
+        # A partitioned replica cannot sign or see its peers' nodes, so do not report a missing node as well.
         without_node = 0 if served or not chain.can_sign else self._no_node.get(name, 0) + 1
         if without_node == _NO_NODE_CHECKS:
             self._note_chain(name, "doubt", "No node is connected, so nothing is signed for ")
@@ -251,7 +252,7 @@ class History:
     def _compare_chain(self, before: ChainStatus, after: ChainStatus) -> None:
         name = after.chain_id
         if before.jail or after.jail:
-            pass  # `_check_jail` has its own entries.
+            pass  # `_check_jail` records these.
         elif after.notice and not before.notice:
             self._note_chain(name, "doubt", "", f": {after.notice}")
         elif before.notice and not after.notice:
@@ -261,7 +262,7 @@ class History:
             self._note_chain(name, "note", "", f": now signed by {signers}")
 
     def request(self, request: Request) -> None:
-        """Add an entry for a request that was answered late or not, here or at another replica."""
+        """Add an entry for a request, on any replica, that was refused, answered late or not answered."""
         event = request.event
         if event.label == "proposal" or (event.is_signed and request.waited < _LATE_SECONDS):
             return
@@ -273,7 +274,7 @@ class History:
         elif event.result == "refused":
             before, after = "Refused: ", f": {_REFUSALS.get(event.reason, event.detail or event.reason)}"
             if event.reason == "regression":
-                # One of two nodes may always be behind, and does no harm.
+                # One of two nodes may lag permanently, which is harmless.
                 last, self._last_regression[name] = self._last_regression.get(name, 0.0), request.when
                 if request.when - last < _LAG_REPEAT_SECONDS:
                     return
@@ -284,14 +285,14 @@ class History:
         else:
             kind, before, after = "doubt", "Late: ", ""
             what += f" was signed after {duration(request.waited)}"
-        # A node repeats a request that was not answered.
+        # A node retries unanswered requests, so record each one only once.
         place = None if event.reason == "sealed" else (event.kind, event.height, event.round)
         if self._requests[name].should_log((event.result, event.reason, place), request.when) == 1:
             self._note_chain(name, kind, before, after, what=what)
 
     def load(self) -> None:
-        """Read the file. Blocks."""
-        # Entries since the start come after those in the file.
+        """Load the history file. This call blocks."""
+        # Entries recorded since startup go after those from the file.
         kept: list[Entry] = []
         with suppress(OperatorError):
             kept = read_history(self._path)
@@ -300,7 +301,7 @@ class History:
         self._announced = max([self.maintenance, *(window for window in windows if not self._is_future(window))])
 
     def write(self) -> None:
-        """Write the file. Blocks. Raises OSError."""
+        """Write the history file. This call blocks, and may raise `OSError`."""
         self.is_written = True
         temporary = self._path.with_name(f"{self._path.name}.new")
         temporary.write_bytes(b"".join(json.encode(entry) + b"\n" for entry in tuple(self._entries)))
@@ -309,7 +310,7 @@ class History:
 
 
 def read_history(path: Path) -> list[Entry]:
-    """Read the entries, the oldest first. Raises OperatorError if no line of the file is valid."""
+    """Read the entries, oldest first. Raises `OperatorError` if the file has no valid line."""
     try:
         lines = read_bounded(path, MAX_FILE_BYTES).splitlines()
     except FileNotFoundError:
@@ -323,7 +324,7 @@ def read_history(path: Path) -> list[Entry]:
     return found
 
 
-# ------------------------------------------------------------------------------------------------------------- changes
+# -------------------------------------------------------------------------------------------------------------- changes
 
 
 def _changes(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str]]:

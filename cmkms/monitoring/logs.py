@@ -1,6 +1,6 @@
-"""The log: one line for each event on standard error, as text on a terminal, and else as JSON.
+"""Structured logging to standard error: one line per event, as text on a terminal and as JSON otherwise.
 
-Logging never raises and never blocks, even if the disk is full or nobody reads the output.
+Logging never raises or blocks, even if the disk is full or nobody is reading the output.
 """
 
 from __future__ import annotations
@@ -23,42 +23,42 @@ from cmkms.monitoring.compat import FORMER_EVENTS
 _STDERR_FD: Final = 2
 
 _LEVELS: Final = {"debug": 10, "info": 20, "warning": 30, "error": 40, "critical": 50, "none": 50}
-"""`none`: only errors that end signing."""
+"""Numeric log levels. Even "none" still logs the critical errors that stop signing."""
 
 _COLOURS: Final = {"debug": "2", "info": "32", "warning": "33", "error": "1;31", "critical": "1;31"}
-"""ECMA-48, Select Graphic Rendition."""
+"""ANSI color codes (ECMA-48 Select Graphic Rendition), by level."""
 
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
-"""Characters that could start a new line or control a terminal. Some texts come from other machines."""
+"""Characters that could inject a log line or control a terminal. Some logged text comes from other hosts."""
 
 _CONTROL_IN_TRACEBACK: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029]")
 
 _VOTE_FIELDS: Final = frozenset({"type", "hrs", "height", "round", "step"})
-"""Fields for programs. People see them as one: `signed prevote 1234567/0`."""
+"""Machine-readable vote fields. The text format merges them into the event, as in `signed prevote 1234567/0`."""
 
-# json.dumps with options builds an encoder at each call; this one is built once (hot path).
+# `json.dumps` with options builds a new encoder on every call, so build one up front for this hot path.
 _as_json: Final = json.JSONEncoder(separators=(",", ":"), default=str).encode
 
 _SECRET_NAME: Final = re.compile("private|secret|seed|priv_?key|passw|passphrase|mnemonic|token", re.IGNORECASE)
 
 _SHOWN_BYTES: Final = 4
-"""Bytes of a value that are shown: enough to compare two hashes, and useless for an attack on a 32-byte key."""
+"""Leading bytes shown of a binary value: enough to compare two hashes, but useless for attacking a 32-byte key."""
 
 _PIECE_BYTES: Final = 4096
-"""The largest write. After poll(), Linux accepts PIPE_BUF (4096) bytes in a pipe or stream socket without blocking."""
+"""Maximum size of one write. After `poll`, Linux accepts `PIPE_BUF` bytes on a pipe or socket without blocking."""
 
 _MAX_BUFFER_BYTES: Final = 128 * 1024
-"""Bytes that are kept for a slow reader."""
+"""Maximum number of bytes buffered for a slow reader."""
 
 _MAX_LINE_CHARS: Final = 16 * 1024
-"""Longer lines are cut. The longest normal line is a traceback of a few KiB."""
+"""Longer lines are truncated. The longest normal line is a traceback of a few KiB."""
 
 
 class _Sink:
-    """The output of the log, its format and its level.
+    """The log's destination, format and level.
 
-    Nothing waits for a reader (a stalled collector, a terminal stopped by ^S, a full disk), because the signer must
-    continue. Lines that do not fit are lost, and a later line counts them.
+    We never wait for the reader, because signing must continue despite a stalled collector, a terminal paused with
+    Ctrl-S or a full disk. Lines that do not fit in the buffer are dropped, and a later line reports how many.
     """
 
     def __init__(self, level: str, log_format: str, fd: int) -> None:
@@ -69,7 +69,7 @@ class _Sink:
         self._fd = fd
         self._buffer = b""
         self._lost = 0
-        # Re-entrant: a signal handler that logs may interrupt a write of its own thread.
+        # Reentrant, because a signal handler that logs may interrupt a write on the same thread.
         self._lock = threading.RLock()
         self._poll = select.poll()
         self._poll.register(fd, select.POLLOUT)
@@ -80,7 +80,7 @@ class _Sink:
         """Write one line. Never raises."""
         try:
             line = self._line(level, event, fields)
-        except Exception as error:  # noqa: BLE001 - any object may be in an event, and its __str__ may do anything
+        except Exception as error:  # noqa: BLE001 - a field's `__str__` may raise anything
             line = self._line("error", "a log line could not be rendered", {"error": type(error).__name__})
         with self._lock:
             self._flush()
@@ -94,17 +94,17 @@ class _Sink:
             self._flush()
 
     def render(self, level: str, event: str, fields: dict[str, object]) -> str:
-        """Return a line of JSON; empty if the log has another format."""
+        """Return the event as a line of JSON, or an empty string if the log uses another format."""
         return self._line(level, event, fields) if self._json else ""
 
     def _flush(self) -> None:
-        """Write as much as the reader accepts without blocking."""
+        """Write as much as the reader will accept without blocking."""
         try:
             while self._buffer and self._poll.poll(0):
                 self._buffer = self._buffer[os.write(self._fd, self._buffer[:_PIECE_BYTES]) :]
         except (OSError, RuntimeError):
-            # The reader is gone, the disk is full, the descriptor is closed, or a signal handler polls, too
-            # (RuntimeError).
+            # The reader is gone, the disk is full, the descriptor is closed, or a signal handler is polling
+            # concurrently (`RuntimeError`).
             self._lost += self._buffer.count(b"\n")
             self._buffer = b""
 
@@ -112,7 +112,7 @@ class _Sink:
         cause = fields.pop("exc_info", None)
         redacted = {name: _redact(name, value) for name, value in fields.items()}
         if isinstance(cause, BaseException):
-            # Without local variables, which may contain a key.
+            # Omit local variables, which may hold a key.
             redacted["exception"] = "".join(traceback.format_exception(cause)).rstrip()
         if self._json:
             return _as_json({"ts": self._now(), "level": level, "event": event} | redacted)
@@ -131,7 +131,7 @@ class _Sink:
         return line if stack is None else f"{line}\n{_CONTROL_IN_TRACEBACK.sub('?', str(stack))}"
 
     def _now(self) -> str:
-        """Return the time, RFC 3339 in UTC. The part up to the second is made once a second (hot path)."""
+        """Return the current time in RFC 3339 UTC. This is a hot path, so the prefix is cached for each second."""
         second, ns = divmod(time.time_ns(), 1_000_000_000)
         if second != self._second:
             self._time_prefix = time.strftime("%Y-%m-%dT%H:%M:%S.", time.gmtime(second))
@@ -145,7 +145,7 @@ def _is_secret_name(name: str) -> bool:
 
 
 def _redact(name: str, value: Any) -> Any:
-    """Remove secrets that should never have been logged. It does not recognise a text under a harmless name."""
+    """Redact secrets that were logged by mistake. A secret string under an innocent field name is not caught."""
     if _is_secret_name(name):
         return "[redacted]"
     match value:
@@ -173,7 +173,7 @@ _sink = _Sink("info", "auto", _STDERR_FD)
 
 
 class Log:
-    """Logs events. `exc_info`: an error whose stack belongs to the event."""
+    """A structured logger. Pass an exception as `exc_info` to attach its traceback to the event."""
 
     def debug(self, event: str, /, **fields: object) -> None:
         self._log("debug", event, fields)
@@ -182,15 +182,15 @@ class Log:
         self._log("info", event, fields)
 
     def warning(self, event: str, /, **fields: object) -> None:
-        """Log what may cost a vote."""
+        """Log a problem that may cause a missed vote."""
         self._log("warning", event, fields)
 
     def error(self, event: str, /, **fields: object) -> None:
-        """Log what an operator must check."""
+        """Log a problem that an operator must investigate."""
         self._log("error", event, fields)
 
     def critical(self, event: str, /, **fields: object) -> None:
-        """Log what ends signing, here or in the cluster."""
+        """Log a problem that stops signing, on this replica or in the whole cluster."""
         self._log("critical", event, fields)
 
     def _log(self, level: str, event: str, fields: dict[str, object]) -> None:
@@ -199,7 +199,7 @@ class Log:
 
 
 class ChainsLog(Log):
-    """Merges the same event of several chains, within one turn of the event loop, into one line."""
+    """A `Log` that merges identical events from several chains, within one event loop iteration, into one line."""
 
     def __init__(self) -> None:
         self._events: dict[tuple[str, str, str], tuple[list[str], dict[str, object]]] = {}
@@ -225,16 +225,16 @@ class ChainsLog(Log):
 
 
 def last_line(reason: str) -> str:
-    """Return the line with the reason why this process ends, for a JSON log; else empty."""
+    """Return the final log line that explains why the process is exiting. Empty unless the log format is JSON."""
     return _sink.render("critical", "cmkms ends", {"reason": reason})
 
 
 def configure_logging(level: str, log_format: str, *, fd: int = _STDERR_FD) -> None:
-    """Send all logs of this process and its libraries to `fd`. The last call wins.
+    """Send all logs from this process and its libraries to `fd`. The last call wins.
 
-    `level` and `log_format` are as in `cmkms.config.settings`.
+    `level` and `log_format` take the values described in `cmkms.config.settings`.
     """
-    global _sink  # noqa: PLW0603 - a process has one log
+    global _sink  # noqa: PLW0603 - there is one log per process
     _sink = _Sink(level, log_format, fd)
     root = logging.getLogger()
     if not any(isinstance(handler, _LibraryHandler) for handler in root.handlers):
@@ -244,14 +244,14 @@ def configure_logging(level: str, log_format: str, *, fd: int = _STDERR_FD) -> N
 
 
 class _LibraryHandler(logging.Handler):
-    """Receives records of the standard library's logging (asyncio, warnings)."""
+    """Forwards records from the standard `logging` module, such as those from asyncio and `warnings`."""
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
             text = record.getMessage()
-        except Exception as error:  # noqa: BLE001 - a record's arguments may not fit its text
+        except Exception as error:  # noqa: BLE001 - the arguments may not match the format string
             text = f"a log record could not be formatted: {type(error).__name__}"
         fields: dict[str, object] = {"logger": record.name}
         if record.exc_info:
             fields["exc_info"] = record.exc_info[1]
-        Log()._log(record.levelname.lower(), text, fields)  # noqa: SLF001 - the level is known by name only
+        Log()._log(record.levelname.lower(), text, fields)  # noqa: SLF001 - we have only the level's name

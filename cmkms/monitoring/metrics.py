@@ -1,6 +1,6 @@
-"""The metrics of a replica for Prometheus. docs/REFERENCE.md explains them.
+"""A replica's Prometheus metrics, which are documented in docs/REFERENCE.md.
 
-Label values come from the configuration and from fixed lists, so no peer can create new series.
+Label values come only from the configuration and from fixed lists, so a peer cannot create new series.
 """
 
 from __future__ import annotations
@@ -30,12 +30,10 @@ from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.times import unix
 
 DOUBLE_SIGN_REASONS: Final = ("conflict", "regression", "sealed", "held", "proposal")
-"""Reasons for which guards refuse a conflicting or older vote. `proposal`: a second node of the validator proposed a
-block, too."""
+"""Reasons for refusing a conflicting or older vote. "proposal" means that a second node also proposed a block."""
 
 ForwardResult = Literal["signed", "refused", "not_holder", "lost"]
-"""The answer to a request that was forwarded to the leader: a signature, a refusal, that the replica is not the leader,
-or none in time."""
+"""The outcome of a request forwarded to the leader: signed, refused, sent to a non-leader, or timed out."""
 
 _Family = TypeVar("_Family", Counter, Histogram)
 
@@ -43,15 +41,15 @@ _SIGN_BUCKETS: Final = (
     *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05),
     *(0.1, 0.25, 0.5, 1.0, 2.5, 5.0),
 )
-"""Seconds: from less than one fdatasync (0.1 ms) to CometBFT's timeout of 5 s."""
+"""Buckets in seconds, from a fast `fdatasync` (0.1 ms) to CometBFT's 5 s timeout."""
 
 _FSYNC_BUCKETS: Final = (0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0)
-"""Seconds: NVMe takes 0.1 ms, a busy disk in a cloud up to 0.1 s. A slower disk costs blocks."""
+"""Buckets in seconds. NVMe takes 0.1 ms and a busy cloud disk up to 0.1 s; anything slower misses blocks."""
 
 
 def new_registry() -> CollectorRegistry:
-    """Return a registry with the metrics that every process has, such as its memory."""
-    # Without this, each counter has a useless series `_created`.
+    """Return a registry with the standard process metrics, such as memory usage."""
+    # Otherwise every counter gets a useless `_created` series.
     disable_created_metrics()  # type: ignore[no-untyped-call]
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)
@@ -59,10 +57,10 @@ def new_registry() -> CollectorRegistry:
 
 
 class Metrics:
-    """All metrics of one replica."""
+    """All of one replica's metrics."""
 
     def __init__(self, chains: Iterable[ChainId]) -> None:
-        """`chains`: the ids of the configured chains."""
+        """Create the metrics, with series for the configured `chains`."""
         self._leader = ""
         self._registry = new_registry()
         counter, histogram = partial(Counter, registry=self._registry), partial(Histogram, registry=self._registry)
@@ -104,7 +102,7 @@ class Metrics:
         self.begin_at_zero(*chains)
 
     def begin_at_zero(self, *chains: ChainId) -> None:
-        """Create all known series with 0, because Prometheus' `increase` misses a first value of 1."""
+        """Initialize all known series to 0, because Prometheus's `increase` misses a series that starts at 1."""
         kinds = get_args(SignKind)
         initial: Mapping[Counter | Histogram, Iterable[tuple[str, ...]]] = {
             self._requests: product(chains, kinds, get_args(SignResult)),
@@ -126,7 +124,7 @@ class Metrics:
             _series(self._prevented, event.chain_id, event.label).inc()
 
     def raw_bytes(self, event: RawBytesEvent) -> None:
-        """Count one request for a signature over raw bytes, and measure it if it was signed."""
+        """Count a request to sign raw bytes, and record its latency if it was signed."""
         _series(self._raw_bytes, event.chain_id, event.unique_id, event.result).inc()
         if event.result == "signed":
             _series(self._sign_seconds, "raw_bytes").observe(event.seconds)
@@ -139,31 +137,31 @@ class Metrics:
         _series(self._fsync_seconds, chain_id).observe(seconds)
 
     def quorum(self, chain_id: ChainId, seconds: float) -> None:
-        """Measure the time until enough guards accepted a vote, at the leader."""
+        """Record how long the leader waited for a quorum of guards to accept a vote."""
         _series(self._quorum_seconds, chain_id).observe(seconds)
 
     def forwarded(self, chain_id: ChainId, result: ForwardResult) -> None:
         _series(self._forwarded, chain_id, result).inc()
 
     def leader(self, replica_id: str) -> None:
-        """Count a new leader. An empty id, while no leader is known, does not count."""
+        """Count a leader change. An empty ID, which means that no leader is known, is ignored."""
         if replica_id and replica_id != self._leader:
             self._leader = replica_id
             self._leader_changes.inc()
 
     def expose(self, status: NodeStatus) -> bytes:
-        """Return the page that Prometheus scrapes, in its text form 0.0.4."""
+        """Return all metrics in the Prometheus text exposition format, version 0.0.4."""
         return generate_latest(_Scrape(self._registry, status))
 
 
 @lru_cache(maxsize=1024)
 def _series(metric: _Family, *labels: str) -> _Family:
-    """Return the series with these labels. It is cached, because prometheus_client finds it under a lock (hot path)."""
+    """Return the series with these labels. Cached, because `prometheus_client` takes a lock to look it up."""
     return metric.labels(*labels)
 
 
 class _Scrape(Collector):
-    """The counters, and gauges from the present status."""
+    """Collects the registered metrics, plus gauges derived from the current status."""
 
     def __init__(self, registry: CollectorRegistry, status: NodeStatus) -> None:
         self._registry, self._status = registry, status
@@ -215,7 +213,7 @@ _GAUGES: Final = {
 
 
 def _on_chain_gauges(report: OnChain) -> Iterator[tuple[str, float]]:
-    """Yield only what the report knows, so that a failing node does not look like good news."""
+    """Yield only the values that the report contains, so that a failing node is not mistaken for good news."""
     if report.window:
         yield "cmkms_slashing_missed", report.missed
         yield "cmkms_slashing_may_miss", report.may_miss

@@ -9,18 +9,19 @@ from cmkms.common.reports import SignEvent
 from cmkms.monitoring.on_chain import SEARCHED_COMMITS, OnChain
 
 HEIGHTS: Final = 100
-"""Heights that are counted: ten minutes of most chains."""
+"""The number of recent heights tracked, which is about ten minutes on most chains."""
 
 IN_TIME_SECONDS: Final = 5.0
-"""Most chains wait this long for precommits after they have two thirds (`timeout_commit` of the Cosmos SDK)."""
+"""Deadline for a precommit. Most chains wait this long after two thirds (the Cosmos SDK's `timeout_commit`)."""
 
 
 class MissedVotes:
-    """The missed heights of one chain, from two sources.
+    """Tracks one chain's missed heights, using both node requests and RPC.
 
-    The nodes' requests show a miss once a higher height is requested: the precommit was late, or never requested.
-    Replicas report signatures to each other within a second, so a precommit can be counted late. During an outage there
-    may be no requests at all, and outside the validator set there are none either. Only the RPC tells those two apart.
+    The nodes' requests reveal a miss once a higher height is requested, because the precommit was either late or never
+    requested. Replicas take up to a second to report signatures to each other, so a precommit may be counted after a
+    delay. There may be no requests at all during an outage, and there are none while the validator is outside the set.
+    Only RPC can tell those two cases apart.
     """
 
     def __init__(self) -> None:
@@ -28,17 +29,17 @@ class MissedVotes:
 
     def _reset(self) -> None:
         self._in_time: dict[int, bool] = {}
-        """Whether each of the last heights has a precommit in time. Heights that were not observed are missing."""
+        """Whether each recent height got its precommit in time. Heights that we did not observe are omitted."""
         self._newest = 0
         self._absent: set[int] = set()
-        """The heights that the chain has passed without a signature, while the validator was in the set."""
+        """Heights that the chain committed without our signature while the validator was in the set."""
         self._last_present = 0
         self._last_outside = 0
         self._in_set_from = 1.0
         self._has_no_gap = False
         self._nil_height = 0
         self.nil_heights = 0
-        """For how many of the last heights in a row every precommit was nil."""
+        """The number of consecutive recent heights at which every precommit was nil."""
 
     @property
     def heights(self) -> int:
@@ -46,7 +47,7 @@ class MissedVotes:
 
     @property
     def missed(self) -> int:
-        """How many of these have no precommit, or a late one."""
+        """The number of counted heights with a missing or late precommit."""
         return sum(height in self._absent or not self._in_time[height] for height in self._counted)
 
     @property
@@ -54,9 +55,9 @@ class MissedVotes:
         return sorted((self._in_time.keys() - {self._newest}) | self._absent)[-HEIGHTS:]
 
     def tally(self, report: OnChain | None) -> tuple[int, int]:
-        """Return the missed and the counted heights, reconciled with the chain's own count.
+        """Return `(missed, counted)` heights, reconciled with the chain's own count.
 
-        The chain restarts its count at a jail, and also knows the heights from before this process started.
+        The chain resets its count when it jails a validator, and also covers heights from before this process started.
         """
         if report is None or not report.window:
             return self.missed, self.heights
@@ -65,7 +66,7 @@ class MissedVotes:
         return min(self.missed, report.missed), self.heights
 
     def observe_chain(self, report: OnChain, last_signed: int) -> None:
-        """Count the blocks since the validator's last signature, which the replicas issued at `last_signed`."""
+        """Count the blocks since the validator's last signature, which the cluster issued at `last_signed`."""
         if report.trouble:
             return
         if report.is_outside or report.is_jailed:
@@ -74,7 +75,7 @@ class MissedVotes:
         elif report.height != self._last_outside:
             self._in_set_from = min(self._in_set_from, report.height + 1)
         self._last_present = max(self._last_present, report.signed)
-        # The newest commit is not final, so the chain does not count it either.
+        # The latest commit is not final, so the chain does not count it either.
         searched_from = report.height - SEARCHED_COMMITS + 1
         since = max(last_signed, self._last_present) or searched_from
         first = report.signed + 1 if report.signed else min(since + 1, searched_from)
@@ -84,7 +85,7 @@ class MissedVotes:
         self._absent.update(range(first, report.height))
 
     def skip_unseen(self) -> None:
-        """Other replicas may have signed without a report. Continue with the next height that is requested."""
+        """Resume counting at the next requested height, because peers may have signed without reporting it."""
         if not self._in_time.get(self._newest, True):
             del self._in_time[self._newest]
         self._has_no_gap, self._nil_height, self.nil_heights = False, 0, 0
@@ -101,9 +102,9 @@ class MissedVotes:
         self._newest, self._has_no_gap = height, True
 
     def signed(self, event: SignEvent, waited: float) -> None:
-        """Record a signature, for which a node `waited` (s)."""
+        """Record a signature for which a node waited `waited` seconds."""
         if event.height < self._newest - HEIGHTS:
-            # A test network was reset with its old chain id.
+            # A testnet was reset with the same chain ID.
             self._reset()
         self.requested(event.height)
         if event.kind != "precommit":

@@ -1,4 +1,4 @@
-"""How the validator stands on its chain, as reported by the RPC of a node."""
+"""A validator's on-chain status as reported by RPC: missed blocks, jailing and tombstoning."""
 
 from __future__ import annotations
 
@@ -11,25 +11,25 @@ from msgspec.structs import replace
 from cmkms.monitoring.times import duration, unix
 
 SEARCHED_COMMITS: Final = 3
-"""How many of the newest blocks are searched for a signature, because one may have come late."""
+"""The number of recent blocks searched for our signature, since any one precommit may have arrived too late."""
 
 
 class OnChain(Struct, frozen=True):
-    """One node's report. If the node could not be read, `trouble` has the reason and the figures are 0.
+    """One node's report. If the node could not be queried, `trouble` gives the reason and all numbers are 0.
 
     Attributes:
-        height: The node's newest block.
-        signed: The newest of the searched blocks that has a signature of this key, or 0.
+        height: The node's latest block.
+        signed: The latest of the searched blocks that has a signature by this key, or 0.
         missed: How many of the last `window` blocks the chain counts as missed.
-        window: The slashing window; 0 if the chain has no record of this key.
-        may_miss: The validator is jailed when `missed` exceeds this.
-        is_behind: The node does not have the newest blocks.
-        is_outside: The key is not in the validator set.
-        observed_at: When the node was read, in RFC 3339.
-        is_jailed: The validator is jailed, or tombstoned.
-        jailed_until: From when it can unjail, in RFC 3339; empty if there is no such time.
-        is_tombstoned: The chain has removed the validator permanently, for a double-sign.
-        incomplete: Why the validator set or the slashing figures are missing from an otherwise good report.
+        window: The slashing window, or 0 if the chain has no record of this key.
+        may_miss: The limit on `missed`, above which the validator is jailed.
+        is_behind: Whether the node is missing the latest blocks.
+        is_outside: Whether the key is outside the validator set.
+        observed_at: When the node was queried, as an RFC 3339 timestamp.
+        is_jailed: Whether the validator is jailed or tombstoned.
+        jailed_until: The earliest time at which it can unjail, as an RFC 3339 timestamp, or empty.
+        is_tombstoned: Whether the chain has permanently removed the validator for double-signing.
+        incomplete: Why the validator set or slashing data is missing from an otherwise good report.
     """
 
     height: int = 0
@@ -48,12 +48,12 @@ class OnChain(Struct, frozen=True):
 
     @property
     def newest_signed(self) -> int | None:
-        """The newest height with a signature of this key; None if it is not known."""
+        """The latest height with a signature by this key, or None if the node could not be queried."""
         return None if self.trouble else self.signed
 
     @property
     def has_record(self) -> bool:
-        """Whether the chain's modules know this key, so that the report shows whether it is jailed."""
+        """Whether the chain's modules have a record of this key, so that the report includes its jail status."""
         return self.window > 0 or self.is_jailed
 
     @property
@@ -62,22 +62,22 @@ class OnChain(Struct, frozen=True):
         return 0 if self.is_jailed else max(self.may_miss - self.missed, 0)
 
     def describe_missed(self) -> str:
-        """Return the chain's count of missed blocks, or an empty string if it keeps none."""
+        """Describe the chain's count of missed blocks, or return an empty string if it keeps none."""
         if not self.window or self.is_jailed:
             return ""
         return f"missed {self.missed} of the last {self.window} blocks, can miss {self.misses_left} more before jail"
 
     def describe_age(self, now: float) -> str:
-        """Return how long before `now`, in Unix seconds, the node was read. Earlier releases do not report that."""
+        """Describe the report's age at Unix time `now`. Empty for earlier releases, which do not report it."""
         observed_at = unix(self.observed_at)
         return "" if observed_at is None else f"checked {duration(max(0.0, now - observed_at))} ago"
 
 
 def combine(reports: Sequence[OnChain]) -> OnChain:
-    """Merge the reports for the keys of one validator, the key in use first.
+    """Merge the reports for one validator's keys. The current key's report must come first.
 
-    At a rotation, the chain moves the validator's record to the new key one block after it changes the validator set,
-    and it does so whether or not the new key has voted.
+    During a key rotation, the chain moves the validator's record to the new key one block after it changes the
+    validator set, whether or not the new key has voted.
     """
     current = [report for report in reports if not report.trouble]
     if len(current) < len(reports) or len(current) == 1:

@@ -1,19 +1,19 @@
-"""Limits repeated log lines: the first is logged at once, then one with a count at intervals."""
+"""Rate limiting for repeated log lines: the first is logged immediately, and repeats periodically with a count."""
 
 from __future__ import annotations
 
 REPEAT_SECONDS = 30.0
-"""A repeated event is logged this often. A node that is down is dialled four times a second, so a line counts 120."""
+"""Interval for logging a repeated event. We dial a dead node four times a second, so each line covers 120 tries."""
 
 BURST = 20
-"""So many different events are logged at once. A faulty node causes a few, a hostile node any number."""
+"""Token bucket size for distinct events. A faulty node causes a few, but a malicious one can cause any number."""
 
 REFILL_SECONDS = 2.0
-"""After that, one more event is logged in this time, with the number of those that were not."""
+"""Time to refill one token. The next logged event also reports how many were suppressed."""
 
 
 class RepeatFilter:
-    """The repeated events of one source, such as a connection, a node's requests or a disk."""
+    """Deduplicates and rate-limits the events from one source, such as a connection, a node or a disk."""
 
     __slots__ = ("_budget", "_budget_at", "_held_back", "_key", "_logged_at", "_times")
 
@@ -26,7 +26,7 @@ class RepeatFilter:
         self._logged_at = 0.0
 
     def should_log(self, key: object, now: float) -> int:
-        """Return how often the event `key` was repeated if it should be logged now, else 0."""
+        """Record an occurrence of `key`. Return its count so far if it should be logged now, otherwise 0."""
         if key != self._key:
             if not self._has_budget(now):
                 self._held_back += 1
@@ -40,12 +40,12 @@ class RepeatFilter:
         return self._times
 
     def resolve(self) -> int:
-        """End an event. Returns how often it was repeated; 0 if it was never logged."""
+        """Mark the current event as over, and return how often it occurred (0 if it was never logged)."""
         times, self._key, self._times = self._times, None, 0
         return times
 
     def take_held_back(self) -> int:
-        """Return and reset the number of events that were not logged because there were too many."""
+        """Return and reset the number of events suppressed by the rate limit."""
         held_back, self._held_back = self._held_back, 0
         return held_back
 

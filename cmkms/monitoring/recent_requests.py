@@ -1,4 +1,4 @@
-"""The last sign requests, missed votes and disk times of all replicas, for the status page. Only in memory."""
+"""In-memory record of all replicas' recent sign requests, missed votes and disk latency, for the status page."""
 
 from __future__ import annotations
 
@@ -15,33 +15,36 @@ from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.missed_votes import MissedVotes
 
 SLOW_SYNC_SECONDS: Final = 0.05
-"""Each signature waits for a write. The disk of a busy machine takes half this time."""
+"""Write latency above which a disk counts as slow. Every signature waits for a write; a busy host takes half this."""
 
 _MAX_REQUESTS: Final = 60
-"""Requests of one chain: about twenty blocks. A phone can show this many bars."""
+"""Requests kept per chain. This is about twenty blocks, and as many bars as fit on a phone."""
 
 _MAX_SYNCS: Final = 15
-"""The median of this many writes is shown: about five blocks."""
+"""The number of recent writes used for the median latency, about five blocks' worth."""
 
 _MIN_SYNCS: Final = 5
-"""Fewer writes may all be exceptions, such as at a start."""
+"""Minimum number of samples. Fewer could all be outliers, for example at startup."""
 
 _NODE_RETRY_SECONDS: Final = 10.0
-"""A node disconnects after 5 s without an answer, and asks again."""
+"""Maximum gap between a node's retries. A node disconnects after 5 s without a response, and then asks again."""
 
 _RECENT_SECONDS: Final = 20.0
-"""A few blocks, because one of two nodes may be behind."""
+"""How far back we look for refusals. It spans a few blocks, because one of two nodes may be lagging."""
 _REFUSED_SECONDS: Final = 3.0
-"""A node that restarts requests a few old votes, which are refused."""
+"""How long refusals must persist to be reported. A restarting node briefly requests old votes, which we refuse."""
 
 _SILENT_SECONDS: Final = 3.0
-"""The other replicas report every second. After a longer silence of all, they may have signed without a report."""
+"""Peers report every second. If all are silent for longer than this, they may have signed without telling us."""
 
 
 class Request(Struct, frozen=True):
-    """A sign request, and when it was answered, in Unix seconds. `at`: the replica that the node asked.
+    """A completed sign request.
 
-    `waited`: how long the node waited for a signature, with earlier requests that got none (s).
+    Attributes:
+        when: The Unix time at which it was answered.
+        at: The replica that received it from the node.
+        waited: Seconds that the node waited for a signature, including earlier unanswered attempts.
     """
 
     when: float
@@ -51,7 +54,7 @@ class Request(Struct, frozen=True):
 
 
 class RecentRequests:
-    """The last requests and disk times."""
+    """Tracks recent requests and disk latency."""
 
     def __init__(
         self,
@@ -60,27 +63,27 @@ class RecentRequests:
         noticed: Callable[[Request], None],
         clock: Callable[[], float] = time.time,
     ) -> None:
-        """`chains`: the configured chains. Requests for others are not kept. `clock`: Unix seconds."""
+        """Initialize the tracker. Only requests for `chains` are kept, and `clock` returns the Unix time."""
         self._me = me
         self._clock = clock
         self._requests = {chain_id: deque[Request](maxlen=_MAX_REQUESTS) for chain_id in chains}
         self.votes: Final = {chain_id: MissedVotes() for chain_id in self._requests}
-        """By chain."""
+        """The missed-vote counter for each chain."""
         self._unsent: deque[SignEvent] = deque(maxlen=MAX_REPORTED)
         self._syncs: deque[float] = deque(maxlen=_MAX_SYNCS)
         self._peer_sync_seconds: dict[str, float] = {}
         self._reported_at = clock()
         self._unanswered: dict[ChainId, tuple[float, float]] = {}
-        """The first and the last request without an answer since the last signature, by chain."""
+        """The times of the first and last unanswered requests since the last signature, by chain."""
         self._noticed = noticed
-        """Called with every request that is kept."""
+        """Called with every request that is recorded."""
 
     def begin_chain(self, chain_id: ChainId) -> None:
         self._requests.setdefault(chain_id, deque(maxlen=_MAX_REQUESTS))
         self.votes.setdefault(chain_id, MissedVotes())
 
     def signed(self, event: SignEvent) -> None:
-        """Record a request that was answered here, or whose node disconnected."""
+        """Record a local request that was answered, or abandoned because its node disconnected."""
         self._unsent.append(event)
         self._record(self._me, event)
 
@@ -92,14 +95,15 @@ class RecentRequests:
         before, self._reported_at = self._reported_at, self._clock()
         if self._reported_at - before > _SILENT_SECONDS:
             for chain_id, votes in self.votes.items():
-                # A node that asked here during the silence got no votes elsewhere.
+                # If a node was waiting on us during the silence, it was not getting votes elsewhere, so those heights
+                # were really missed.
                 if self._unanswered.get(chain_id, (self._reported_at,))[0] > (before + self._reported_at) / 2:
                     votes.skip_unseen()
         for event in events:
             self._record(member, event)
 
     def lost(self, member: str) -> None:
-        """Another replica disconnected. Its signatures since its last report are not known."""
+        """Handle a peer's disconnection. Any signatures that it issued since its last report are unknown."""
         for chain_id, votes in self.votes.items():
             if any(request.at == member for request in self._requests[chain_id]):
                 votes.skip_unseen()
@@ -113,12 +117,12 @@ class RecentRequests:
         return tuple(self._requests.get(chain_id, ()))
 
     def refused(self, chain_id: ChainId) -> SignEvent | None:
-        """Return the last refused request, if nothing was signed recently, or if every node is always refused."""
+        """Return the last refused request if nothing was signed recently or every node is persistently refused."""
         recent = [request for request in self.requests(chain_id) if self._clock() - request.when <= _RECENT_SECONDS]
         if not recent or recent[-1].event.result != "refused":
             return None
         since: dict[str, float | None] = {}
-        """Since when each node is refused; None if its last vote was signed."""
+        """When each node's run of refusals began, or None if its last vote was signed."""
         for request in recent:
             if request.event.is_signed:
                 since[request.event.who] = None
@@ -129,23 +133,23 @@ class RecentRequests:
         return recent[-1].event if are_refused or not is_signed else None
 
     def quiet(self, chain_id: ChainId) -> float:
-        """Return how long ago a node sent the last request (s)."""
+        """Return the seconds since a node last sent a request."""
         requests = self._requests.get(chain_id)
         return self._clock() - requests[-1].when if requests else inf
 
     def signed_at(self, chain_id: ChainId) -> float | None:
-        """Return the time of the last signature, in Unix seconds; None if it is not known."""
+        """Return the Unix time of the last signature, or None if unknown."""
         signed = (one.when for one in reversed(self.requests(chain_id)) if one.event.is_signed)
         return next(signed, None)
 
     def in_vain(self, chain_id: ChainId) -> float:
-        """Return how long nodes have waited for a signature (s)."""
+        """Return how long the nodes have been waiting for a signature, in seconds."""
         since, last = self._unanswered.get(chain_id, (0.0, 0.0))
         return last - since if self._clock() - last <= _NODE_RETRY_SECONDS else 0.0
 
     @property
     def sync_seconds(self) -> Mapping[str, float]:
-        """How long a guard's write takes at each replica (s); 0 if it is not known."""
+        """Each replica's median guard write latency in seconds, or 0 if unknown."""
         own = sorted(self._syncs)
         return self._peer_sync_seconds | {self._me: own[len(own) // 2] if len(own) >= _MIN_SYNCS else 0.0}
 

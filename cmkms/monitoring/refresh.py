@@ -1,7 +1,7 @@
-"""Decide when to poll the nodes for a validator's on-chain figures.
+"""Decide when to poll RPC for a validator's on-chain statistics.
 
-A healthy validator's figures hardly change, and a replica may serve a hundred chains, so once a minute is enough.
-While the figures are likely to change, they are polled for every block.
+A healthy validator's statistics rarely change, and a replica may serve a hundred chains, so once a minute is enough.
+While they are likely to change, we poll once per block.
 """
 
 from __future__ import annotations
@@ -17,29 +17,32 @@ from cmkms.monitoring.on_chain import OnChain
 TICK_SECONDS: Final = 0.25
 """How often the schedule is consulted."""
 _MIN_SECONDS: Final = 0.5
-"""The shortest interval between two polls, however fast the chain is."""
+"""Minimum interval between polls, however fast the chain is."""
 IDLE_SECONDS: Final = 60.0
 INACTIVE_SECONDS: Final = 6.0
-"""The longest interval before activation, which depends on the chain's height."""
+"""Maximum interval before activation. It is short because activation depends on the chain's current height."""
 _MAX_RETRY_SECONDS: Final = 15.0
 _DEFAULT_BLOCK_SECONDS: Final = 1.0
 _BLOCK_TIMES: Final = 5
-"""The block time is the median of this many measurements, which ignores a halt."""
+"""The number of samples for the block time. We take their median, so a chain halt does not skew it."""
 _SETTLING_BLOCKS: Final = 4
-"""An event takes up to three blocks to reach the validator set and the slashing module."""
+"""Blocks to keep polling after an event, which takes up to three to reach the validator set and slashing module."""
 _STALLED_BLOCKS: Final = 1.25
-"""A tombstoned validator votes for one more block, so this must be short. A late block only costs one poll."""
+"""Block times without a vote before we poll for the cause.
+
+A tombstoned validator votes for only one more block, so this must be short. A late block costs just one extra poll.
+"""
 
 
 class Activity(NamedTuple):
-    """What a replica knows about a validator without asking the chain.
+    """What a replica can observe about a validator without querying the chain.
 
     Attributes:
-        address: The key in use.
-        is_active: Whether the cluster has been activated for that key.
-        is_served: Whether a node is connected to any replica.
+        address: The address of the current key.
+        is_active: Whether that key has been activated.
+        is_served: Whether any replica is connected to a node.
         height: The height of the last signature.
-        missed: How many recent heights lack a precommit.
+        missed: The number of recent heights without a precommit.
     """
 
     address: str
@@ -50,13 +53,13 @@ class Activity(NamedTuple):
 
 
 class RefreshSchedule:
-    """The schedule of one chain. All times are monotonic seconds."""
+    """The polling schedule for one chain. All times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._polled_at = self._changed_at = self._voted_at = -math.inf
         self._failing_since = math.inf
         self.quiet_until = -math.inf
-        """Until then `take_turn` need not be called, unless there is a new signature or report."""
+        """Callers can skip `take_turn` until this time, unless there is a new signature or report."""
         self._state: object = None
         self._voted = 0
         self._newest = (0, 0.0)
@@ -64,12 +67,12 @@ class RefreshSchedule:
         self._block_times: deque[float] = deque(maxlen=_BLOCK_TIMES)
 
     def take_turn(self, now: float, activity: Activity, report: OnChain) -> bool:
-        """Record the current state, and return whether to poll now."""
+        """Record the current state, and return True if it is time to poll."""
         self._measure(now, max(activity.height, report.height + 1))
         block_seconds = median(self._block_times or [_DEFAULT_BLOCK_SECONDS])
         if activity.height != self._voted:
             self._voted, self._voted_at = activity.height, now
-        # A punctual vote may be seen one tick late.
+        # We may see an on-time vote one tick late.
         stalls_at = self._voted_at + max(_STALLED_BLOCKS * block_seconds, block_seconds + TICK_SECONDS)
         is_voting = now <= stalls_at
         has_returned = is_voting and not report.signed
@@ -81,7 +84,7 @@ class RefreshSchedule:
         if now <= self._changed_at + _SETTLING_BLOCKS * block_seconds:
             intervals.append(block_seconds)
         if report.trouble:
-            # Waiting as long as the failure has lasted doubles the interval each time.
+            # Exponential backoff: waiting as long as the failure has lasted doubles the interval each time.
             intervals.append(min(max(self._polled_at - self._failing_since, 1.0), _MAX_RETRY_SECONDS))
         elif _may_change(report, has_stalled=activity.is_active and not is_voting):
             intervals.append(block_seconds)
@@ -100,9 +103,9 @@ class RefreshSchedule:
 
 
 def _may_change(report: OnChain, *, has_stalled: bool) -> bool:
-    """Return whether the next block may change the figures, without any event that the replica would see."""
+    """Return True if the next block may change the statistics without any event that the replica would see."""
     if report.is_tombstoned or (report.is_outside and not report.is_jailed):
         return False
-    # In a short window, misses expire while the operator is still watching.
+    # With a short slashing window, misses expire while the operator is still watching.
     is_recovering = report.missed > 0 and report.window <= HEIGHTS
     return report.is_jailed or has_stalled or not report.signed or is_recovering

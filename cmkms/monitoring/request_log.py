@@ -1,6 +1,6 @@
-"""Logs and counts sign requests and connections to nodes.
+"""Log sign requests and node connection events, and count them in the metrics.
 
-It runs on the event loop after each reply, so it may take only microseconds.
+This code runs on the event loop after each reply, so it must take no more than microseconds.
 """
 
 from __future__ import annotations
@@ -17,38 +17,41 @@ from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.rate_limit import RepeatFilter
 
 _ALARMS: Final = frozenset({"conflict", "ceiling"})
-"""Refusals that an operator must check: a prevented double-sign, and a height that would use up the key."""
+"""Refusals logged as errors: a prevented double-sign, and a height so high that it would exhaust the key."""
 
 LATE_SECONDS: Final = 1.0
-"""A slower signature may be too late for its round, because CometBFT waits 1 s for votes by default."""
+"""Latency above which a signature may miss its round, since CometBFT waits 1 s for votes by default."""
 
 _HASH_PREFIX_BYTES: Final = 4
-"""Bytes of a block hash in the log: 8 hex digits, as in block explorers."""
+"""Bytes of a block hash to log. This gives 8 hex digits, as in block explorers."""
 
 _MAX_DETAIL_CHARS: Final = 500
-"""A detail may quote the node. The longest text of cmkms has about 200 characters."""
+"""Maximum length of a detail, which may quote the node. Our own longest message is about 200 characters."""
 
 
 class _Node:
-    """The repeated events of one node, by kind."""
+    """One node's log rate limiters, by kind of event."""
 
     def __init__(self) -> None:
         self.requests, self.outages, self.errors = RepeatFilter(), RepeatFilter(), RepeatFilter()
         self.raw_bytes = RepeatFilter()
         self.was_connected = False
         self.is_unanswered = False
-        """Whether it disconnected without an answer. In an outage it does so every 5 s, and gets one line."""
+        """Whether the node hung up without a response.
+
+        In an outage it does so every 5 s, which we treat as one event.
+        """
 
 
 class Journal:
-    """Logs events, and counts them in the metrics."""
+    """Logs events and counts them in the metrics."""
 
     def __init__(self, log: Log, metrics: Metrics, *, clock: Callable[[], float] = time.monotonic) -> None:
-        """`clock`: a monotonic clock."""
+        """Initialize the journal. `clock` must be monotonic."""
         self._log = log
         self._metrics = metrics
         self._clock = clock
-        # By chain and address. Both come from the configuration, so this does not grow.
+        # Keyed by chain and address. Both come from the configuration, so this cannot grow without bound.
         self._nodes: defaultdict[tuple[str, str], _Node] = defaultdict(_Node)
 
     def signed(self, event: SignEvent) -> None:
@@ -61,7 +64,7 @@ class Journal:
             self._log.info("validator connected: its requests are answered again", chain=event.chain_id, addr=event.who)
         times, held_back = 1, 0
         if event.result != "signed":
-            # A faulty node must not fill the disk.
+            # Rate-limit these, so that a faulty node cannot fill the disk.
             key = (event.result, event.reason, event.step, event.height, event.round, event.block_hash)
             times = node.requests.should_log(key, self._clock())
             if not times:
@@ -89,7 +92,7 @@ class Journal:
         )
 
     def raw_bytes(self, event: RawBytesEvent) -> None:
-        """Record a request over raw bytes. There may be many in a second, so repeated ones are logged every 30 s."""
+        """Record a request to sign raw bytes. There can be many per second, so repeats are logged every 30 s."""
         self._metrics.raw_bytes(event)
         repeats = self._nodes[event.chain_id, event.who].raw_bytes
         times = repeats.should_log((event.unique_id, event.result, event.detail), self._clock())
@@ -108,7 +111,7 @@ class Journal:
         )
 
     def connection(self, event: ConnectionEvent) -> None:
-        """Record a change of a connection to a node. Repeated troubles are logged every 30 s, with a count."""
+        """Record a change in a node connection. Repeated problems are logged every 30 s, with a count."""
         self._metrics.connection(event)
         node = self._nodes[event.chain_id, event.address]
         fields: dict[str, object] = {"chain": event.chain_id, "addr": event.address}

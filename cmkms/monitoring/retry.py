@@ -1,4 +1,4 @@
-"""Retries what fails because of this machine: an address that comes up later, a port in use, a full disk."""
+"""Retry operations that fail for transient local reasons, such as a busy port or a full disk."""
 
 from __future__ import annotations
 
@@ -16,9 +16,13 @@ _Result = TypeVar("_Result")
 async def retry(
     attempt: Callable[[], Awaitable[_Result]], failed: Callable[[str, int], None], seconds: float
 ) -> _Result:
-    """Return the result of the first attempt that raises no OSError or UnavailableError, with pauses in between.
+    """Call `attempt` every `seconds` until it stops raising `OSError` or `UnavailableError`.
 
-    `failed(reason, times)` is called after each other one. `times`: how often, if that should be logged now; else 0.
+    `failed(reason, times)` is called after each failure. `times` is the number of occurrences if the failure should be
+    logged now, otherwise 0.
+
+    Returns:
+        The result of the first successful attempt.
     """
     repeats = RepeatFilter()
     while True:

@@ -1,6 +1,6 @@
-"""The status of a replica: one snapshot for `GET /status`, metrics and the command line.
+"""The status model: one snapshot of a replica that backs `GET /status`, the metrics and the CLI.
 
-The values have the form of the JSON: times as RFC 3339 in UTC, signatures in base64.
+Values are already in their JSON form, with times in RFC 3339 UTC and signatures in base64.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ def group_by_text(pairs: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
 
 
 def name_some(names: Sequence[str]) -> str:
-    """Name the first few, and count the others."""
+    """List the first few names and count the rest, as in "a, b, c and 5 more"."""
     few = names if len(names) <= _MAX_NAMED else names[: _MAX_NAMED - 1]
     more = len(names) - len(few)
     return ", ".join(few) + (f" and {more} more" if more else "")
 
 
 def group_by_message(troubles: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
-    """Collect the chains of each trouble. Its text has CHAIN instead of their ids."""
+    """Group chains by problem message. The chain ID in each message is replaced with "CHAIN"."""
     return group_by_text((mask_chain_id(chain, why), chain) for chain, why in troubles)
 
 
@@ -52,12 +52,12 @@ def mask_chain_id(chain: str, text: str) -> str:
 
 
 def mask_variable_parts(text: str) -> str:
-    """Remove addresses, heights and times, which differ in the same trouble of many chains."""
+    """Mask addresses, heights and times, so that the same problem on different chains compares equal."""
     return _VARIABLE_PARTS.sub("\u2026", text)
 
 
 def summarise_troubles(troubles: Iterable[tuple[str, str]], total: int = 0) -> Iterator[str]:
-    """Return each trouble once, with its chains. A trouble that all `total` chains have names no chain."""
+    """Yield each problem once, prefixed with its chains. The prefix is omitted if all `total` chains have it."""
     kinds: dict[str, list[tuple[str, list[str]]]] = {}
     for text, chains in group_by_message(troubles).items():
         kinds.setdefault(mask_variable_parts(text), []).append((text, chains))
@@ -72,11 +72,11 @@ def summarise_troubles(troubles: Iterable[tuple[str, str]], total: int = 0) -> I
 
 
 Tone = Literal["good", "doubt", "bad"]
-"""`doubt`: a reserve is missing, or a setting is probably a mistake. `bad`: something does not work."""
+"""A severity. "doubt" warns of lost redundancy or a suspicious setting, and "bad" means something is broken."""
 
 
 class LastSigned(Struct, frozen=True):
-    """The last released signature, as in CometBFT's state file: `signbytes` include the length prefix."""
+    """The last signature, in the format of CometBFT's state file. `signbytes` includes the length prefix."""
 
     height: int
     round: int
@@ -90,17 +90,19 @@ class LastSigned(Struct, frozen=True):
 
 
 class FuseStatus(Struct, frozen=True):
-    """Why a guard is disabled, and since when."""
+    """Why and when a guard was disabled."""
 
     reason: str
     since: str
 
 
 class OwnGuardStatus(Struct, frozen=True):
-    """A guard of this replica, with its watermark. `state` is one of: armed, bound, unborn, fused, refused.
+    """A local guard and its watermark.
 
-    `members`: the ids of its member list, in order; empty before the activation. `reason`: what the operator must do,
-    so that it follows a change of members or accepts a state file.
+    Attributes:
+        state: One of "armed", "bound", "moved", "unborn", "fused" or "refused". See `describe_guard`.
+        members: The IDs of its roster's members, in order. Empty before activation.
+        reason: What the operator must do for the guard to follow a membership change or accept a state file.
     """
 
     state: str
@@ -121,9 +123,11 @@ class OwnGuardStatus(Struct, frozen=True):
 class ConnectionStatus(Struct, frozen=True):
     """The connection to one node.
 
-    `state` is one of: dialling, waiting (in the node's backlog), handshaking, connected, refused (it asks for another
-    chain). `relay`: the replica that the node's relay asks first; empty without a relay. `relay_quorum`: how many
-    replicas that relay needs to accept a new key; 0 if unknown.
+    Attributes:
+        state: One of "dialling", "waiting" (in the node's backlog), "handshaking", "connected" or "refused" (the node
+            is on another chain).
+        relay: The replica that the node's relay prefers. Empty if there is no relay.
+        relay_quorum: The number of replicas that must agree before the relay accepts a new key, or 0 if unknown.
     """
 
     address: str
@@ -137,16 +141,19 @@ class ConnectionStatus(Struct, frozen=True):
 
 
 class PubKey(Struct, frozen=True):
-    """The public half of a consensus key, in base64."""
+    """A consensus public key, in base64."""
 
     type: str
     value: str
 
 
 class RosterStatus(Struct, frozen=True):
-    """The member list in force: which replicas sign, and how many of them together.
+    """The current membership.
 
-    `since`: when the last operator approved it; empty for the first list. `approved_by`: on which replicas.
+    Attributes:
+        together: The quorum size.
+        since: When the last operator approved this membership. Empty for the initial one.
+        approved_by: The replicas on which it was approved.
     """
 
     number: int
@@ -173,11 +180,14 @@ class KeyStatus(Struct, frozen=True):
 
 
 class ChainStatus(Verdict, frozen=True):
-    """One chain: its verdict, key, guard and connections, the last signature, and refused requests.
+    """One chain's status: its health, key, guard, connections, last signature and refused requests.
 
-    `heights_missed`: how many of the last `heights_counted` heights have no precommit of this validator. `nil_heights`:
-    for how many of the last heights in a row the node voted nil. `refusals`: counts by reason. `key_notice`: what is
-    wrong with the key here. `key_silent_since`: since when the key here cannot sign; empty if it can.
+    Attributes:
+        refusals: The number of refused requests, by reason.
+        heights_missed: How many of the last `heights_counted` heights have no precommit from this validator.
+        nil_heights: The number of consecutive recent heights at which the node voted nil.
+        key_notice: Any problem with this replica's copy of the key.
+        key_silent_since: When the key stopped working on this replica. Empty if it works.
     """
 
     chain_id: ChainId
@@ -187,7 +197,7 @@ class ChainStatus(Verdict, frozen=True):
     connections: tuple[ConnectionStatus, ...] = ()
     last_signed: LastSigned | None = None
     signed_at: str = ""
-    """The time of the last signature; empty if it was before this start."""
+    """The time of the last signature. Empty if there has been none since startup."""
     refusals: Mapping[str, int] = field(default_factory=dict)
     heights_missed: int = 0
     heights_counted: int = 0
@@ -197,13 +207,13 @@ class ChainStatus(Verdict, frozen=True):
     key_silent_since: str = ""
     roster: RosterStatus | None = None
     rotation: str = ""
-    """The next key of the validator, or the one before; empty without either."""
+    """A description of the key rotation that is in progress or just completed, if any."""
     keys: tuple[KeyStatus, ...] = ()
-    """All keys that the validator has had on this chain, the oldest first."""
+    """Every key that the validator has had on this chain, oldest first."""
     awaits_block: bool = False
-    """Whether the guard has just started. A vote that needs it waits for a sentry, until a new block is made."""
+    """Whether the guard has just started, so that a vote that needs it waits for a sentry until the next block."""
     rpc_problems: tuple[str, ...] = ()
-    """The cause and remedy for each node in `rpc` that fails."""
+    """The cause and remedy for each failing `rpc` endpoint."""
 
     @property
     def foreign_nodes(self) -> tuple[str, ...]:
@@ -211,20 +221,20 @@ class ChainStatus(Verdict, frozen=True):
 
     @property
     def rpc_lines(self) -> tuple[str, ...]:
-        """What is wrong with the nodes in `rpc`. Earlier releases report that only if all of them fail."""
+        """The problems with the `rpc` endpoints. Earlier releases report one only if all endpoints fail."""
         problems = self.rpc_problems or (self.on_chain.trouble if self.on_chain else "",)
         return tuple(f"rpc: {problem}" for problem in problems if problem)
 
     @property
     def jail(self) -> Literal["", "Jailed", "Tombstoned"]:
-        """Whether the chain has removed this validator from its set as a penalty."""
+        """The penalty, if any, for which the chain has removed this validator from its set."""
         if self.on_chain is None or not self.on_chain.is_jailed:
             return ""
         return "Tombstoned" if self.on_chain.is_tombstoned else "Jailed"
 
     @property
     def relay_notice(self) -> Problem | None:
-        """What to do about a relay that counts former members, and so needs more than a majority for a new key."""
+        """A warning if a relay still counts former members, and so needs more than a majority to accept a new key."""
         link = max(self.connections, key=lambda link: link.relay_quorum, default=None)
         if link is None or self.roster is None or link.relay_quorum <= majority(len(self.roster.members)):
             return None
@@ -232,12 +242,12 @@ class ChainStatus(Verdict, frozen=True):
 
     @property
     def to_do(self) -> tuple[str, ...]:
-        """What the operator must do for the key, the guard and the relay."""
+        """The operator's outstanding tasks for the key, the guard and the relay."""
         return tuple(filter(None, (self.key_notice, self.guard.reason, text_of(self.relay_notice))))
 
 
 class LeaseStatus(Struct, frozen=True):
-    """The leader. `epoch`: its term. `remaining_seconds`: the rest of its lease, as far as this replica knows."""
+    """The leader lease. `epoch` is the leader's term, and `remaining_seconds` is this replica's estimate."""
 
     holder: str
     epoch: int
@@ -245,10 +255,10 @@ class LeaseStatus(Struct, frozen=True):
 
 
 class PeerGuardStatus(Struct, frozen=True):
-    """The guard of another replica, by its own report. `state`: see `OwnGuardStatus`; `reason`: why it is not ready."""
+    """A peer's guard, as the peer reports it. `state` is as in `OwnGuardStatus`; `reason` is why it is not ready."""
 
     chain_id: str
-    """The id of the guard's key, which `StatusReporter` replaces with that of its chain."""
+    """The guard's key ID, which `StatusReporter` replaces with the chain ID."""
     state: str
     generation: int
     sequence: int
@@ -259,11 +269,15 @@ class PeerGuardStatus(Struct, frozen=True):
 
 
 class PeerStatus(Struct, frozen=True):
-    """Another replica. `last_seen_seconds`: the age of its last message, or None.
+    """The status of a peer.
 
-    `detail`: why it is not connected, or how its configuration differs. `nodes`: how many nodes it serves. `page`: the
-    URL of its status page, if it can be reached. `reported_by`: a replica that is connected to it, if this replica is
-    not. `turns_away`: it runs, and refuses this replica.
+    Attributes:
+        last_seen_seconds: The age of its last message, or None if there has been none.
+        detail: Why it is not connected, or how its configuration differs from ours.
+        nodes: The number of nodes that it serves.
+        page: The URL of its status page, if reachable.
+        reported_by: A peer that is connected to it, if this replica is not.
+        turns_away: Whether it is running but rejects this replica.
     """
 
     id: str
@@ -295,19 +309,19 @@ _GUARD_STATES: Final = {
 
 
 def describe_guard(state: str) -> str:
-    """Return the state of a guard for people."""
+    """Return the human-readable name of a guard state."""
     return _GUARD_STATES.get(state, state)
 
 
 class ProblemStatus(Struct, frozen=True):
-    """A `Problem` in the form for programs."""
+    """The machine-readable form of a `Problem`."""
 
     code: str
     remedy: Remedy | None = None
 
 
 class NodeStatus(Struct, frozen=True):
-    """The whole replica. `leader_id` and `leader_addr` are empty while no leader is known."""
+    """The status of a whole replica. `leader_id` and `leader_addr` are empty while no leader is known."""
 
     id: str
     version: str
@@ -317,23 +331,27 @@ class NodeStatus(Struct, frozen=True):
     leader_addr: str = ""
     chains: tuple[ChainStatus, ...] = ()
     maintenance: str = ""
-    """The end of the present maintenance; empty if there is none."""
+    """The end of the current maintenance window, or empty if there is none."""
     troubles: tuple[str, ...] = ()
-    """What is wrong on this machine. The other replicas may seem to be offline because of it."""
+    """Problems on this host, which may also make the peers appear to be offline."""
     advice: str = ""
     term: int = 0
     lease: LeaseStatus | None = None
     peers: tuple[PeerStatus, ...] = ()
     problems: tuple[ProblemStatus, ...] = ()
-    """The code and remedy of each text in `troubles`."""
+    """The code and remedy for each entry in `troubles`."""
 
     @property
     def can_sign(self) -> bool:
-        """Whether the cluster can sign for every chain, as far as this replica sees."""
+        """Whether the cluster can sign for every chain, as far as this replica can tell."""
         return bool(self.chains) and all(chain.can_sign for chain in self.chains)
 
     def only(self, chain_id: str | None) -> NodeStatus:
-        """Return the status with only this chain; with all for None. Raises OperatorError for an unknown chain."""
+        """Return the status of a single chain, or of all if `chain_id` is None.
+
+        Raises:
+            OperatorError: If the chain is unknown.
+        """
         if chain_id is None:
             return self
         if chain_id not in self.chain_ids and chain_named(chain_id) in self.chain_ids:
@@ -373,14 +391,14 @@ class NodeStatus(Struct, frozen=True):
 
     @property
     def nodes(self) -> int:
-        """How many connections to nodes are in use, at all connected replicas."""
+        """The number of node connections in use across all connected replicas."""
         counts = [chain.served for chain in self.chains if chain.served is not None]
         if counts and len(counts) == len(self.chains):
             return sum(counts)
         return sum(replica.nodes for replica in self.replicas if replica.connected or replica.reported_by)
 
     def served(self, chain: ChainStatus) -> int:
-        """Return how many connections to a chain's nodes are in use. Older releases report only the sum."""
+        """Return the number of connections in use to a chain's nodes. Earlier releases report only the total."""
         return self.nodes if chain.served is None else chain.served
 
     def describe(self, node: ConnectionStatus, chain: ChainStatus) -> tuple[Tone, str]:
@@ -395,14 +413,14 @@ class NodeStatus(Struct, frozen=True):
         return "bad" if node.address == chain.elsewhere else "doubt", why
 
     def obstacles(self) -> list[str]:
-        """Return why the cluster cannot sign, or is in danger; empty if neither is true."""
+        """Return the reasons why the cluster cannot sign or is in danger of double-signing, if any."""
         if not self.chains:
             return ["no chain is configured"]
         unable = ((chain.chain_id, chain.waiting_for) for chain in self.chains if not chain.can_sign)
         return [*dict.fromkeys((*self.dangers, *summarise_troubles(unable)))]
 
     def missing(self) -> list[str]:
-        """Return which replicas are not connected or not ready for a chain, and what operators must do."""
+        """Describe the replicas that are disconnected or not ready for a chain, and any tasks for the operator."""
         offline = [f"{peer.id}: {peer.absence}" for peer in self.peers if not peer.connected]
         unarmed: list[str] = []
         for replica in filter(lambda replica: replica.connected, self.replicas):
@@ -419,7 +437,7 @@ class NodeStatus(Struct, frozen=True):
         return offline + unarmed + self.left_to_do()
 
     def unserved(self) -> list[str]:
-        """Return which chains have no node, if they signed before, or if the node is of another chain."""
+        """Describe the chains that have no node, if they have signed before or their node is on another chain."""
         silent = (
             chain
             for chain in self.chains
@@ -429,7 +447,7 @@ class NodeStatus(Struct, frozen=True):
         return [*summarise_troubles((chain.chain_id, "; ".join((why, *chain.foreign_nodes))) for chain in silent)]
 
     def left_to_do(self) -> list[str]:
-        """Return what operators must do for guards that are ready, such as for a state file that a guard refuses."""
+        """Return the operator's tasks for guards that are ready, such as dealing with a refused state file."""
         return [
             f"{replica.id}: its guard of {guard.chain_id} is ready, but: {guard.reason}"
             for replica in self.replicas
@@ -439,15 +457,15 @@ class NodeStatus(Struct, frozen=True):
 
     @property
     def dangers(self) -> tuple[str, ...]:
-        """For which chains another signer uses the key, or may use it, and what to do."""
+        """A warning, with its remedy, for each chain on which another signer is or may be using the key."""
         return tuple(summarise_troubles((chain.chain_id, chain.alarm) for chain in self.chains if chain.is_danger))
 
 
 def status_json(status: NodeStatus) -> str:
     """Return the body of `GET /status`.
 
-    The first four keys are those of the Go CometKMS (pkg/api/server.go). They are missing without a leader, and before
-    the first signature. The state is that of the first chain.
+    The first four keys match those of the Go CometKMS (`pkg/api/server.go`). The leader keys are omitted while there is
+    no leader, and `last_sign_state` is omitted before the first signature. That state belongs to the first chain.
     """
     body = to_builtins(status)
     chains = body["chains"]

@@ -1,4 +1,4 @@
-"""Format and parse the times and durations that the status shows."""
+"""Format and parse the timestamps and durations shown in the status."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 _EARLIEST = -62_135_596_800.0
 _LATEST = 253_402_300_799.0
-"""The years 1 to 9999, in Unix seconds. A damaged file may contain any other number."""
+"""Timestamps are clamped to the years 1 to 9999, because a corrupt file may contain any number."""
 
 
 def rfc3339(unix: float) -> str:
@@ -16,7 +16,7 @@ def rfc3339(unix: float) -> str:
 
 
 def to_minute(rfc3339: str) -> str:
-    """Shorten a time for people: `2026-12-21 07:00`."""
+    """Shorten a timestamp for display, as in `2026-12-21 07:00`."""
     return rfc3339[:16].replace("T", " ")
 
 
@@ -25,14 +25,14 @@ def to_second(rfc3339: str) -> str:
 
 
 def unix(rfc3339: str) -> float | None:
-    """Parse a time of `rfc3339`; None for any other text."""
+    """Convert an RFC 3339 timestamp to Unix time, or return None if it is invalid."""
     with suppress(ValueError):
         return datetime.fromisoformat(rfc3339).timestamp()
     return None
 
 
 def duration(seconds: float) -> str:
-    """Format a duration with its two largest units."""
+    """Format a duration using its two largest units."""
     minutes, hours, days = (int(seconds // size) for size in (60, 3600, 86400))
     if not minutes:
         return f"{seconds:.1f} s"

@@ -1,6 +1,7 @@
-"""Handles exceptions that no caller catches: in tasks, in callbacks of the event loop, and in destructors.
+"""Handle uncaught exceptions in tasks, event loop callbacks and destructors.
 
-A bug of cmkms ends the process. Other errors are logged, so that no client can end the process by breaking a library.
+A bug in cmkms terminates the process. Other errors are only logged, so that a client cannot crash the process by
+triggering an error in a library.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from cmkms.core.guard.guard import Guard
 from cmkms.monitoring.logs import Log
 
 MAX_SOURCE_CHARS: Final = 300
-"""The source of an error is a `repr` of any length."""
+"""Length limit for an error's source, which is a `repr` and can be arbitrarily long."""
 
 _SOURCES: Final = ("task", "future", "handle", "protocol", "transport", "asyncgen")
 
@@ -24,7 +25,7 @@ _SOURCES: Final = ("task", "future", "handle", "protocol", "transport", "asyncge
 def loop_exception_handler(
     logger: Log, fatal: Callable[[BaseException], None]
 ) -> Callable[[asyncio.AbstractEventLoop, dict[str, Any]], None]:
-    """Return a handler for `loop.set_exception_handler`. `fatal` ends the process after a bug."""
+    """Return a handler for `loop.set_exception_handler`. It calls `fatal` to terminate the process on a bug."""
 
     def handle(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error: BaseException | None = context.get("exception")
@@ -35,7 +36,7 @@ def loop_exception_handler(
         elif _is_ours(error.__traceback__):
             fatal(error)
         elif isinstance(error, OSError):
-            # Also TLS errors. The owner of the connection logs the reason.
+            # This includes TLS errors. The connection's owner logs the reason.
             logger.debug("a connection broke", what=what, reason=str(error) or type(error).__name__)
         else:
             logger.error("an error in a library", what=what, source=source, exc_info=error)
@@ -44,17 +45,17 @@ def loop_exception_handler(
 
 
 def run_callback(fatal: Callable[[BaseException], None], callback: Callable[..., None], *args: object) -> None:
-    """Run a callback of a transport, which would only log a bug."""
+    """Run a transport callback and pass any exception to `fatal`. The transport itself would only log it."""
     try:
         callback(*args)
-    except Exception as error:  # noqa: BLE001 - see above
+    except Exception as error:  # noqa: BLE001 - see the docstring
         fatal(error)
 
 
 def begin_job(
     job: Coroutine[Any, Any, None], fatal: Callable[[BaseException], None], name: str | None = None
 ) -> asyncio.Task[None]:
-    """Start a task that nobody awaits. `fatal` is called with any exception, because it is a bug."""
+    """Start a background task that nobody awaits. Any exception is a bug, and is passed to `fatal`."""
 
     def ended(task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
@@ -73,7 +74,7 @@ async def end_jobs(jobs: Iterable[asyncio.Task[Any]]) -> None:
 
 
 def log_unraisable(logger: Log) -> None:
-    """Log exceptions in destructors, which Python would print to standard error."""
+    """Log exceptions raised in destructors, which Python would otherwise print to standard error."""
 
     def log(unraisable: sys.UnraisableHookArgs) -> None:
         what = unraisable.err_msg or "an object could not be taken apart"
@@ -83,14 +84,14 @@ def log_unraisable(logger: Log) -> None:
 
 
 def raised_in_guard(error: BaseException) -> bool:
-    """Return whether an error was raised inside a guard, which may have been interrupted mid-update."""
+    """Return True if an error was raised inside a guard, which may have been interrupted mid-update."""
     return any(isinstance(frame.f_locals.get("self"), Guard) for frame, _ in walk_tb(error.__traceback__))
 
 
 def _is_ours(trace: TracebackType | None) -> bool:
-    """Return whether an error came through code of cmkms.
+    """Return True if an error's traceback passes through cmkms code.
 
-    The HTTP server does not count, because it passes client input on to a library, which may raise on it.
+    The HTTP server does not count, because it hands client input to a library that may raise on it.
     """
     modules = [f"{frame.f_globals.get('__name__')}." for frame, _ in walk_tb(trace)]
     return any(name.startswith("cmkms.") and not name.startswith("cmkms.monitoring.http.") for name in modules)

@@ -1,1 +1,1 @@
-"""Health, status, metrics and a page over HTTP. No request changes anything."""
+"""The read-only HTTP interface: health checks, JSON status, Prometheus metrics and the status page."""

@@ -1,4 +1,7 @@
-"""The HTTP routes of a replica or relay. No request changes anything, and no answer contains a secret."""
+"""HTTP routes for a replica or relay: liveness and readiness health checks, status and metrics.
+
+All routes are read-only, and no response contains a secret.
+"""
 
 from __future__ import annotations
 
@@ -23,18 +26,21 @@ from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.status import NodeStatus, status_json
 
 REST_RATIO: Final = 4.0
-"""After a page that took 1 ms, the next one waits 4 ms, so pages use a fifth of the event loop at most. Without this,
-thirty clients that request `/metrics` without a pause would delay every signature by 0.2 s."""
+"""Pause after each response, as a multiple of the time it took to render.
+
+A page that takes 1 ms delays the next by 4 ms, so pages use at most a fifth of the event loop. Without this rate
+limiting, thirty clients polling `/metrics` in a tight loop would delay every signature by 0.2 s.
+"""
 
 Handler = Callable[[Request], Response]
-"""Makes a page, without blocking."""
+"""Renders a response without blocking."""
 
 
 def create_app(
     snapshot: Callable[[], NodeStatus], metrics: Metrics, recent: RecentRequests, history: History, address: HostPort
 ) -> FastAPI:
-    """Make a replica's application. `snapshot` returns the present status; `address`: its own address."""
-    # The page is loaded now, because an upgrade may replace the package while the replica runs.
+    """Create a replica's HTTP application. `snapshot` returns the current status; `address` is where it listens."""
+    # Load the template up front, because an upgrade may replace the package while the replica is running.
     page = Page(recent, history)
 
     def status_of(request: Request) -> NodeStatus:
@@ -44,7 +50,8 @@ def create_app(
             raise HTTPException(404, str(error)) from None
 
     def readyz(request: Request) -> Response:
-        # For load balancers, and with `?all` for rolling restarts. It must never cause a restart.
+        # A readiness probe for load balancers and, with `?all`, for rolling restarts. Never use it to trigger a
+        # restart.
         status = status_of(request)
         obstacles = status.obstacles() + (status.missing() if "all" in request.query_params else [])
         return PlainTextResponse("\n".join(obstacles) or "ok", 503 if obstacles else 200)
@@ -61,7 +68,7 @@ def create_app(
 
 
 def serve_pages(address: HostPort, pages: Mapping[str, Handler]) -> FastAPI:
-    """Make an application with `/healthz` and these pages. The event loop makes one page after the other."""
+    """Create an application that serves `/healthz`, `/livez` and `pages`. Pages are rendered one at a time."""
     app = FastAPI(openapi_url=None, redirect_slashes=False, dependencies=[Depends(_host_check(address))])
     get = partial(app.api_route, methods=["GET", "HEAD"])
     throttle = _Throttle()
@@ -69,7 +76,7 @@ def serve_pages(address: HostPort, pages: Mapping[str, Handler]) -> FastAPI:
     @get("/healthz")
     @get("/livez")
     async def healthz() -> Response:
-        # The answer shows that the event loop works, which also signs. It does not wait for other pages.
+        # A response proves that the event loop, which also signs, is alive. This route bypasses the throttle.
         return PlainTextResponse("ok")
 
     def add(path: str, handler: Handler) -> None:
@@ -95,13 +102,13 @@ def serve_pages(address: HostPort, pages: Mapping[str, Handler]) -> FastAPI:
 
 
 class _Throttle:
-    """Limits the share of the event loop that pages use."""
+    """Limits the share of event loop time spent on rendering pages."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
 
     async def __call__(self, request: Request, handler: Handler) -> Response:
-        """Make the page in turn, unless the client has disconnected."""
+        """Wait for our turn and render the page, unless the client has disconnected by then."""
         await self._lock.acquire()
         begun = time.perf_counter()
         try:
@@ -112,12 +119,12 @@ class _Throttle:
 
 
 def _host_check(address: HostPort) -> Callable[[Request], Awaitable[None]]:
-    """Prevent web pages in the operator's browser from reading a signer on loopback by DNS rebinding."""
+    """Return a Host header check that protects a loopback listener from DNS rebinding through a browser."""
     hosts = {"localhost", "127.0.0.1", "::1", address.host.lower()}
 
     async def check(request: Request) -> None:
         host = re.sub(r":\d*$", "", request.headers.get("host", "")).strip("[]").lower()
-        # Probes with HTTP/1.0 send no host. Browsers always do.
+        # HTTP/1.0 probes may omit the Host header, but browsers never do.
         if address.is_loopback and host not in hosts and "host" in request.headers:
             raise HTTPException(403, "this page is for this machine only: open it as localhost or 127.0.0.1")
 

@@ -1,6 +1,6 @@
-"""The status page at `/`. Its template is `page.html`.
+"""Render the status page at `/` from the `page.html` template.
 
-The template escapes all texts, and the page can only load and run its own content.
+The template escapes all text, and a Content Security Policy restricts the page to its own content.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ _FRESH_SECONDS: Final = 900
 _BARS: Final = 60
 _BAR_WIDTH: Final = 10
 _DECADES: Final = 4
-"""The plot goes from 0.1 ms to 1 s."""
+"""The latency plot spans four decades, from 0.1 ms to 1 s."""
 
 
 class Page:
-    """Renders the page."""
+    """Renders the status page."""
 
     def __init__(self, recent: RecentRequests, history: History) -> None:
         self._recent = recent
         self._history = history
-        sections()  # It is cached, because an upgrade may remove the files of this package while the replica runs.
+        sections()  # Warm the cache, because an upgrade may remove this package's files while the replica is running.
         self._template, self.headers = load_template(Path(__file__).with_name("page.html"))
 
     def render(self, status: NodeStatus) -> str:
@@ -63,14 +63,14 @@ class Page:
             trouble=self._last_lost_vote(shown.since) if status.can_sign else "",
             parts=[] if worst is None else [not part.trouble for part in worst.parts],
             replicas=[self._replica(row, pages.get(row.id, "")) for row in table(status)],
-            # With many chains, each has only a row, because the page is made on the event loop that signs.
+            # With several chains, show only one row each, because the page is rendered on the event loop that signs.
             chains=[self._chain(chain, status) for chain in status.chains] if len(status.chains) == 1 else [],
             rows=chain_rows(status, time()) if len(status.chains) > 1 else [],
             events=self._history.latest,
         )
 
     def _last_lost_vote(self, since: str) -> str:
-        """Return the last recent entry about a request without a signature, though the cluster can sign now."""
+        """Return the latest recent history entry about a failed request, to show although the cluster can sign."""
         since = max(since, rfc3339(time() - _FRESH_SECONDS))
         lost = (entry for entry in self._history.latest if entry.kind == "bad" and entry.time >= since)
         return next((f"{entry.time[11:16]} {entry.text}" for entry in lost), "")
@@ -103,7 +103,7 @@ class Page:
 
 
 def _missed(chain: ChainStatus) -> str:
-    """Return the missed blocks by the chain's count, or else the missed heights by our count."""
+    """Describe the missed blocks as counted by the chain, falling back on our own count of missed heights."""
     if chain.on_chain is not None and (counted := chain.on_chain.describe_missed()):
         return counted
     return f"{chain.heights_missed} of the last {chain.heights_counted} heights missed" if chain.heights_missed else ""
@@ -114,16 +114,16 @@ def _height(height: int) -> str:
 
 
 def _plot(requests: tuple[Request, ...]) -> dict[str, Any]:
-    """Return a bar for each request, the newest at the right. The height is its time on a logarithmic scale.
+    """Return a bar for each request, newest on the right, with its latency on a logarithmic scale.
 
-    All normal bars are one path, which is faster.
+    All normal bars are drawn as a single SVG path, which renders faster.
     """
     path, odd, x = "", list[dict[str, Any]](), _BAR_WIDTH * (_BARS - len(requests))
     for request in requests:
         event = request.event
         lost = event.result in {"refused", "gone"}
         size = 100.0 if lost else 100 * (1 + log10(max(event.seconds, 1e-9)) / _DECADES)
-        if size < 100:  # noqa: PLR2004 - all of it
+        if size < 100:  # noqa: PLR2004 - full height, in percent
             path += f"M{x + 2} 100V{100 - max(size, 2):.0f}h6V100z"
         else:
             what = f"{event.kind} {event.height}/{event.round}"
@@ -136,7 +136,7 @@ def _plot(requests: tuple[Request, ...]) -> dict[str, Any]:
 
 @cache
 def load_template(path: Path) -> tuple[Template, dict[str, str]]:
-    """Return the template of a page, and the headers with which it can only load and run its own content."""
+    """Return a page's template, and the security headers that restrict the page to its own content."""
     source = path.read_text(encoding="utf-8")
     style, script = (_digest(source, tag) for tag in ("style", "script"))
     headers = {
@@ -148,6 +148,6 @@ def load_template(path: Path) -> tuple[Template, dict[str, str]]:
 
 
 def _digest(source: str, tag: str) -> str:
-    """Return the hash of an element's text for the Content-Security-Policy."""
+    """Return the hash of an element's contents, for use in the Content-Security-Policy header."""
     found = re.search(rf"<{tag}>(.*?)</{tag}>", source, re.DOTALL)
     return f"'sha256-{b64encode(sha256(found[1].encode()).digest()).decode()}'" if found else "'none'"

@@ -25,31 +25,34 @@ from uvicorn.server import ServerState
 from cmkms.config.model import HostPort
 
 MAX_CONNECTIONS: Final = 32
-"""Enough for Prometheus, a load balancer and a few people. A new connection evicts the oldest, so that idle clients can
-neither exhaust the file descriptors nor make `/healthz` fail and trigger a restart."""
+"""Upper bound on open connections, enough for Prometheus, a load balancer and a few people.
+
+A new connection evicts the oldest, so that idle clients can neither exhaust our file descriptors nor make `/healthz`
+fail and trigger a restart.
+"""
 
 EXCHANGE_SECONDS: Final = 10.0
 """Maximum lifetime of a connection. It matches Prometheus's default scrape timeout."""
 
 MAX_HEADER_BYTES: Final = 16 * 1024
-"""Limit for the request line and headers. A browser with many cookies sends about 8 KiB."""
+"""Size limit for the request line and headers. A browser with many cookies sends about 8 KiB."""
 
 STOP_GRACE_SECONDS: Final = 0.4
 """How long `stop` waits for open connections before it aborts them."""
 
 _BACKLOG: Final = 2048
-"""Pending connections that the kernel queues. A key server sees bursts of a thousand clients."""
+"""The kernel's listen backlog. A key server sees bursts of a thousand clients."""
 
 _HEADERS: Final = ((b"cache-control", b"no-store"), (b"x-content-type-options", b"nosniff"), (b"connection", b"close"))
 
 
 class HttpServer:
-    """Serves an application on a listening socket, from `start` to `stop`. It never handles signals."""
+    """Serves an application on a listening socket between `start` and `stop`. It installs no signal handlers."""
 
     def __init__(
         self, app: ASGIApp, max_connections: int = MAX_CONNECTIONS, exchange_seconds: float | None = None
     ) -> None:
-        """`exchange_seconds` overrides the maximum lifetime of a connection."""
+        """Initialize the server. `exchange_seconds` overrides the maximum lifetime of a connection."""
         # uvicorn logs a warning for every malformed request, so a port scanner could flood the log.
         logging.getLogger("uvicorn").setLevel(logging.ERROR)
         self._app = app
@@ -92,8 +95,8 @@ class HttpServer:
 
         async def respond(message: Message) -> None:
             if connection.transport.is_closing():
-                # After rejecting a malformed body with 400, uvicorn logs a second response as an error. Once it knows
-                # that the connection is lost, it discards the response silently.
+                # After rejecting a malformed body with 400, uvicorn logs a second response as an error. Once it has
+                # seen the connection close, it discards the response silently.
                 await asyncio.wait({connection.lost})
             if message["type"] == "http.response.start":
                 date = (b"date", formatdate(usegmt=True).encode())
@@ -115,7 +118,7 @@ class _Connections:
         self._limit = limit
         self._lifetime_seconds = lifetime_seconds
         self._deadlines: dict[_Connection, asyncio.TimerHandle] = {}
-        """In order of arrival."""
+        """Each connection's deadline timer, oldest first."""
 
     def add(self, connection: _Connection) -> None:
         loop = asyncio.get_running_loop()
@@ -138,7 +141,7 @@ class _Connections:
 
 
 class _Connection(asyncio.Protocol):
-    """Registers a connection with `connections` while it is open, and passes its events on to `http`."""
+    """Registers itself with `connections` while it is open, and forwards its events to `http`."""
 
     transport: asyncio.Transport
 
