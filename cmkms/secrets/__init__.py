@@ -1,6 +1,8 @@
-"""Application secrets: key servers share a BLS12-381 master key, and give an attested application its own key.
+"""Application secrets: a threshold KMS that releases secrets only to attested applications.
 
-They run in separate processes, and no signature needs them. This package needs `cmkms[secrets]`.
+The key servers hold shares of a BLS12-381 master key, from which they derive a private key for each application
+(identity-based encryption). They run as separate processes and play no part in validator signing. This package requires
+the `cmkms[secrets]` extra.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The answers of key servers, and how an application's key is made from them.
+"""Key server responses, and how a client verifies them and combines them into an application's key.
 
-No single server is trusted: an answer counts only if enough servers report the same. A part must also fit the public
-share of its server, and the key must fit the master public key.
+No single server is trusted, so a response counts only if a threshold of servers agree. In addition, each partial key
+must verify against its server's public share, and the combined key against the master public key.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _MIN_AGREEING: Final = 2
 
 
 class Holder(Struct, frozen=True):
-    """`public_share`: the public side of a share, in hex."""
+    """A shareholder's index and hex-encoded public share."""
 
     index: Annotated[int, Meta(ge=1, lt=1 << 31)]
     public_share: str
@@ -36,16 +36,19 @@ _Holders = Annotated[dict[str, Holder], Meta(max_length=64)]
 
 
 class ServerAddress(Struct, frozen=True):
-    """The address of a key server, and the Ed25519 key that signs its answers, in base64."""
+    """A key server's URL, and the base64-encoded Ed25519 public key that verifies its responses."""
 
     url: str
     public_key: str
 
 
 class KeyAnswer(Struct, frozen=True):
-    """`GET /pubkey`. `version`: the number of the share set; the key stays the same. `holders`: by key server.
+    """The response to `GET /pubkey`.
 
-    `servers`: the addresses of the holders; earlier releases omit it.
+    Attributes:
+        version: The epoch of the share set. The master key is the same in every epoch.
+        holders: The shareholders, by key server ID.
+        servers: The shareholders' addresses. Earlier releases omit this.
     """
 
     operator: str
@@ -57,14 +60,15 @@ class KeyAnswer(Struct, frozen=True):
 
     @property
     def common(self) -> object:
-        """What all servers report alike about the master key."""
+        """The facts about the master key on which all servers should agree."""
         return self.master_public_key, self.version, self.threshold, self.holders
 
 
 class Part(Struct, frozen=True):
-    """`POST /secrets`, and `POST /app/sign`, which has no environment. `image_digest`: the image of the environment.
+    """The response to `POST /secrets`, or to `POST /app/sign`, which omits the environment.
 
-    Earlier releases omit the digest and the fields of `KeyAnswer`.
+    `image_digest` is the image that the environment is intended for. Earlier releases omit it, along with the fields
+    that describe the master key.
     """
 
     operator: str
@@ -83,11 +87,11 @@ class Part(Struct, frozen=True):
 
     @property
     def common(self) -> object:
-        """What all servers report alike."""
+        """The fields on which all servers should agree."""
         return self.about_key, self.encrypted_env, self.public_env, self.image_digest
 
     def with_key(self, answer: KeyAnswer) -> Part:
-        """Return this part with the server's report about the master key."""
+        """Return this response with the master key fields filled in from the server's `KeyAnswer`."""
         key, threshold, holders = answer.master_public_key, answer.threshold, answer.holders
         return replace(self, master_public_key=key, threshold=threshold, holders=holders)
 
@@ -101,11 +105,17 @@ class ShareState(StrEnum):
 
 
 class ServerStatus(Struct, frozen=True):
-    """`GET /status`. `epoch` and `since`: of its share; 0 without one. `why`: what it waits for.
+    """The response to `GET /status`. Earlier releases omit `file` and `time`.
 
-    `loss`: set if too few shares of the key are left. `file`: a digest of the configuration file. `trouble`: what does
-    not work, though applications are served. `time`: its clock, in Unix seconds. `apart`: the difference to the
-    client's clock. Earlier releases omit `file` and `time`.
+    Attributes:
+        epoch: The epoch of the server's share, or 0 if it has none.
+        since: When that share was created, or 0 if it has none.
+        why: What the server is waiting for.
+        loss: Set if too few shares of the master key remain.
+        file: A digest of the configuration file.
+        trouble: Any problem that does not keep the server from serving applications.
+        time: The server's clock, as a Unix time.
+        apart: The clock skew between the server and the client, in seconds.
     """
 
     operator: str
@@ -124,7 +134,7 @@ class ServerStatus(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """An application's key and environment, and the image that the environment is for."""
+    """An application's key and environment, and the image that the environment is intended for."""
 
     key: bytes = field(repr=False)
     encrypted_env: str
@@ -133,18 +143,18 @@ class Joined:
 
 
 class ServerAnswer(Protocol):
-    """An answer of a key server."""
+    """Any response from a key server."""
 
     @property
     def operator(self) -> str:
-        """The number of the key server."""
+        """The key server's ID."""
 
 
 _T = TypeVar("_T", bound=ServerAnswer)
 
 
 def most_common_answer(answers: Mapping[str, _T], common: Callable[[_T], object]) -> dict[str, _T]:
-    """Return the answers, by address, of the largest group of servers that report the same."""
+    """Return the responses of the largest group of servers that agree, by URL."""
     groups = list[tuple[object, dict[str, _T]]]()
     for url, answer in answers.items():
         what = common(answer)
@@ -156,32 +166,37 @@ def most_common_answer(answers: Mapping[str, _T], common: Callable[[_T], object]
 
 
 def servers(answers: Mapping[str, ServerAnswer]) -> int:
-    """Count the servers at these addresses. One server can have several."""
+    """Count the distinct servers behind these responses. One server may have several URLs."""
     return len({answer.operator for answer in answers.values()})
 
 
 def needed_answers(listed: int, without_share: int) -> int:
-    """Return how many key servers must report the same: two thirds of those with a share, and at least two if there are
-    more, because after a loss only one may have a share.
+    """Return the number of key servers that must agree.
+
+    This is two thirds of the servers that have a share. If several servers are listed it is at least two, because after
+    a loss only one of them may still have a share.
     """
     return max(usual_threshold(listed - without_share), min(listed, _MIN_AGREEING))
 
 
 class Joining:
-    """The key of an application, which is made from the answers as they arrive."""
+    """Assembles an application's key from the responses as they arrive."""
 
     def __init__(self, app_id: str, master_key: bytes, unseal: Callable[[bytes], bytes]) -> None:
-        """`master_key`: the master public key, if it is known. `unseal` decrypts a part, and raises ValueError."""
+        """Initialize the assembly.
+
+        `master_key` is the master public key, if known. `unseal` decrypts a partial key, or raises `ValueError`.
+        """
         self._app_id, self._needed, self._master_key = app_id, 0, master_key
         self._unseal, self._fits, self._decrypt = cache(unseal), cache(fits), cache(decrypt)
         self.wrong: dict[str, str] = {}
-        """The servers whose answer contradicts enough others, by address."""
+        """An error message for each server whose response contradicts the others, by URL."""
         self.why = "no key server gave a part of the key"
         self.holders: Mapping[str, Holder] = {}
-        """The holders of shares, as soon as enough servers report the same."""
+        """The shareholders, once enough servers agree on them."""
 
     def join(self, answers: Mapping[str, Part], needed: int) -> Joined | None:
-        """Return the key and the environment, if `needed` servers report the same and their parts fit; else None."""
+        """Return the key and environment if `needed` servers agree and their partial keys verify, otherwise None."""
         self.wrong, self._needed = {}, needed
         if self._master_key:
             expected = self._master_key.hex()
@@ -224,7 +239,7 @@ class Joining:
         self.wrong |= {url: f"key server {answer.operator} at {url} {why}" for url, answer in answers.items()}
 
     def _checked_part(self, answer: Part) -> bytes:
-        """Return a server's part of the key if it fits the server's share; else nothing."""
+        """Return a server's partial key if it verifies against the server's public share, otherwise `b""`."""
         holder = answer.holders.get(answer.operator)
         try:
             part = self._unseal(base64.b64decode(answer.encrypted_partial_sig))
@@ -233,7 +248,7 @@ class Joining:
         return part if holder and self._fits(part, self._app_id, decoded(from_hex, holder.public_share)) else b""
 
     def _decrypted(self, key: bytes, encrypted: str) -> bytes | str:
-        """Decrypt an environment for the comparison, because each encryption gives other bytes."""
+        """Decrypt an environment for comparison, since encrypting the same plaintext twice gives different bytes."""
         try:
             return self._decrypt(self._app_id, key, from_base64(encrypted))
         except (ValueError, OperatorError):

@@ -1,4 +1,4 @@
-"""The client of the key servers. It accepts only what enough of them report alike."""
+"""Client for the key servers, used to encrypt and retrieve secrets. It requires a threshold of them to agree."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ from cmkms.signing.shares.shamir import usual_threshold
 
 _ATTEST_SECONDS: Final = 10.0
 _MAX_ANSWER_BYTES: Final = 8 * 1024 * 1024
-"""The file of a key server has at most 4 MiB, and may be a single environment."""
+"""Upper bound on a response. A key server's configuration is at most 4 MiB, and may be one large environment."""
 _RSA_BITS: Final = 2048
 _LAUNCHER: Final = "/run/container_launcher/teeserver.sock"
 
@@ -60,22 +60,22 @@ _Same = TypeVar("_Same", KeyAnswer, History, Accepted)
 _R = TypeVar("_R")
 
 _log: Final = logging.getLogger("cmkms.secrets")
-"""Python's logging, because this runs inside applications."""
+"""The client runs inside applications, so it uses the standard `logging` module."""
 
 
 @dataclass(frozen=True, slots=True)
 class Secrets:
-    """The secrets of an application."""
+    """An application's private key and secrets."""
 
     app_private_key: bytes = field(repr=False)
     encrypted_env: str
     public_env: Mapping[str, str]
     env: bytes = field(repr=False)
-    """The decrypted `encrypted_env`; empty if the release has none."""
+    """The decrypted `encrypted_env`, or empty if the release has none."""
 
 
 class _NoShareError(UnavailableError):
-    """A key server has signed that it has no share of the key."""
+    """A key server has confirmed, in a signed response, that it has no share of the master key."""
 
     def __init__(self, why: str, operator: str) -> None:
         super().__init__(why)
@@ -83,15 +83,14 @@ class _NoShareError(UnavailableError):
 
 
 class _UnknownServers:
-    """The result if the key is on key servers that the client does not know."""
+    """Signals that the shares are held by key servers that the client does not know yet."""
 
 
 class KMSClient:
-    """A client for the key servers at these addresses, or in the file `config`.
+    """A client for the key servers, for use by applications and developers.
 
-    `attest` returns an attestation (a JWT) with the given nonce (`confidential_space`). Alternatively, `key` is an
-    Ed25519 private key (32 bytes) that the application's release names. Key servers on this machine count as those of
-    chain 31337, which need neither.
+    An application authenticates with either `attest` or `key`. Key servers on localhost are assumed to be on the
+    development chain 31337, which needs neither.
     """
 
     def __init__(
@@ -105,9 +104,16 @@ class KMSClient:
         key: bytes | None = None,
         ca_file: str | Path | None = None,
     ) -> None:
-        """`registry`: instead of `config`, the address of a chain's JSON-RPC, and of the contract there.
+        """Initialize the client.
 
-        `pubkey`: the master public key in hex, if it is known. `ca_file`: an additional certificate authority, in PEM.
+        Args:
+            urls: The key servers' URLs. Defaults to those in `config` or `registry`.
+            config: The configuration file that lists the key servers and their public keys.
+            registry: A JSON-RPC URL and a registry contract address, as an alternative to `config`.
+            pubkey: The hex-encoded master public key, if known.
+            attest: Returns an attestation token (a JWT) for a given nonce; see `confidential_space`.
+            key: A 32-byte Ed25519 private key whose public key is listed in the application's release.
+            ca_file: A PEM file with an additional certificate authority to trust.
         """
         try:
             urls = [http_address(url) for url in urls]
@@ -115,10 +121,10 @@ class KMSClient:
             raise OperatorError(f"the address of a key server: {error}") from None
         self._ca_file = Path(ca_file) if ca_file else None
         self._public_keys: dict[str, bytes] = {}
-        """The public keys of the key servers."""
+        """The key servers' public keys, by ID."""
         self._is_trial = False
         self.patience = 30.0
-        """How long to retry while servers are busy, offline, or report different things (s)."""
+        """Seconds to keep retrying while servers are busy, offline or in disagreement."""
         if registry is not None:
             operators = _run(self._read_registry(*registry))
         elif config is not None:
@@ -135,12 +141,12 @@ class KMSClient:
         self._urls, self._attest, self._key = urls, attest, SigningKey(key) if key else None
         self._pubkey = _master_key(pubkey) if pubkey else b""
         self._needed = usual_threshold(len(self._public_keys or urls))
-        """How many servers must report the same."""
+        """The number of servers that must agree."""
 
-    # ---------------------------------------------------------------------------------------------------- for everybody
+    # ------------------------------------------------------------------------------------------------ public operations
 
     def get_pubkey(self) -> bytes:
-        """Return the master public key that enough known key servers report. Raises UnavailableError."""
+        """Return the master public key, or raise `UnavailableError` if too few key servers agree on it."""
         if self._pubkey:
             return self._pubkey
         key = attrgetter("master_public_key")
@@ -152,11 +158,11 @@ class KMSClient:
         return _master_key(found[0].master_public_key)
 
     def get_status(self) -> Mapping[str, ServerStatus | str]:
-        """Return the status of each key server, or why there is none, by address."""
+        """Return each key server's status, or the error that prevented fetching it, by URL."""
         return _run(self._find_status())
 
     def encrypt(self, app_id: str, data: bytes) -> str:
-        """Encrypt `data` for this application, in base64."""
+        """Encrypt `data` for an application, and return the ciphertext in base64."""
         _check_name(app_id)
         if self._is_trial:
             _log.warning(
@@ -165,13 +171,16 @@ class KMSClient:
             )
         return to_base64(encrypt(app_id, self.get_pubkey(), data))
 
-    # ----------------------------------------------------------------------------------------------- for an application
+    # ------------------------------------------------------------------------------------------------- for applications
 
     def retrieve_secrets(self, app_id: str, image_digest: str = "") -> Secrets:
-        """Prove to the key servers which image runs here, and return its secrets.
+        """Prove to the key servers which image is running, and return its secrets.
 
-        `image_digest`: the expected image; secrets of another image are refused. Raises OperatorError if the servers
-        refuse, and UnavailableError if too few report the same.
+        If `image_digest` is given, secrets that are intended for any other image are rejected.
+
+        Raises:
+            OperatorError: If the servers refuse the request.
+            UnavailableError: If too few servers agree.
         """
 
         def proof(digest: str) -> dict[str, Any]:
@@ -194,15 +203,19 @@ class KMSClient:
         return Secrets(found.key, found.encrypted_env, found.public_env, env)
 
     def publish(self, releases: str, key: bytes) -> int:
-        """Replace all releases of an application, as its developer. Return how many key servers accepted them.
+        """Replace all of an application's releases, signing them with the developer's `key`.
 
-        `releases`: the text of a file with [[release]] tables. The servers forward it. Raises CmkmsError.
+        `releases` is the text of a TOML file with `[[release]]` tables. The servers forward it to each other. May raise
+        `CmkmsError`.
+
+        Returns:
+            The number of key servers that accepted the releases.
         """
         new = publish(releases, int(time.time()), key)
         earlier = self.get_history(new.app_id)
-        if earlier and earlier[-1].number >= new.number:  # in the same second, or by a clock that was wrong
+        if earlier and earlier[-1].number >= new.number:  # Published in the same second, or with a bad clock.
             new = publish(releases, earlier[-1].number + 1, key)
-        # Each answer counts, so all are in one group.
+        # Every acceptance counts, so treat all responses as one group.
         same, polling = _run(self._agreed("POST", "/releases", Accepted, lambda _: None, msgspec.json.encode(new)))
         if not same:
             few = f"only {servers(polling.answers)} key servers accepted it; {self._needed} are needed"
@@ -210,7 +223,7 @@ class KMSClient:
         return len({answer.operator for answer in same})
 
     def get_history(self, app_id: str) -> tuple[Change, ...]:
-        """Return the changes of an application's releases that enough key servers report."""
+        """Return the change history of an application's releases, as agreed by a threshold of key servers."""
         _check_name(app_id)
         path = f"/history/{quote(app_id, safe='')}"
         found, polling = _run(self._agreed("GET", path, History, lambda answer: answer.changes))
@@ -231,14 +244,14 @@ class KMSClient:
 
     @staticmethod
     def open(app_id: str, app_key: bytes, encrypted: str) -> bytes:
-        """Decrypt what `encrypt` returned. Raises OperatorError."""
+        """Decrypt a ciphertext returned by `encrypt`. Raises `OperatorError` on failure."""
         try:
             ciphertext = from_base64(encrypted)
         except ValueError:
             raise OperatorError("the encrypted data is not base64. Is it complete?") from None
         return decrypt(app_id, app_key, ciphertext)
 
-    # --------------------------------------------------------------------------------------------------------- private
+    # -------------------------------------------------------------------------------------------------------- internals
 
     async def _find_status(self) -> Mapping[str, ServerStatus | str]:
         async def ask(url: str) -> ServerStatus | str:
@@ -254,7 +267,7 @@ class KMSClient:
     async def _agreed(
         self, method: str, path: str, kind: type[_Same], common: Callable[[_Same], object], body: bytes | None = None
     ) -> tuple[list[_Same] | None, Polling[_Same]]:
-        """Ask all key servers until enough report the same. Return their answers, or None, and all answers."""
+        """Query all key servers until enough agree. Return the matching responses (or None) and the `Polling`."""
 
         def decide(answers: Mapping[str, _Same]) -> list[_Same] | None:
             same = most_common_answer(answers, common)
@@ -268,7 +281,7 @@ class KMSClient:
             return await polling.until(decide), polling
 
     async def _find_key(self, path: str, app_id: str, proof: Callable[[str], dict[str, Any]]) -> Joined:
-        """Return the application's key and environment as soon as enough servers report the same."""
+        """Return the application's key and environment as soon as enough servers agree."""
         _check_name(app_id)
         rsa_key = rsa.generate_private_key(65537, _RSA_BITS)
         pem = rsa_key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
@@ -308,7 +321,7 @@ class KMSClient:
         return found
 
     async def _follow_new_servers(self) -> None:
-        """Change to the key servers that have the shares now, if enough servers of the old file report them."""
+        """Switch to the key servers that currently hold the shares, if enough of the known servers agree on them."""
         found, polling = await self._agreed("GET", "/pubkey", KeyAnswer, lambda answer: answer.servers)
         addresses = found[0].servers if found else {}
         if not addresses or addresses.keys() <= self._public_keys.keys():
@@ -321,7 +334,13 @@ class KMSClient:
     async def _ask(
         self, http: httpx.AsyncClient, method: str, url: str, answer_type: type[_T], digest: str = "", **request: Any
     ) -> _T:
-        """Ask one server once. Raises UnavailableError if a retry may help, OperatorError for a refusal, PeerError."""
+        """Send one request to one server.
+
+        Raises:
+            UnavailableError: If a retry may help.
+            OperatorError: If the server refuses the request.
+            PeerError: If the response is malformed or not properly signed.
+        """
         answer = await fetch(http, method, url, max_bytes=_MAX_ANSWER_BYTES, seconds=self.patience, **request)
         try:
             if answer.status != httpx.codes.OK:
@@ -364,11 +383,11 @@ def _check_name(app_id: str) -> None:
 
 
 def _run(job: Coroutine[Any, Any, _R]) -> _R:
-    """Run a coroutine, also inside a running event loop."""
+    """Run a coroutine to completion, even if called from inside a running event loop."""
     try:
         asyncio.get_running_loop()
     except RuntimeError:
-        pass  # Run it below, so that a traceback in an application does not begin with this error.
+        pass  # Run it below, so that this error is not chained into the application's tracebacks.
     else:
         with ThreadPoolExecutor(1) as pool:
             return pool.submit(asyncio.run, job).result()
@@ -376,7 +395,7 @@ def _run(job: Coroutine[Any, Any, _R]) -> _R:
 
 
 def _refusal(few: str, polling: Polling[Any]) -> CmkmsError:
-    """Return the error if there is no result: the most common error, if no key server answered."""
+    """Build the error for a failed query. If no key server responded, prefer the most common error."""
     errors = [*polling.errors.values()]
     if polling.answers or not errors:
         return UnavailableError("; ".join([few, *sorted({str(error) for error in errors})]))
@@ -398,7 +417,7 @@ def _master_key(text: str) -> bytes:
 
 
 def confidential_space(audience: str, socket: str = _LAUNCHER) -> Callable[[str], str]:
-    """Return an `attest` for `KMSClient` inside a Google Confidential Space."""
+    """Return an `attest` function for a `KMSClient` that runs in Google Confidential Space."""
 
     def attest(nonce: str) -> str:
         wanted = {"audience": audience, "token_type": "OIDC", "nonces": [nonce]}

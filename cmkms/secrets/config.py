@@ -1,33 +1,35 @@
-"""The configuration file that all key servers of a service share: the servers, and the releases of applications.
+"""The configuration file shared by all of a service's key servers, which lists the servers and releases.
 
-renew_seconds = 86400               # default 600; on Sepolia 120, on chain 31337 60
-trusted_proxies = ["10.0.0.0/8"]    # proxies whose X-Forwarded-For counts
-recovery = "..."                    # also encrypt each share for this key: `cmkms shares recovery-key`
-releases = "releases.toml"          # a file with more releases, which must all be signed
+For example:
 
-[[operator]]                        # each key server
-id = 1
-url = "http://10.0.0.1:8000"
-public_key = "..."                  # base64, from `cmkms kms-server entry`
+    renew_seconds = 86400               # resharing interval; default 600 (120 on Sepolia, 60 on chain 31337)
+    trusted_proxies = ["10.0.0.0/8"]    # proxies whose X-Forwarded-For header is trusted
+    recovery = "..."                    # also encrypt each share to this key; see `cmkms shares recovery-key`
+    releases = "releases.toml"          # a file with additional releases, all of which must be signed
 
-[[release]]                         # each application
-app_id = "shop"
-image_digest = "sha256:..."         # the image that must be attested
-encrypted_env = "..."               # the output of `cmkms kms-client encrypt`
-keys = ["..."]                      # keys that may use `/app/sign`: Ed25519, base64
-public_env = { REGION = "north" }
-claims = { "submods.gce.project_id" = "shop-1" }      # or several: ["shop-1", "shop-2"]
+    [[operator]]                        # one per key server
+    id = 1
+    url = "http://10.0.0.1:8000"
+    public_key = "..."                  # base64, from `cmkms kms-server entry`
 
-[developers]                        # releases of these applications count only if this Ed25519 key signed them
-bank = "..."
+    [[release]]                         # one per application and image
+    app_id = "shop"
+    image_digest = "sha256:..."         # the image that must be attested
+    encrypted_env = "..."               # the output of `cmkms kms-client encrypt`
+    keys = ["..."]                      # base64 Ed25519 keys that may use `/app/sign`
+    public_env = { REGION = "north" }
+    claims = { "submods.gce.project_id" = "shop-1" }      # or a list: ["shop-1", "shop-2"]
 
-[handed_over]                       # the old key's signature for a new key: `cmkms kms-client hand-over`
-bank = "..."
+    [developers]                        # the Ed25519 key that must sign each application's releases
+    bank = "..."
 
-[jwt]                               # the issuer of attestations
-jwks = "jwks.json"                  # or an http(s) address
-issuer = "https://confidentialcomputing.googleapis.com"
-audience = "https://kms.example"
+    [handed_over]                       # the old key's signature over a new key; see `cmkms kms-client hand-over`
+    bank = "..."
+
+    [jwt]                               # the issuer of attestation tokens
+    jwks = "jwks.json"                  # or an http(s) URL
+    issuer = "https://confidentialcomputing.googleapis.com"
+    audience = "https://kms.example"
 """
 
 from __future__ import annotations
@@ -51,10 +53,10 @@ from cmkms.secrets.releases import Release, ReleaseFile, by_application, check_d
 from cmkms.secrets.toml_tables import PublicKey, Signature, Table, key_of, read_table
 
 TRIAL_CHAIN: Final = 31337
-"""The chain id of Anvil and Hardhat, for trials. Everybody knows the keys of its key servers."""
+"""The chain ID of Anvil and Hardhat, used for development. The private keys of its key servers are public."""
 
 _INTERVALS: Final = {1: 600, 11155111: 120, TRIAL_CHAIN: 60}
-"""Seconds between renewals, by chain: mainnet, Sepolia, Anvil. Other chains use that of mainnet."""
+"""Default resharing intervals in seconds for mainnet, Sepolia and Anvil. Other chains use mainnet's."""
 
 _TRIAL_OPERATORS: Final = 3
 
@@ -68,7 +70,7 @@ class TokenRules(Table):
 
 
 def http_address(text: str) -> str:
-    """Return an HTTP address without the slash at its end. Raises ValueError."""
+    """Validate an HTTP URL and strip any trailing slash. Raises `ValueError` if it is invalid."""
     try:
         parts = urlsplit(text)
         is_valid = parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0
@@ -98,7 +100,7 @@ class _File(Table):
 
 
 class Operator(Struct, frozen=True):
-    """A key server. `public_key`: the Ed25519 key that signs its messages."""
+    """A key server. `public_key` is the Ed25519 key that verifies its messages."""
 
     id: str
     url: str
@@ -106,26 +108,26 @@ class Operator(Struct, frozen=True):
 
 
 class Service(Struct, frozen=True, dict=True):
-    """The content of the file."""
+    """The parsed configuration file."""
 
     operators: Mapping[str, Operator]
     releases: dict[str, tuple[Release, ...]]
-    """The releases of each application, in the order of the file. During an upgrade an application has several."""
+    """Each application's releases, in file order. An application has several during an upgrade."""
     interval: int
     tokens: TokenRules | None = None
     trusted_proxies: tuple[str, ...] = ()
     recovery_key: bytes = b""
     developers: Mapping[str, bytes] = {}
-    """The developer's key of each application that needs signed releases."""
+    """The developer's key for each application whose releases must be signed."""
     handed_over: Mapping[str, bytes] = {}
-    """The signature of the developer's old key for the new key, by application."""
+    """The signature of the developer's old key over the new one, by application."""
     files: tuple[Path, ...] = ()
     warnings: tuple[str, ...] = ()
-    """Dangerous settings that are still accepted."""
+    """Warnings about settings that are dangerous but still accepted."""
 
     @cached_property
     def digest(self) -> str:
-        """A digest of the key servers, releases and token rules, to compare the files of all servers."""
+        """A digest of the key servers, releases and token rules, for checking that all servers have the same file."""
         operators = [(server.id, server.url, server.public_key.hex()) for server in self.operators.values()]
         releases = [release.statement().decode() for several in self.releases.values() for release in several]
         issuer = [self.tokens.issuer, self.tokens.audience] if self.tokens else []
@@ -145,7 +147,7 @@ def trial_port(node_id: int) -> int:
 
 
 def trial_seed(node_id: int) -> bytes:
-    """Return the private key of a key server on the trial chain, which is public."""
+    """Return a key server's private key on the development chain. These keys are deliberately public."""
     return hashlib.sha256(f"cmkms kms-server, chain {TRIAL_CHAIN}, node {node_id}".encode()).digest()
 
 
@@ -161,7 +163,10 @@ _TRIAL: Final = _File(
 
 
 def read_service(path: Path | None, chain_id: int) -> Service:
-    """Read the file. Without a file, the trial chain has three key servers and two applications. Raises ConfigError."""
+    """Read the configuration file, or raise `ConfigError`.
+
+    Without a file, the development chain defaults to three key servers and two applications.
+    """
     content = read_table(path, _File) if path else _TRIAL if chain_id == TRIAL_CHAIN else _File()
     operators = {}
     for server in content.operator:
@@ -198,7 +203,7 @@ def read_service(path: Path | None, chain_id: int) -> Service:
 
 
 def _warn_without_claims(releases: Iterable[Release]) -> Iterator[str]:
-    """Warn of releases for everybody who runs their image. `claims = {}` confirms that this is intended."""
+    """Warn about releases that are open to anyone who runs the image. `claims = {}` silences the warning."""
     for release in releases:
         if "claims" not in release.model_fields_set:
             yield (
@@ -209,6 +214,6 @@ def _warn_without_claims(releases: Iterable[Release]) -> Iterator[str]:
 
 
 def _address_forms(network: IPv4Network | IPv6Network) -> list[str]:
-    """Return a network in both forms of clients' addresses: a socket for IPv6 shows IPv4 addresses within IPv6."""
+    """Return a network and its IPv4-mapped form, which is how a dual-stack socket reports IPv4 clients."""
     within = [f"::ffff:{network.network_address}/{96 + network.prefixlen}"] if network.version == 4 else []  # noqa: PLR2004
     return [str(network), *within]

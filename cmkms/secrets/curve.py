@@ -1,6 +1,6 @@
-"""BLS12-381 by arkworks. The master public key is in the group G2, the applications' keys are in G1.
+"""BLS12-381 pairing operations, using arkworks. The master public key is in G2, and application keys are in G1.
 
-Secret scalars leave this module only as bytes, because the library's objects show their value in `repr`.
+Secret scalars leave this module only as bytes, because the library's objects reveal their value in `repr`.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from cmkms.signing.shares.shamir import weight
 MASTER_KEY_BYTES: Final = 96
 
 _HASH_TO_G1: Final = b"BLS_SIG_BLS12381G1_XMD:SHA-256_SSWU_RO_NUL_"
-"""RFC 9380's suite for G1, in the form that BLS signatures without augmentation use."""
+"""The RFC 9380 hash-to-curve suite for G1, with the tag that basic (non-augmented) BLS signatures use."""
 
 _ORDER: Final = 0x73EDA753299D7D483339D80809A1D80553BDA402FFFE5BFEFFFFFFFF00000001
 
 _MAX_CACHED: Final = 1024
 _points: Final[dict[bytes, G2Point]] = {}
-"""A cache of points by their bytes, because decoding takes a hundred times as long as an addition. They are public."""
+"""Cache of decoded points, since decoding is a hundred times slower than an addition. All of them are public."""
 
 
 class Bls12381:
-    """The group G2 for key shares (`cmkms.signing.shares.group.Group`)."""
+    """The G2 implementation of `cmkms.signing.shares.group.Group`, for key shares."""
 
     scalar_bytes: Final = 32
 
@@ -76,16 +76,16 @@ class Bls12381:
 G2: Final = Bls12381()
 
 
-# ---------------------------------------------------------------------------------------------- applications' keys: G1
+# ------------------------------------------------------------------------------------------------ application keys (G1)
 
 
 def key_part(share: bytes, app_id: str) -> bytes:
-    """Return a share's part of an application's key. With the master key itself, it is the whole key."""
+    """Return a share's partial key for an application. Given the master key itself, return the whole key."""
     return (_point_of(app_id) * _scalar(share)).to_compressed_bytes()
 
 
 def fits(part: bytes, app_id: str, public: bytes) -> bool:
-    """Return whether `part` was made with the secret half of `public`, which is a public share or the master key."""
+    """Return True if `part` was derived from the secret behind `public` (a public share or the master key)."""
     try:
         return GT.pairing_check([_point_of_g1(part), -_point_of(app_id)], [G2Point(), _point(public)])
     except ValueError:
@@ -93,13 +93,16 @@ def fits(part: bytes, app_id: str, public: bytes) -> bool:
 
 
 def combine(parts: Mapping[int, bytes]) -> bytes:
-    """Combine an application's key from its parts, by the holders' indices. `fits` shows whether they were enough."""
+    """Combine partial keys, indexed by holder, into an application's key. Use `fits` to verify the result."""
     weighted = [_point_of_g1(part) * _scalar(weight(G2, index, parts)) for index, part in parts.items()]
     return reduce(add, weighted).to_compressed_bytes()
 
 
 def agree(app_id: str, master_key: bytes) -> tuple[bytes, bytes]:
-    """Return a public value, and a secret that the application's key gets from it (`agreed`). Raises ValueError."""
+    """Encapsulate a key for an application, returning `(public_value, shared_secret)`.
+
+    The application recovers the secret with `agreed`. Raises `ValueError` if the master public key is invalid.
+    """
     G2.check_element(master_key)
     chosen = _scalar(G2.random_scalar())
     secret = GT.pairing(_point_of(app_id) * chosen, _point(master_key))
@@ -107,12 +110,12 @@ def agree(app_id: str, master_key: bytes) -> tuple[bytes, bytes]:
 
 
 def agreed(app_key: bytes, public: bytes) -> bytes:
-    """Return the secret of `agree`. Raises ValueError."""
+    """Recover the shared secret created by `agree`. Raises `ValueError` for invalid input."""
     G2.check_element(public)
     return bytes.fromhex(str(GT.pairing(_point_of_g1(app_key), _point(public))))
 
 
-# -------------------------------------------------------------------------------------------- bytes and their points
+# ------------------------------------------------------------------------------------------------ encoding and decoding
 
 
 def _point(element: bytes) -> G2Point:
@@ -152,7 +155,7 @@ def _scalar(scalar: bytes) -> Scalar:
     try:
         return Scalar.from_be_bytes(scalar)
     except ValueError:
-        # The library's error may contain the secret.
+        # Drop the library's error, which may contain the secret.
         raise ValueError("not a scalar") from None
 
 

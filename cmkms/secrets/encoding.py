@@ -1,6 +1,7 @@
-"""Parses keys, digests and ciphertexts in their usual forms: several lines, `0x`, capitals.
+"""Lenient parsing of keys, digests and ciphertexts, and the encoding of signed messages.
 
-docs/secrets/PROTOCOL.md describes the bytes that applications and key servers sign.
+The parsers accept line breaks, a `0x` prefix and uppercase letters. docs/secrets/PROTOCOL.md specifies the bytes that
+applications and key servers sign.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ _SHA256: Final = re.compile(r"(?:sha256:)?([0-9a-f]{64})")
 
 
 def from_base64(text: str) -> bytes:
-    """Read base64, in one line or several. Raises ValueError."""
+    """Decode base64, ignoring whitespace. Raises `ValueError` if it is invalid."""
     return base64.b64decode("".join(text.split()), validate=True)
 
 
@@ -24,12 +25,12 @@ def to_base64(data: bytes) -> str:
 
 
 def from_hex(text: str) -> bytes:
-    """Read hex digits, with or without `0x`. Raises ValueError."""
+    """Decode hex, with or without a `0x` prefix. Raises `ValueError` if it is invalid."""
     return bytes.fromhex(text.strip().lower().removeprefix("0x"))
 
 
 def decoded(decode: Callable[[str], bytes], text: object) -> bytes:
-    """Return what `decode` returns for this text; empty if the text is invalid, or no text."""
+    """Return `decode(text)`, or `b""` if `text` is invalid or not a string."""
     try:
         return decode(text) if isinstance(text, str) else b""
     except ValueError:
@@ -37,7 +38,7 @@ def decoded(decode: Callable[[str], bytes], text: object) -> bytes:
 
 
 def image_digest(text: str) -> str:
-    """Return an image's digest in the form of registries: `sha256:` and small letters."""
+    """Normalize an image digest to the form that registries use: `sha256:` followed by lowercase hex."""
     found = _SHA256.fullmatch(text.strip().lower())
     return f"sha256:{found[1]}" if found else text
 
@@ -46,10 +47,10 @@ SIGNATURE_HEADER: Final = "kms-signature"
 
 
 def statement(app_id: str, image_digest: str, at: int, rsa_digest: str) -> bytes:
-    """Return the bytes that an application signs. `at`: Unix seconds; `image_digest` is empty for `/app/sign`."""
+    """Return the bytes that an application signs. `at` is a Unix time; `image_digest` is empty for `/app/sign`."""
     return json.dumps(["cmkms application", app_id, image_digest, at, rsa_digest]).encode()
 
 
 def signed_reply(body: bytes, rsa_digest: str) -> bytes:
-    """Return the bytes that a key server signs. `rsa_digest`: the digest of the client's RSA key, if it sent one."""
+    """Return the bytes that a key server signs. `rsa_digest` is the digest of the client's RSA key, if any."""
     return b"cmkms kms reply v1" + rsa_digest.encode() + b"\n" + body

@@ -1,8 +1,9 @@
-"""Identity-based encryption: with the master public key, anybody can encrypt for an application.
+"""Identity-based encryption (IBE), which lets anyone with the master public key encrypt for an application.
 
-A ciphertext is `IBE`, version 1, a point of G2 (96 bytes), a nonce (12), and the output of AES-256-GCM. The key comes
-from a pairing by HKDF-SHA256 (Boneh and Franklin's scheme as a key encapsulation). Name, version and point are
-authenticated. Renewals of the shares do not change the application's key.
+We use the Boneh-Franklin scheme as a key encapsulation mechanism, and derive the AES key from the pairing with
+HKDF-SHA256. A ciphertext consists of `IBE`, the version byte 1, a G2 point (96 bytes), a nonce (12 bytes) and the
+AES-256-GCM output. The application ID, version and point are authenticated. Resharing does not change an application's
+key.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from cmkms.core.errors import OperatorError
 from cmkms.secrets.curve import MASTER_KEY_BYTES, agree, agreed
 
 RSA_PADDING: Final = OAEP(MGF1(SHA256()), SHA256(), None)
-"""A key server encrypts its part of an application's key for the RSA key of the client."""
+"""The padding with which a key server encrypts its partial key to the client's RSA key."""
 
 _MAGIC: Final = b"IBE\x01"
 _POINT_END: Final = len(_MAGIC) + MASTER_KEY_BYTES
@@ -30,7 +31,7 @@ _SALT: Final = b"cmkms application secrets"
 
 
 def encrypt(app_id: str, master_key: bytes, data: bytes) -> bytes:
-    """Encrypt `data` for an application. Raises ValueError for a wrong master public key."""
+    """Encrypt `data` for an application. Raises `ValueError` if the master public key is invalid."""
     point, secret = agree(app_id, master_key)
     nonce = os.urandom(_NONCE_BYTES)
     sealed = AESGCM(_key(secret, app_id)).encrypt(nonce, data, app_id.encode() + _MAGIC + point)
@@ -38,7 +39,7 @@ def encrypt(app_id: str, master_key: bytes, data: bytes) -> bytes:
 
 
 def decrypt(app_id: str, app_key: bytes, ciphertext: bytes) -> bytes:
-    """Decrypt data of an application. Raises OperatorError if the key does not fit."""
+    """Decrypt an application's data. Raises `OperatorError` if the key or the ciphertext is wrong."""
     if not ciphertext.startswith(_MAGIC):
         raise OperatorError("this is not a ciphertext of `cmkms kms-client encrypt`")
     point, rest = ciphertext[len(_MAGIC) : _POINT_END], ciphertext[_POINT_END:]

@@ -1,4 +1,4 @@
-"""Parses the environment of an application: lines NAME=VALUE as in `.env` files, or JSON."""
+"""Parse an application's environment variables from dotenv (`NAME=VALUE` lines) or JSON."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _PLAIN: Final = str | int | float
 
 
 def read_environment(data: bytes) -> dict[str, str]:
-    """Return the variables by name. Raises OperatorError, without any value."""
+    """Return the variables by name. Raises `OperatorError` for invalid input, without revealing any value."""
     try:
         text = normalise_utf8(data).decode()
     except ValueError:

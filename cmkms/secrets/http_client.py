@@ -1,4 +1,4 @@
-"""HTTP requests to key servers, token issuers and chains, with limits for the size and time of an answer."""
+"""HTTP requests to key servers, token issuers and chains, with timeouts and limits on the response size."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from msgspec import Struct
 from cmkms.core.errors import ConfigError, PeerError, UnavailableError
 
 _NO_PROXY: Final = dict.fromkeys(("all://localhost", "all://127.0.0.1", "all://[::1]"))
-"""Addresses that are never requested through a proxy."""
+"""Loopback addresses, which always bypass the proxy."""
 _TIME_DIGITS: Final = 4
-"""Digits of an accepted retry-after. Longer times are ignored."""
+"""Maximum number of digits in a `Retry-After` value. Longer values are ignored."""
 
 
 class BusyError(UnavailableError):
-    """A server is busy. Retry after so many `seconds`."""
+    """A server is busy, and has asked us to retry after `seconds`."""
 
     def __init__(self, why: str, seconds: float) -> None:
         super().__init__(why)
@@ -30,7 +30,7 @@ class BusyError(UnavailableError):
 
 
 class HttpAnswer(Struct, frozen=True):
-    """The status, headers and complete body of an answer."""
+    """The status, headers and complete body of a response."""
 
     status: int
     headers: Mapping[str, str]
@@ -41,24 +41,29 @@ class HttpAnswer(Struct, frozen=True):
         return self.status == HTTPStatus.TOO_MANY_REQUESTS or self.status >= HTTPStatus.INTERNAL_SERVER_ERROR
 
     def retry_error(self, why: str) -> UnavailableError:
-        """Return the error for an answer that `is_temporary`, with the server's retry-after if there is one."""
+        """Return the error for a temporary failure, including the server's `Retry-After` if it sent one."""
         after = self.headers.get("retry-after", "")
         is_time = after.isdecimal() and len(after) <= _TIME_DIGITS
         return BusyError(why, max(1, int(after))) if is_time else UnavailableError(why)
 
 
 def new_http(ca_file: Path | None = None, *, proxies: bool = False) -> httpx.AsyncClient:
-    """Return a client for `fetch`. `ca_file`: an additional certificate authority.
+    """Return a client for use with `fetch`.
 
-    `proxies`: use the proxies of the environment, except for this machine. Raises ConfigError.
+    Args:
+        ca_file: An additional certificate authority to trust.
+        proxies: Whether to use the proxies set in the environment. Loopback addresses never use them.
+
+    Raises:
+        ConfigError: If `ca_file` is unusable.
     """
     context = _tls_context(ca_file)
-    return httpx.AsyncClient(trust_env=proxies, timeout=None, verify=context, mounts=_NO_PROXY)  # noqa: S113 - `fetch` has one
+    return httpx.AsyncClient(trust_env=proxies, timeout=None, verify=context, mounts=_NO_PROXY)  # noqa: S113 - see `fetch`
 
 
 @cache
 def _tls_context(ca_file: Path | None) -> ssl.SSLContext:
-    """Return the trusted authorities. They are cached, because reading them takes longer than a request."""
+    """Return the TLS context. It is cached because loading the trusted CAs takes longer than a request."""
     context = httpx.create_ssl_context(trust_env=False)
     try:
         if ca_file is not None:
@@ -72,12 +77,14 @@ def _tls_context(ca_file: Path | None) -> ssl.SSLContext:
 async def fetch(
     http: httpx.AsyncClient, method: str, url: str, *, max_bytes: int, seconds: float, **request: Any
 ) -> HttpAnswer:
-    """Send one request. `max_bytes`: the largest answer in bytes.
+    """Send one request, and read a response of at most `max_bytes` within `seconds`.
 
-    Raises UnavailableError without an answer, and PeerError for an answer that is too long or has a wrong certificate.
+    Raises:
+        UnavailableError: If there is no response.
+        PeerError: If the response is too large or the certificate is not trusted.
     """
     try:
-        # Compressed answers are not accepted, because a small one could become very large.
+        # Do not accept compression, because a small response could be a decompression bomb.
         async with (
             asyncio.timeout(seconds),
             http.stream(method, url, headers={"accept-encoding": "identity"}, **request) as reply,

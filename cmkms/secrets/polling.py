@@ -1,4 +1,4 @@
-"""Asks all key servers at the same time, with retries, until enough of them have answered."""
+"""Query all key servers concurrently, retrying with backoff until enough of them have responded."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from cmkms.secrets.http_client import BusyError
 
 _PAUSES: Final = (1.0, 1.0, 2.0)
 _LONG_PAUSE: Final = 4.0
-"""Seconds before each retry. A busy server sends its own time."""
+"""The delay before every retry after those in `_PAUSES`. A busy server specifies its own delay."""
 
 
 class _Answer(Protocol):
     @property
     def common(self) -> object:
-        """What all servers should report alike."""
+        """The fields on which all servers should agree."""
 
 
 _T = TypeVar("_T", bound=_Answer)
@@ -27,17 +27,20 @@ _R = TypeVar("_R")
 
 
 class Polling(Generic[_T]):
-    """`ask` sends a request to an address. It raises UnavailableError if a retry may help, and CmkmsError."""
+    """One query to all key servers.
+
+    `ask` sends the request to one URL. It raises `UnavailableError` if a retry may help, or another `CmkmsError`.
+    """
 
     def __init__(self, urls: Iterable[str], ask: Callable[[str], Awaitable[_T]], timeout: float) -> None:
-        """`timeout`: the time limit (s)."""
+        """Initialize the query. `timeout` is the overall time limit in seconds."""
         self._urls, self._ask, self._timeout = [*urls], ask, timeout
         self.answers: dict[str, _T] = {}
         self.errors: dict[str, CmkmsError] = {}
-        """The errors of the other servers, by address."""
+        """The last error from each failing server, by URL."""
 
     async def until(self, decide: Callable[[Mapping[str, _T]], _R | None]) -> _R | None:
-        """Return the first result of `decide` for the answers; None after the time limit, or if retries cannot help."""
+        """Return the first result that `decide` produces, or None on a timeout or if retries cannot help."""
         tasks = [asyncio.create_task(self._ask_one(url, decide)) for url in self._urls]
         try:
             for answered in asyncio.as_completed(tasks, timeout=self._timeout):
@@ -47,7 +50,7 @@ class Polling(Generic[_T]):
             silent = {*self._urls} - {*self.answers, *self.errors}
             why = f"no answer within {self._timeout:g} s"
             self.errors |= {url: UnavailableError(f"{url}: {why}") for url in silent}
-            return decide(self.answers)  # The last answer may have arrived just now.
+            return decide(self.answers)  # The last response may have only just arrived.
         finally:
             for task in tasks:
                 task.cancel()
@@ -62,7 +65,7 @@ class Polling(Generic[_T]):
                 self.errors.pop(url, None)
             except BusyError as error:
                 self.errors[url] = error
-                # The random factor spreads the retries of applications that started together.
+                # Add jitter to spread out the retries of applications that started together.
                 await asyncio.sleep(error.seconds * random.uniform(1, 2))  # noqa: S311
                 continue
             except CmkmsError as error:
@@ -77,7 +80,7 @@ class Polling(Generic[_T]):
         return None
 
     def _is_final(self) -> bool:
-        """Return whether retries cannot change the answers. During a renewal or a change of files, answers differ."""
+        """Return True if retries cannot change the outcome. Servers disagree during a resharing or config rollout."""
         errors = [error for error in self.errors.values() if not isinstance(error, PeerError)]
         is_complete = len(self.answers) + len(self.errors) == len(self._urls)
         common = [answer.common for answer in self.answers.values()]

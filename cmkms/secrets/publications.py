@@ -1,7 +1,7 @@
-"""Releases that a developer sends to the key servers, without their operators. Each set replaces the last one.
+"""Releases that a developer publishes directly to the key servers, without involving their operators.
 
-A set has an increasing number and the signature of the application's known developer. So nobody else can change it,
-omit a part, or restore an old set.
+Each publication replaces the previous one. It carries an increasing number and the signature of the application's known
+developer, so nobody else can modify it, omit part of it or roll back to an old one.
 """
 
 from __future__ import annotations
@@ -28,13 +28,18 @@ from cmkms.secrets.toml_tables import read_text
 
 _MAX_BYTES: Final = 64 * 1024 * 1024
 MAX_PUBLICATION_BYTES: Final = 4 * 1024 * 1024
-"""The limit for the file of the key servers, too."""
+"""Upper bound on a publication, the same as for the key servers' configuration file."""
 _MAX_CHANGES: Final = 1000
-"""Changes that are kept for each application."""
+"""The number of history entries kept per application."""
 
 
 class Change(Struct, frozen=True):
-    """The changes of one set. `number`: its time in Unix seconds, by the developer's clock. `by`: the key, in hex."""
+    """What one publication changed.
+
+    Attributes:
+        number: The publication's Unix time, by the developer's clock.
+        by: The developer's key, in hex.
+    """
 
     number: int
     by: str
@@ -42,7 +47,7 @@ class Change(Struct, frozen=True):
 
 
 class Publication(Struct, frozen=True):
-    """`POST /releases`. `releases`: TOML with [[release]] tables; `signature`: Ed25519, in hex."""
+    """The body of `POST /releases`. `releases` is TOML with `[[release]]` tables; `signature` is Ed25519, in hex."""
 
     app_id: Annotated[str, Meta(min_length=1, max_length=MAX_NAME)]
     number: Annotated[int, Meta(ge=1, lt=1 << 53)]
@@ -50,7 +55,7 @@ class Publication(Struct, frozen=True):
     signature: str
 
     def read(self) -> tuple[Release, ...]:
-        """Return the releases. Raises ConfigError."""
+        """Parse and return the releases, or raise `ConfigError`."""
         found = read_text(self.releases, ReleaseFile, "the releases").release
         if any(release.app_id != self.app_id for release in found):
             raise ConfigError(f"the releases: expected those of {self.app_id} alone")
@@ -62,7 +67,7 @@ class Publication(Struct, frozen=True):
 
 
 class Accepted(Struct, frozen=True):
-    """The answer to a `Publication`."""
+    """The response to a `Publication`."""
 
     operator: str
     number: int
@@ -73,7 +78,7 @@ class Accepted(Struct, frozen=True):
 
 
 class History(Struct, frozen=True):
-    """`GET /history/APP`."""
+    """The response to `GET /history/APP`."""
 
     operator: str
     changes: tuple[Change, ...]
@@ -89,7 +94,7 @@ class _Stored(Struct, frozen=True):
 
 
 def publish(text: str, number: int, key: bytes) -> Publication:
-    """Sign the text of a file with the releases of one application. Raises ConfigError."""
+    """Sign a TOML file that holds one application's releases. Raises `ConfigError` if it is invalid."""
     names = sorted({release.app_id for release in read_text(text, ReleaseFile, "the releases").release})
     if len(names) != 1:
         raise ConfigError(f"the releases: expected those of one application, and found {', '.join(names) or 'none'}")
@@ -102,7 +107,7 @@ def _statement(*fields: object) -> bytes:
 
 
 class PublishedReleases:
-    """The releases that developers sent to this key server, in a file in its home."""
+    """The releases that developers have published to this key server, stored in its home directory."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -128,7 +133,12 @@ class PublishedReleases:
         return self._stored[app_id].changes if app_id in self._stored else ()
 
     def accept(self, new: Publication, service: Service) -> bool:
-        """Save a set, and return whether it is new. Raises OperatorError for an invalid set, and DiskError."""
+        """Store a publication, and return True if it is new.
+
+        Raises:
+            OperatorError: If the publication is invalid.
+            DiskError: If it cannot be stored.
+        """
         developer = service.developers.get(new.app_id)
         if developer is None:
             raise OperatorError(f"[developers] of the key servers has no key for the releases of {new.app_id}")
@@ -155,28 +165,28 @@ class PublishedReleases:
         return True
 
 
-# ------------------------------------------------------------------------------------------------- the developers' keys
+# ------------------------------------------------------------------------------------------------------- developer keys
 
 
 def hand_over(app_id: str, key: bytes, successor: bytes) -> str:
-    """Sign, with a developer's private key, that another public key replaces it. Returns base64."""
+    """Sign a developer key rotation from private `key` to public `successor`. The signature is in base64."""
     return to_base64(SigningKey(key).sign(_statement("cmkms developer", app_id, successor.hex())).signature)
 
 
 class Developers:
-    """The developers' keys that this server accepts, in a file in its home.
+    """The developer keys that this server has pinned on first use (TOFU), stored in its home directory.
 
-    The person who maintains the shared file could write another key into it. So a known key is only replaced with its
-    own signature, or by the operators of as many machines as are needed to open a key.
+    Whoever maintains the shared configuration file could substitute another key. A pinned key is therefore replaced
+    only with its own signature, or by the operators of a threshold of key servers.
     """
 
     def __init__(self, path: Path) -> None:
         self.path = path
 
     def judge(self, new: Service, last: Service | None) -> tuple[Service, list[str]]:
-        """Return the accepted part of a new file, and the applications whose new developer's key is not accepted.
+        """Return the accepted part of a new configuration, and the applications whose new developer key was refused.
 
-        These keep their last releases. Raises DiskError.
+        Those applications keep their previous releases. May raise `DiskError`.
         """
         accepted, refused = self._read(), list[str]()
         on_disk = dict(accepted)
@@ -194,7 +204,7 @@ class Developers:
         return replace(new, releases=releases, developers=developers), refused
 
     def accept(self, app_id: str, key: bytes) -> None:
-        """Accept this key from now on. With an empty key, the application needs no signatures. Raises DiskError."""
+        """Pin `key` for an application. An empty key removes the need for signatures. May raise `DiskError`."""
         accepted = self._read()
         accepted.pop(app_id, None)
         self._write(accepted | ({app_id: key} if key else {}))
@@ -219,7 +229,7 @@ def _is_handed_over(app_id: str, key: bytes, successor: bytes, signatures: Mappi
 
 
 class Edit(StrEnum):
-    """What happened to one entry of the file."""
+    """The kind of change to one configuration entry."""
 
     ADDED = "added"
     REMOVED = "removed"
@@ -227,7 +237,7 @@ class Edit(StrEnum):
 
 
 class Difference(Struct, frozen=True):
-    """One difference between two versions of the file. `is_developer_key`: whether the entry is a developer's key."""
+    """One difference between two versions of the configuration file."""
 
     subject: str
     edit: Edit
@@ -238,7 +248,7 @@ class Difference(Struct, frozen=True):
 
 
 def changes(old: Service, new: Service) -> Iterator[Difference]:
-    """Describe the changes of a new file, without values."""
+    """Yield the differences between two configurations, without revealing any values."""
     yield from differences("key server", old.operators, new.operators)
     for difference in differences("the developer of", old.developers, new.developers):
         yield replace(difference, is_developer_key=True)

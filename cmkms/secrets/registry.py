@@ -1,4 +1,7 @@
-"""Reads the list of key servers from a contract: `getNodeInfos()` of configs/KmsRegistry.sol, by JSON-RPC."""
+"""Discover the key servers from an Ethereum registry contract over JSON-RPC.
+
+We call `getNodeInfos()`, which is defined in configs/KmsRegistry.sol.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from cmkms.secrets.encoding import decoded, from_hex
 from cmkms.secrets.http_client import fetch
 
 _GET_NODE_INFOS: Final = "0xf05b4526"
-"""The first four bytes of Keccak-256 of `getNodeInfos()`."""
+"""The function selector: the first four bytes of the Keccak-256 hash of `getNodeInfos()`."""
 
 _ADDRESS_BYTES: Final = 20
 _WORD: Final = 32
@@ -27,7 +30,7 @@ _ANSWER_SECONDS: Final = 10.0
 
 
 def contract_address(text: str) -> str:
-    """Parse a contract's address. Raises ConfigError."""
+    """Validate and normalize a contract address. Raises `ConfigError` if it is invalid."""
     address = decoded(from_hex, text)
     if len(address) != _ADDRESS_BYTES:
         raise ConfigError("--registry (KMS_REGISTRY): expected a contract's address, 20 bytes in hex")
@@ -35,9 +38,10 @@ def contract_address(text: str) -> str:
 
 
 async def read_registry(http: httpx.AsyncClient, rpc_urls: str, address: str) -> Mapping[str, Operator]:
-    """Return the key servers by id, if more than half of the addresses in `rpc_urls` report the same.
+    """Return the key servers by ID, provided that a majority of the comma-separated `rpc_urls` agree.
 
-    Commas separate the addresses. Raises UnavailableError.
+    Raises:
+        UnavailableError: If there is no such majority.
     """
     urls = [url.strip() for url in rpc_urls.split(",")]
     call = {"to": address, "data": _GET_NODE_INFOS}
@@ -61,13 +65,13 @@ async def read_registry(http: httpx.AsyncClient, rpc_urls: str, address: str) ->
 
 
 def _host(url: str) -> str:
-    """Return only the scheme and host of an address, because the rest may contain a provider's key."""
+    """Return only a URL's scheme and host, because the rest may contain a provider's API key."""
     found = re.match(r"(\w+://)(?:[^/?#]*@)?([^/?#]+)", url)
     return found[1] + found[2] if found else "--rpc-url"
 
 
 def read_listing(answer: Any) -> Mapping[str, Operator]:
-    """Parse the answer into key servers, by id. Raises UnavailableError."""
+    """Parse a JSON-RPC response into key servers by ID. Raises `UnavailableError` if it is invalid."""
     try:
         if "error" in answer:
             raise UnavailableError(f"the chain says: {str(answer['error'])[:200]}")
@@ -76,7 +80,7 @@ def read_listing(answer: Any) -> Mapping[str, Operator]:
         count = _number(data, start)
         if not 0 < count <= _MAX_SERVERS:
             raise UnavailableError(f"the registry lists {count} key servers; 1 to {_MAX_SERVERS} are possible")
-        # Solidity's ABI: after the count come the offsets of the entries, relative to this point.
+        # In the Solidity ABI, the count is followed by the entries' offsets, which are relative to this position.
         start += _WORD
         operators = [_operator(data, start + _number(data, start + _WORD * index)) for index in range(count)]
     except (ValueError, KeyError, TypeError, AttributeError):
@@ -90,7 +94,7 @@ def read_listing(answer: Any) -> Mapping[str, Operator]:
 
 
 def _operator(data: bytes, at: int) -> Operator:
-    """Read `(uint256 id, string url, bytes32 publicKey)`."""
+    """Decode a `(uint256 id, string url, bytes32 publicKey)` tuple."""
     text = at + _number(data, at + _WORD)
     url = _bytes(data, text + _WORD, _number(data, text)).decode()
     if not url.startswith(("http://", "https://")):

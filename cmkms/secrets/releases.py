@@ -1,6 +1,7 @@
-"""Releases: the secrets of an application, and the image that may have them. During an upgrade there are several.
+"""Releases, each of which pairs an application's secrets with an image that may receive them.
 
-If the developer signs them, the people who maintain the file can omit releases, but not change them.
+An application has several releases during an upgrade. If the developer signs them, whoever maintains the configuration
+file can omit releases but cannot modify them.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ from cmkms.secrets.encoding import decoded, from_base64, image_digest, to_base64
 from cmkms.secrets.toml_tables import PublicKey, Table, read_table
 
 MAX_NAME: Final = 128
-"""Characters in the name of an application."""
+"""Maximum length of an application ID, in characters."""
 
 
 class Release(Table):
-    """The secrets of an application, and what must be attested."""
+    """An application's secrets, and the attestation required to obtain them."""
 
     app_id: str = Field(min_length=1, max_length=MAX_NAME)
     image_digest: Annotated[str, Field(min_length=1), AfterValidator(image_digest)]
@@ -33,9 +34,9 @@ class Release(Table):
     public_env: dict[str, str] = Field(default_factory=dict)
     keys: tuple[PublicKey, ...] = ()
     claims: dict[str, str | tuple[str, ...]] = Field(default_factory=dict)
-    """Expected claims, by their path in the token. A list there must contain them all, a text must be one."""
+    """Required token claims, by path. A list in the token must contain all values; a string must match one."""
     signature: str = ""
-    """The developer's signature of all other fields."""
+    """The developer's signature over all the other fields."""
 
     def statement(self) -> bytes:
         keys = [to_base64(key) for key in self.keys]
@@ -44,7 +45,7 @@ class Release(Table):
 
 
 class ReleaseFile(Table):
-    """A file with only releases."""
+    """A file that contains only releases."""
 
     release: tuple[Release, ...] = ()
 
@@ -52,9 +53,11 @@ class ReleaseFile(Table):
 def by_application(
     releases: Iterable[Release], path: Path | None, *, unambiguous: bool
 ) -> dict[str, tuple[Release, ...]]:
-    """Return the releases of each application, in their order. Raises ConfigError.
+    """Group releases by application, preserving their order.
 
-    `unambiguous`: an attestation must fit only one application.
+    Raises:
+        ConfigError: If an application has two releases for one image or, with `unambiguous`, if one attestation would
+            match two applications.
     """
     found = dict[str, tuple[Release, ...]]()
     owners = dict[str, str]()
@@ -74,7 +77,7 @@ def by_application(
 def check_developers(
     releases: Iterable[Release], developers: Mapping[str, bytes], path: Path, *, all_signed: bool
 ) -> None:
-    """Check the developers' signatures. `all_signed`: every release needs one. Raises ConfigError."""
+    """Verify the developers' signatures, or raise `ConfigError`. With `all_signed`, every release needs one."""
     for release in releases:
         developer, where = developers.get(release.app_id), f"{path}: {release.app_id}"
         if developer is None:
@@ -86,14 +89,14 @@ def check_developers(
 
 
 def sign_releases(path: Path, key: bytes) -> str:
-    """Return the text of a file with releases, each with a signature of this Ed25519 key. Raises ConfigError."""
+    """Return the text of a releases file with each release signed by the Ed25519 `key`. May raise `ConfigError`."""
     releases = read_table(path, ReleaseFile).release
     signed = [to_base64(SigningKey(key).sign(release.statement()).signature) for release in releases]
     return with_values(normalise_utf8(path.read_bytes()).decode(), "signature", signed)
 
 
 def with_values(text: str, name: str, values: Sequence[str]) -> str:
-    """Set the text `name` of each release in a file to its value. Raises ConfigError."""
+    """Set the string field `name` of each release in `text` to the corresponding value. May raise `ConfigError`."""
     head, *tables = re.split(r"(?m)^(?=\[\[release\]\])", re.sub(rf"(?m)^{name} *=.*\n", "", text))
     if len(tables) != len(values):
         raise ConfigError("the releases: expected a line [[release]] before each")

@@ -1,4 +1,4 @@
-"""Reads TOML files that people write. Unknown keys are errors, with their place."""
+"""Read and validate hand-written TOML files. Unknown keys are errors, and are reported with their location."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ _WHY: Final = {
     "missing": "is missing",
     "tuple_type": "expected a list in [ ]; tables of one name begin with [[ ]] each",
 }
-"""Our texts for errors of pydantic, by their type."""
+"""Our replacements for pydantic's error messages, by error type."""
 
 
 def key_of(decode: Callable[[str], bytes], expected: str, size: int = _KEY_BYTES) -> BeforeValidator:
-    """Validate a key with `decode`. `expected` describes it in errors."""
+    """Return a validator that decodes a key with `decode`. `expected` describes the key in error messages."""
 
     def read(text: object) -> bytes:
         key = decoded(decode, text)
@@ -43,7 +43,7 @@ Signature = Annotated[bytes, key_of(from_base64, "an Ed25519 signature, 64 bytes
 
 
 class Table(BaseModel):
-    """A table in a file, or the whole file."""
+    """A TOML table, or a whole file, that forbids unknown keys."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
@@ -52,10 +52,11 @@ _T = TypeVar("_T", bound=Table)
 
 
 def read_table(path: Path, form: type[_T]) -> _T:
-    """Read a file. Raises ConfigError."""
+    """Read and validate a TOML file, or raise `ConfigError`."""
     try:
         if path.stat().st_nlink == 0:
-            # A container that mounts one file keeps it, and most programs replace a file instead of writing into it.
+            # A container that bind-mounts a single file keeps the old inode, and most editors replace a file rather
+            # than write to it in place.
             raise ConfigError(
                 f"{path}: was replaced outside of this container, which still has the old file. Restart the container, "
                 f"and mount the folder of the file, not the file alone"
@@ -69,7 +70,7 @@ def read_table(path: Path, form: type[_T]) -> _T:
 
 
 def read_text(text: str, form: type[_T], path: str) -> _T:
-    """Parse the text of a file. Raises ConfigError."""
+    """Parse and validate TOML text, or raise `ConfigError`."""
     try:
         return form.model_validate(read_toml(text))
     except ValidationError as error:

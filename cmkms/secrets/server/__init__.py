@@ -1,1 +1,1 @@
-"""The key server: its share of the master key, its HTTP routes, and its links to the other key servers."""
+"""The key server: its share of the master key, its HTTP API and its links to the other key servers."""

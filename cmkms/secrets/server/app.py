@@ -1,7 +1,7 @@
-"""The HTTP routes for applications, developers, and other key servers.
+"""The key server's HTTP API for applications, developers and other key servers, with rate limiting.
 
-An error is a JSON object with one sentence. The key server signs its answers (header `kms-signature`), and encrypts
-secrets for the client's key.
+An error is a JSON object that holds a one-sentence message. The key server signs its responses in the `kms-signature`
+header, and encrypts secrets to the client's key.
 """
 
 from __future__ import annotations
@@ -54,14 +54,14 @@ from cmkms.secrets.server.metrics import Metrics
 _log: Final = Log()
 _MAX_ADDRESSES: Final = 10_000
 BURST: Final = 1000
-"""So many applications can start at the same time behind one address. Their answers take three seconds."""
+"""Burst size per client address, so that this many applications can start at once. Serving them takes 3 s."""
 RATE: Final = 100
-"""Requests in a second from one address after that. Each takes about 2 ms of a processor."""
+"""Sustained requests per second per client address. Each request takes about 2 ms of CPU time."""
 _QUEUE_SECONDS: Final = 25.0
-"""After this wait, a request is refused with a time for the retry. A refusal costs half as much as an answer."""
+"""Queueing time after which we shed a request with `Retry-After`. That costs half as much as serving it."""
 _LONGEST_WAIT_SECONDS: Final = 30
 _MAX_BODY_BYTES: Final = 256 * 1024
-"""An attestation with its certificates has about 10 KiB."""
+"""Upper bound on a request body. An attestation with its certificates is about 10 KiB."""
 
 
 _AppId = Annotated[str, Meta(min_length=1, max_length=MAX_NAME)]
@@ -69,7 +69,7 @@ _Seconds = Annotated[int, Meta(ge=0, lt=1 << 53)]
 
 
 class _SecretsRequest(Struct):
-    """`POST /secrets`. `attest_time` must be Unix seconds only if the request is signed."""
+    """The body of `POST /secrets`. `attest_time` is validated as a Unix time only for signed requests."""
 
     app_id: _AppId
     rsa_pubkey_tmp: str
@@ -79,7 +79,7 @@ class _SecretsRequest(Struct):
 
 
 class _SignRequest(Signed):
-    """`POST /app/sign`."""
+    """The body of `POST /app/sign`."""
 
     app_id: _AppId
     rsa_pubkey_tmp: str
@@ -87,13 +87,13 @@ class _SignRequest(Signed):
 
 
 class _Challenge(Signed):
-    """The attestation of a request that is signed."""
+    """The attestation in a signed request."""
 
     image_digest: str
 
 
 class _BusyError(ProofError):
-    """There are too many requests."""
+    """The client has exceeded the rate limit, or the server is overloaded."""
 
     def __init__(self, seconds: int) -> None:
         super().__init__(429, "too many requests at once; ask again after the time that retry-after says")
@@ -101,7 +101,7 @@ class _BusyError(ProofError):
 
 
 class _NoShareError(ProofError):
-    """This key server has no share of the master key. It signs this answer, too."""
+    """This key server has no share of the master key. Unlike other errors, this response is signed."""
 
     def __init__(self, why: str, rsa_digest: str) -> None:
         super().__init__(503, why)
@@ -109,15 +109,15 @@ class _NoShareError(ProofError):
 
 
 class _RateLimit:
-    """Limits the requests from one address: a number in a second, and a larger burst."""
+    """A token bucket rate limiter, keyed by client address."""
 
     def __init__(self, rate: float, burst: float) -> None:
         self._rate, self._burst = rate, burst
         self._buckets: dict[str, tuple[float, float, float]] = {}
-        """By address: the remaining requests, the number of refused ones, and the time of this count."""
+        """Each address's remaining tokens, its backlog of refused requests and the time of the last update."""
 
     def take(self, address: str) -> None:
-        """Count a request. Raises BusyError with a different time for each refused request."""
+        """Count a request, or raise `_BusyError` with a delay that staggers the retries of refused requests."""
         now = time.monotonic()
         left, refused, at = self._buckets.get(address, (self._burst, 0.0, now))
         refill = (now - at) * self._rate
@@ -131,7 +131,7 @@ class _RateLimit:
 
 
 def create_app(server: Server, rate: float = RATE, burst: int = BURST) -> ASGIApp:
-    """Make the application. `rate`: requests in a second from one address, after a `burst`."""
+    """Create the ASGI application. Each client address gets a `burst` of requests, then `rate` per second."""
     routes = _Routes(server, rate, burst)
     app = Starlette(
         routes=routes.all(), exception_handlers={ProofError: routes.refuse, HTTPException: routes.not_found}
@@ -148,7 +148,7 @@ def create_app(server: Server, rate: float = RATE, burst: int = BURST) -> ASGIAp
 
 
 class _Routes:
-    """The handlers of all paths."""
+    """The request handlers for all routes."""
 
     def __init__(self, server: Server, rate: float, burst: int) -> None:
         self._server, self._rate, self._burst = server, rate, burst
@@ -157,7 +157,7 @@ class _Routes:
         self._template, self._headers = load_template(Path(__file__).with_name("page.html"))
         self._lock = asyncio.Lock()
         self._overload = _RateLimit(RATE, 0)
-        """Refuses every request, each with another time."""
+        """A limiter with no burst, so it refuses every request and staggers the retry times."""
 
     def all(self) -> list[Route]:
         applications, everybody = (_RateLimit(self._rate, self._burst) for _ in range(2))
@@ -173,7 +173,8 @@ class _Routes:
             Route("/metrics", self._limited(everybody, self.metrics)),
             Route("/readyz", self.readyz),
             Route("/healthz", self.healthz),
-            # All steps of a session are the same here. The different paths are for proxies.
+            # One handler serves every step of a DKG or resharing. The separate paths exist only for the benefit of
+            # proxies.
             *(
                 Route(f"/{kind}/{step}", self._limited(key_servers, self.operators), methods=["POST"])
                 for kind in ("dkg", "reshare")
@@ -182,12 +183,12 @@ class _Routes:
         ]
 
     def _in_turn(self, answer: Callable[[Request, bytes], Awaitable[Response]]) -> Callable[..., Awaitable[Response]]:
-        """Answer one application after the other. Otherwise a thousand would all wait for the last answer."""
+        """Serve applications one at a time. If we interleaved a thousand, all would wait as long as the last."""
 
         async def answer_in_turn(request: Request) -> Response:
             body = await _body(request, _MAX_BODY_BYTES)
             async with self._lock:
-                await asyncio.sleep(0)  # Let the event loop send the last answer.
+                await asyncio.sleep(0)  # Let the event loop send the previous response.
                 if time.monotonic() - request.state.since > _QUEUE_SECONDS:
                     self._overload.take("")
                 return await answer(request, body)
@@ -199,7 +200,7 @@ class _Routes:
             try:
                 rate.take(_address(request))
             except _BusyError:
-                # A client may miss the answer if it cannot send its whole request.
+                # Drain the body, because a client that cannot finish sending its request may never see our response.
                 await _body(request, _MAX_BODY_BYTES)
                 raise
             try:
@@ -211,7 +212,7 @@ class _Routes:
 
         return limited
 
-    # ---------------------------------------------------------------------------------------------- for applications
+    # ------------------------------------------------------------------------------------------------- for applications
 
     async def secrets(self, request: Request, body: bytes) -> Response:
         query = _read(_SecretsRequest, body)
@@ -244,13 +245,13 @@ class _Routes:
     def _releases(self, app_id: str) -> Sequence[Release]:
         releases = self._server.releases(app_id)
         if not releases:
-            # On a developer's machine, the first application waits until the secrets are encrypted.
+            # In development mode, the application should keep retrying until its secrets have been encrypted.
             is_pending = self._server.chain_id == TRIAL_CHAIN and not self._server.service.releases
             raise ProofError(503 if is_pending else 404, f"app_id: there is no release of {app_id}")
         return releases
 
     def _current(self, rsa_digest: str = "") -> Answers:
-        """Return the answers for the present shares. Raises ProofError without a share."""
+        """Return the responses for the current share, or raise `ProofError` if this server has none."""
         master = self._server.master
         if (answers := master.answers) is None:
             why = master.loss or master.why or "soon"
@@ -267,7 +268,7 @@ class _Routes:
         headers = {SIGNATURE_HEADER: to_base64(signature)}
         return Response(data, status, headers, "application/json")
 
-    # ------------------------------------------------------------------------------------------------ for developers
+    # --------------------------------------------------------------------------------------------------- for developers
 
     async def publish(self, request: Request) -> Response:
         new = _read(Publication, await _body(request, MAX_PUBLICATION_BYTES))
@@ -283,7 +284,7 @@ class _Routes:
         changes = self._server.published.changes(request.path_params["app_id"])
         return self._reply({"operator": self._server.id, "changes": changes})
 
-    # ------------------------------------------------------------------------------------------------- for everybody
+    # ---------------------------------------------------------------------------------------------------- public routes
 
     async def pubkey(self, _request: Request) -> Response:
         answers, operator = self._current(), self._server.id
@@ -326,12 +327,12 @@ class _Routes:
         if loss := self._server.master.loss:
             raise ProofError(503, str(loss))
         self._current()
-        return PlainTextResponse(str(self._server.trouble or "ok"))  # Not 503, because applications are served.
+        return PlainTextResponse(str(self._server.trouble or "ok"))  # Not 503, because we still serve applications.
 
     async def healthz(self, _request: Request) -> Response:
         return PlainTextResponse("ok")
 
-    # ----------------------------------------------------------------------------------------------- for key servers
+    # -------------------------------------------------------------------------------------------------- for key servers
 
     async def operators(self, request: Request) -> Response:
         server, data = self._server, await _body(request, MAX_QUESTION_BYTES)
@@ -345,7 +346,7 @@ class _Routes:
         answer = question.seal_answer(server.key, server.answer(question))
         return Response(answer, media_type="application/octet-stream")
 
-    # -------------------------------------------------------------------------------------------------------- errors
+    # ----------------------------------------------------------------------------------------------------------- errors
 
     async def refuse(self, request: Request, error: Exception) -> Response:
         path, address = request.scope["path"], _address(request)
@@ -370,7 +371,7 @@ def _address(request: Request) -> str:
 
 
 def _page(status: Mapping[str, Any]) -> dict[str, Any]:
-    """Return what the page shows of the answer of `/status`. It names no application, because everybody can read it."""
+    """Build the status page's template context from `/status`. The page is public, so it names no application."""
     having = [*status["holders"].values()].count(ShareState.PRESENT)
     spare = having - status["needed"]
     is_good = bool(status["epoch"]) and spare >= 0 and not status["loss"]
@@ -405,7 +406,7 @@ _T = TypeVar("_T", bound=Struct)
 
 
 def _read(form: type[_T], data: bytes) -> _T:
-    """Parse JSON of a client. Raises ProofError."""
+    """Parse a client's JSON, or raise `ProofError`."""
     try:
         return msgspec.json.decode(data, type=form)
     except ValueError as error:
@@ -416,7 +417,7 @@ def _read(form: type[_T], data: bytes) -> _T:
 async def _attested(
     server: Server, query: _SecretsRequest, releases: Sequence[Release], sealing: SealingKey
 ) -> tuple[Release, str]:
-    """Check the proof of an application, and return its release and the method. Raises ProofError."""
+    """Verify an application's attestation, and return its release and the method used. May raise `ProofError`."""
     is_trial = server.chain_id == TRIAL_CHAIN
     method = eigenx.METHODS.get(query.attestation_method, query.attestation_method) or ("none" if is_trial else "jwt")
     try:

@@ -1,7 +1,7 @@
-"""Checks the proofs of applications: attestations and signed requests.
+"""Authenticate applications by remote attestation (a JWT from a TEE) or by a signed request.
 
-Every proof contains the RSA key for the answer. Otherwise a key server could repeat a proof to the others with its own
-RSA key.
+Every proof is bound to the RSA key that the response will be encrypted to. Otherwise a key server could replay a proof
+to the others with its own RSA key.
 """
 
 from __future__ import annotations
@@ -41,30 +41,30 @@ from cmkms.secrets.releases import Release
 from cmkms.secrets.toml_tables import file_version
 
 CHALLENGE_SECONDS: Final = 300
-"""How old a signed request can be. Clocks can differ by this time."""
+"""Maximum age of a signed request, which is also the tolerated clock skew."""
 
 _RSA_BITS: Final = (2048, 8192)
-"""A shorter key can be broken. A longer key only costs time."""
+"""Accepted RSA key sizes. Shorter keys can be broken, and longer ones only waste CPU time."""
 
 _MAX_JWKS_BYTES: Final = 256 * 1024
 _JWKS_SECONDS: Final = 600.0
-"""Issuers publish a new key hours before they use it."""
+"""How long a JWKS is cached. Issuers publish a new key hours before they use it."""
 _JWKS_RETRY_SECONDS: Final = 30.0
 _JWKS_ANSWER_SECONDS: Final = 5.0
 _LEEWAY_SECONDS: Final = 60
-"""The accepted difference to the issuer's clock."""
+"""Tolerated clock skew relative to the token issuer."""
 _NO_DEBUGGER: Final = ("disabled-since-boot", "disabled-permanently", "disabled-fully-and-permanently")
-"""The values of RFC 9711 for a machine that was not debugged since its start. `disabled` does not ensure that."""
+"""The RFC 9711 `dbgstat` values that rule out debugging since boot. Plain `disabled` does not."""
 _MAX_DIGEST: Final = 80
 _SPACE: Final = "CONFIDENTIAL_SPACE"
 _SUPPORT: Final = "submods.confidential_space.support_attributes"
 _SUPPORTED: Final = "STABLE"
-"""Google's images that get updates, not `EXPERIMENTAL` or outdated ones."""
+"""The attribute of Google images that receive updates, as opposed to `EXPERIMENTAL` or outdated ones."""
 _ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
 
 
 class ProofError(CmkmsError):
-    """A request is refused. `status`: the HTTP status."""
+    """A refused request. `status` is the HTTP status code."""
 
     def __init__(self, status: int, why: str) -> None:
         super().__init__(why)
@@ -72,7 +72,7 @@ class ProofError(CmkmsError):
 
 
 class SealingKey:
-    """The client's RSA key, which encrypts the answer: `rsa_pubkey_tmp`, a PEM public key in base64."""
+    """The client's ephemeral RSA key for encrypting the response, parsed from `rsa_pubkey_tmp` (base64 PEM)."""
 
     def __init__(self, text: str) -> None:
         try:
@@ -89,7 +89,7 @@ class SealingKey:
         """The nonce that an attestation must contain."""
 
     def seal(self, secret: bytes) -> str:
-        """Encrypt with RSA-OAEP and SHA-256, and return base64. Raises ProofError."""
+        """Encrypt with RSA-OAEP and SHA-256, and return the result in base64. May raise `ProofError`."""
         try:
             return to_base64(self._key.encrypt(secret, RSA_PADDING))
         except ValueError:
@@ -101,14 +101,14 @@ _unsupported: Final = RepeatFilter()
 
 
 class Signed(Struct):
-    """The signer of a request: an Ed25519 key and its signature over `statement`, both in base64."""
+    """A request's Ed25519 public key and its signature over `statement`, both in base64."""
 
     public_key: str
     signature: str
 
 
 def check_challenge(releases: Sequence[Release], digest: str, at: int, sealing: SealingKey, signed: Signed) -> Release:
-    """Check a signed request, and return its release; without a digest, the latest. Raises ProofError."""
+    """Verify a signed request and return its release (the latest, if `digest` is empty). May raise `ProofError`."""
     app_id = releases[-1].app_id
     if not any(release.keys for release in releases):
         raise ProofError(403, f"the release of {app_id} names no keys, so signed requests are refused")
@@ -124,12 +124,12 @@ def check_challenge(releases: Sequence[Release], digest: str, at: int, sealing: 
 
 
 def check_unproven(releases: Sequence[Release], attestation: bytes) -> Release:
-    """Accept an attestation without a proof, on the trial chain. An image digest in it must be that of a release."""
+    """Accept an unsigned attestation on the development chain. Any image digest in it must match a release."""
     try:
         content = read_json(attestation)
     except ValueError:
         content = None
-    # `ImageDigest` is the name in the EigenX KMS (docs/secrets/EIGENX.md).
+    # `ImageDigest` is the name that the EigenX KMS uses; see docs/secrets/EIGENX.md.
     digest = (content.get("image_digest") or content.get("ImageDigest")) if isinstance(content, dict) else None
     return _release_for(releases, digest) if digest else releases[-1]
 
@@ -147,11 +147,11 @@ def _release_for(releases: Sequence[Release], digest: Any) -> Release:
 
 
 _Keys = dict[tuple[object, object], jwt.PyJWK]
-"""By id and algorithm, because Intel Trust Authority publishes each id for two algorithms."""
+"""Keys by ID and algorithm, because Intel Trust Authority publishes each ID for two algorithms."""
 
 
 class TokenKeys:
-    """The issuer's public keys, from a file or an address. If they cannot be read, the last good ones stay."""
+    """Caches the issuer's public keys (JWKS) from a file or URL. If a refresh fails, the last good keys are kept."""
 
     def __init__(self, http: httpx.AsyncClient, clock: Callable[[], float] = time.monotonic) -> None:
         self._http, self._clock = http, clock
@@ -161,7 +161,7 @@ class TokenKeys:
         self._file_version: object = None
         self._repeats = RepeatFilter()
         self.trouble: Problem | None = None
-        """Set while the last good keys are in use."""
+        """Set while we are falling back on the last good keys."""
 
     async def get(self, rules: TokenRules, key_id: object, algorithm: object) -> jwt.PyJWK:
         for max_age in (_JWKS_SECONDS, _JWKS_RETRY_SECONDS):
@@ -173,7 +173,7 @@ class TokenKeys:
         await self._read(rules, 0)
 
     async def _read(self, rules: TokenRules, max_age: float) -> _Keys:
-        """Return the keys of the file, or those that were fetched at most `max_age` seconds ago."""
+        """Return the keys, reloading a file if it has changed, or a URL if the cache is older than `max_age`."""
         where = rules.jwks
         async with self._lock:
             cached = self._cached[1] if self._cached[0] == where else {}
@@ -204,7 +204,7 @@ class TokenKeys:
 
 
 def _usable(key_set: Any) -> _Keys:
-    """Return the keys of a JSON Web Key Set. A key without an algorithm counts for all that fit. Raises ValueError."""
+    """Parse a JSON Web Key Set, or raise `ValueError`. A key with no `alg` is used for every compatible one."""
     found: _Keys = {}
     for entry in key_set.get("keys") or () if isinstance(key_set, dict) else ():
         for algorithm in _ALGORITHMS:
@@ -220,12 +220,12 @@ def _header(token: bytes) -> dict[str, Any]:
     encoded = token.partition(b".")[0]
     header = read_json(base64.urlsafe_b64decode(encoded + b"=" * (-len(encoded) % 4)))
     if not isinstance(header, dict):
-        raise ValueError("is no token")  # noqa: TRY004 - it came from outside
+        raise ValueError("is no token")  # noqa: TRY004 - the input is untrusted
     return header
 
 
 async def _claims(rules: TokenRules, keys: TokenKeys, attestation: bytes) -> dict[str, Any]:
-    """Check the signature of a token, and return its claims. Raises ProofError."""
+    """Verify a token and return its claims, or raise `ProofError`."""
     try:
         header = _header(attestation)
         key = await keys.get(rules, header.get("kid"), header.get("alg"))
@@ -251,7 +251,11 @@ async def _claims(rules: TokenRules, keys: TokenKeys, attestation: bytes) -> dic
 async def check_token(
     rules: TokenRules | None, keys: TokenKeys, releases: Sequence[Release], attestation: bytes, sealing: SealingKey
 ) -> Release:
-    """Check a JWT attestation, such as that of Confidential Space, and return its release. Raises ProofError."""
+    """Verify a JWT attestation, such as one from Confidential Space, and return its release.
+
+    Raises:
+        ProofError: If the token is invalid or matches no release.
+    """
     if rules is None:
         raise ProofError(400, "attestation_method jwt: the file here has no [jwt], so no token is accepted")
     claims = await _claims(rules, keys, attestation)

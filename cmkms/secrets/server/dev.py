@@ -1,4 +1,4 @@
-"""`cmkms kms-server dev`: one key server on a developer's machine, for one application with a file of secrets."""
+"""Development mode (`cmkms kms-server dev`): one local key server that serves a dotenv file to one application."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _POLL_SECONDS: Final = 0.5
 
 
 def serve_here(folder: Path, app_id: str, env_file: Path, port: int) -> int:
-    """Serve until a signal, and return the exit code. `folder`: the home. Raises OperatorError."""
+    """Serve from the home directory `folder` until a signal, and return the exit code. May raise `OperatorError`."""
     if not env_file.is_file():
         raise OperatorError(f"{env_file}: no such file. Write the secrets there, one NAME=VALUE in each line")
     release = _Release(folder, app_id, env_file, port)
@@ -34,7 +34,7 @@ def serve_here(folder: Path, app_id: str, env_file: Path, port: int) -> int:
 
 
 class _Release:
-    """The release of the application, in the configuration file of the key server."""
+    """Maintains the application's release in the key server's configuration file."""
 
     def __init__(self, folder: Path, app_id: str, env_file: Path, port: int) -> None:
         make_private_dir(folder)
@@ -43,7 +43,7 @@ class _Release:
         self._app_id, self._env_file, self._port = app_id, env_file, port
 
     def write(self, encrypted: str = "") -> None:
-        """Write the file. The application waits while there are no secrets."""
+        """Write the configuration file. Until it contains secrets, the application keeps waiting."""
         url = f"http://127.0.0.1:{self._port}"
         text = f'[[operator]]\nid = 1\nurl = "{url}"\n'
         if encrypted:
@@ -52,7 +52,7 @@ class _Release:
         write_durably(self.config, text.encode())
 
     def follow(self) -> None:
-        """Encrypt the secrets after each change of their file, and log how to get them, or what is wrong."""
+        """Re-encrypt the secrets whenever their file changes, and log how to fetch them or what went wrong."""
         client, served, trouble = KMSClient(config=self.config), object(), ""
         while True:
             if (version := file_version(self._env_file)) != served:

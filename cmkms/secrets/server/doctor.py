@@ -1,4 +1,4 @@
-"""Finds out why key servers do not serve applications. It changes nothing."""
+"""Read-only diagnostics that explain why the key servers are not serving applications."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from cmkms.secrets.server.attestation import TokenKeys
 from cmkms.signing.shares.shamir import usual_threshold
 
 _CLOCK_SECONDS: Final = 30
-"""Tokens are accepted if clocks differ by a minute, signed requests if they differ by five."""
+"""Clock skew at which we report a problem. Tokens tolerate one minute, and signed requests five."""
 _RENEWALS: Final = 3
-"""Missed renewals before a warning. The restart of a server costs one."""
+"""The number of missed resharings that triggers a warning. Restarting a server can cause one."""
 
 
 def diagnose_file(service: Service, path: Path) -> Iterator[Finding]:
-    """Summarise the file, and report dangerous settings."""
+    """Summarize the configuration file, and report dangerous settings."""
     releases = sum(map(len, service.releases.values()))
     summary = f"key servers: {len(service.operators)}, applications: {len(service.releases)}, releases: {releases}"
     yield Finding("good", str(path), summary)
@@ -36,7 +36,7 @@ def diagnose_file(service: Service, path: Path) -> Iterator[Finding]:
 
 
 def diagnose_changes(old: Service, new: Service, path: Path) -> Iterator[Finding]:
-    """Report the changes of a new file. Each operator must check another key of a developer."""
+    """Report what a new configuration changes. A changed developer key is a warning for each operator to check."""
     for change in changes(old, new):
         doubtful = change.is_developer_key and change.edit is not Edit.ADDED
         yield Finding("doubt" if doubtful else "good", f"not as in {path}", str(change))
@@ -72,7 +72,7 @@ def diagnose_servers(reported: Mapping[str, ServerStatus | str], service: Servic
 
 
 def count_shares(reported: Mapping[str, ServerStatus | str]) -> tuple[int, int]:
-    """Return how many key servers have a share, and how many an application with this list needs."""
+    """Return the number of key servers that have a share, and the number that an application needs."""
     statuses = [status for status in reported.values() if isinstance(status, ServerStatus)]
     thresholds = Counter(status.threshold for status in statuses if status.epoch)
     having = thresholds.total()

@@ -1,7 +1,8 @@
-"""Supports clients of the EigenX KMS, whose documented commands work here: their requests, and the answers they need.
+"""Compatibility with EigenX KMS clients, so that their documented commands work against our key servers.
 
-Their types: github.com/Layr-Labs/eigenx-kms-go, pkg/types/types.go at the commits 5ac9e026, whose README documents the
-client, and 048ad49600771f71571a0e94281773115ade9122. The first sends no `attestation_method`, the second always does.
+The wire types come from `pkg/types/types.go` in github.com/Layr-Labs/eigenx-kms-go, at two commits: 5ac9e026, whose
+README documents the client, and 048ad49600771f71571a0e94281773115ade9122. The first sends no `attestation_method`, and
+the second always does.
 """
 
 from __future__ import annotations
@@ -14,34 +15,34 @@ from cmkms.secrets.encoding import to_base64
 from cmkms.secrets.server.attestation import ProofError
 
 METHODS: Final = {None: "", "": "", "gcp": "jwt", "intel": "jwt"}
-"""Their names of `attestation_method`, and ours; empty for the default."""
+"""Maps EigenX `attestation_method` values to ours. An empty value selects the default."""
 
 
 def readable_part(part: bytes, method: str | None) -> bytes:
-    """Return a part of a key in the form for a client with this `attestation_method`.
+    """Encode a partial key in the form that an EigenX client with this `attestation_method` expects.
 
-    An answer cannot have both forms, because their clients' RSA keys encrypt at most 190 bytes.
+    A response cannot include both forms, because the clients' RSA keys can encrypt at most 190 bytes.
     """
     point = {"X": int.from_bytes(part), "Y": 0} if method is None else _point(part)
     return json.dumps(point).encode()
 
 
 def readable_env(public_env: Mapping[str, str]) -> str:
-    """Return `public_env` in their form: JSON within JSON."""
+    """Encode `public_env` as EigenX expects it, as a JSON string inside the JSON response."""
     return json.dumps(dict(public_env))
 
 
 def readable_key(operator: str, master_key: bytes) -> dict[str, Any]:
-    """Return their fields of `/pubkey`.
+    """Return the EigenX fields for `/pubkey`.
 
-    `commitments` are empty, because their older clients add those of all servers that answer. While a server is
-    offline, they would encrypt for a key that nobody has.
+    `commitments` is empty because older EigenX clients sum the commitments of all servers that respond. If one were
+    offline, they would encrypt to a key that nobody holds.
     """
     return {"operatorAddress": operator, "commitments": [], "masterPublicKey": _point(master_key), "isActive": True}
 
 
 def check_signed(body: bytes) -> None:
-    """Refuse their `/app/sign`, which would give an application's key to everybody. Raises ProofError."""
+    """Raise `ProofError` for EigenX's unauthenticated `/app/sign`, which would give anyone an application's key."""
     if b'"AppID"' in body:
         raise ProofError(
             401,

@@ -1,4 +1,4 @@
-"""A key server: its options, its state on the disk, and its connections to the others."""
+"""The key server process: its options, on-disk state, config reload and connections to the other key servers."""
 
 from __future__ import annotations
 
@@ -68,34 +68,34 @@ from cmkms.signing.shares.shamir import usual_threshold
 _PORT: Final = 8000
 _TICK_SECONDS: Final = 0.2
 _ASK_SECONDS: Final = 5.0
-"""During a session of many key servers, an answer takes a second or two."""
+"""Timeout for requests to other key servers. During a large DKG or resharing, a response takes a second or two."""
 _RETRY_SECONDS: Final = 1.0
 _IDLE_SECONDS: Final = 1.0
-"""The pause after an answer without messages, while no shares are being made."""
+"""Polling delay after an empty response, while no DKG or resharing is in progress."""
 _RELOAD_SECONDS: Final = 5.0
-"""The pause before the next attempt to load a wrong file."""
+"""Retry delay after an invalid configuration file."""
 _FORWARD_SECONDS: Final = 2.0
 EXCHANGE_SECONDS: Final = 30.0
-"""The longest life of a connection. Clients wait as long, because earlier retries would make a slow server slower."""
+"""Maximum lifetime of a connection. Clients wait just as long, since earlier retries would overload a slow server."""
 _REGISTRY_SECONDS: Final = 10.0
 _LOSS_SECONDS: Final = 30.0
-"""Longer than a session, in which a share can be missing for a moment."""
+"""Interval for checking for key loss. It outlasts a resharing, during which a share can be missing briefly."""
 _MAX_KNOWN_BYTES: Final = 64 * 1024
 _CONNECTIONS: Final = 3900
-"""More than the requests that can be answered in time, so that the others get a refusal."""
+"""Connection limit. It exceeds what we can serve in time, so that the excess requests get a proper refusal."""
 _OTHER_FILES: Final = 196
-"""For links to other key servers, logs and shares."""
+"""File descriptors reserved for links to other key servers, logs and shares."""
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The options of the command line."""
+    """The command-line options."""
 
     node_id: int
     chain_id: int
     home: Path
     host: str = ""
-    """The address to listen on; empty: all interfaces, or on the trial chain only this machine."""
+    """The address to listen on. If empty, all interfaces, or only loopback on the development chain."""
     port: int = 0
     config: Path | None = None
     private_key: str = field(default="", repr=False)
@@ -106,11 +106,11 @@ class Options:
     registry: str = ""
     ca_file: Path | None = None
     passphrase: str = ""
-    """The source of the passphrase that encrypts the shares; empty: they are not encrypted."""
+    """The source of the passphrase that encrypts the shares. If empty, they are stored unencrypted."""
     verbose: bool = False
 
     def address(self, own: Operator | None) -> HostPort:
-        """Return the address to listen on. `own`: its entry in the list of key servers."""
+        """Return the address to listen on. `own` is this server's entry in the list of key servers."""
         if self.chain_id != TRIAL_CHAIN:
             return HostPort(self.host, self.port or _PORT)
         listed = urlsplit(own.url).port if own else None
@@ -118,7 +118,7 @@ class Options:
 
 
 def run(options: Options, create_app: Callable[[Server], ASGIApp]) -> int:
-    """Serve until a signal, and return the exit code. Raises CmkmsError for mistakes that are found before."""
+    """Serve until a signal, and return the exit code. Raises `CmkmsError` for problems found at startup."""
     harden_process()
     configure_logging("debug" if options.verbose else "info", "auto")
     log = Log()
@@ -150,7 +150,7 @@ def _open_home(options: Options) -> Home:
 
 
 def entry(options: Options, url: str) -> str:
-    """Return the entry of this server for the shared file. Makes its identity key if it is missing."""
+    """Return this server's entry for the shared configuration file, creating its identity key if necessary."""
     return _entry(options, _read_key(options, _open_home(options)), url)
 
 
@@ -162,7 +162,7 @@ def _entry(options: Options, key: SigningKey, url: str) -> str:
 def _read_key(options: Options, home: Home) -> SigningKey:
     if options.private_key:
         try:
-            # 64 bytes are Go's form: the seed, then the public key.
+            # Go uses a 64-byte form: the seed followed by the public key.
             key = SigningKey(from_base64(options.private_key)[:32])
         except ValueError:
             raise ConfigError(
@@ -185,7 +185,7 @@ def _trial_key(options: Options) -> SigningKey:
 
 
 class Server:
-    """The running server. `app.py` has its routes."""
+    """A running key server. Its routes are in `app.py`."""
 
     def __init__(self, options: Options, home: Home, log: Log) -> None:
         self.id, self.chain_id = str(options.node_id), options.chain_id
@@ -193,15 +193,15 @@ class Server:
         self._options, self._home, self._log = options, home, log
         self._file_versions: object = None
         self._next_reload_at = math.inf
-        """When to load the file again, even without a change."""
+        """When to reload the configuration file even if it has not changed."""
         self._refusals, self._disk_trouble = RepeatFilter(), RepeatFilter()
         self._troubles: dict[type[Problem], Problem] = {}
         self._developers = Developers(home.developers_file)
         self.published = PublishedReleases(home.releases_file)
         self._forwarded: dict[str, set[tuple[str, int]]] = {}
-        """The releases that each key server got from here, by application and number."""
+        """The publications that we have forwarded to each key server, as `(app_id, number)` pairs."""
         self._listed: Mapping[str, Operator] = {}
-        """The key servers of the registry; empty before its first answer."""
+        """The key servers listed in the registry. Empty until its first response."""
         try:
             self.service, _ = self._developers.judge(self._read_service(), None)
         except ConfigError as error:
@@ -210,7 +210,7 @@ class Server:
         self._by_developers = self.published.releases(self.service.developers)
         self._saved: Mapping[str, Operator] = self._read_known()
         self.known_operators: Mapping[str, Operator] = {**self._saved, **self.service.operators}
-        # The holders come from a file or a registry, and each request reads the key anew, so no event matters here.
+        # The holders come from a file or registry, and every request rereads the key, so we can ignore these events.
         ports = SharingPorts(
             self._send,
             time.monotonic,
@@ -237,12 +237,12 @@ class Server:
         self._polls: dict[str, asyncio.Task[None]] = {}
         self._peer_errors: dict[str, RepeatFilter] = {}
         self._stop, self._is_listed = asyncio.Event(), asyncio.Event()
-        """`_is_listed`: the key servers are known."""
+        """`_is_listed` is set once the list of key servers is known."""
         self._exit_code = 0
 
     @property
     def trouble(self) -> Problem | None:
-        """What does not work, though applications are served. It names no application: everybody can read it."""
+        """Any problem that does not keep us from serving applications. It is public, so it names no application."""
         problems = (*self._troubles.values(), *filter(None, [self.token_keys.trouble]))
         return Degraded(problems) if problems else None
 
@@ -252,7 +252,7 @@ class Server:
     def _resolve(self, kind: type[Problem]) -> None:
         self._troubles.pop(kind, None)
 
-    # -------------------------------------------------------------------------------------------------- the shared file
+    # ---------------------------------------------------------------------------------------------------- configuration
 
     def _read_service(self) -> Service:
         service = read_service(self._options.config, self.chain_id)
@@ -275,7 +275,7 @@ class Server:
         return service
 
     def _accept_changes(self, service: Service) -> Service:
-        """Return the accepted part of a changed file, and log new developers' keys that are not accepted."""
+        """Return the accepted part of a changed configuration, and log any developer keys that were refused."""
         service, refused = self._developers.judge(service, self.service)
         if refused:
             self._report(DeveloperKeyChanged())
@@ -293,7 +293,7 @@ class Server:
         return service
 
     def _reload_file(self) -> None:
-        """Load a changed file. A wrong file changes nothing."""
+        """Reload the configuration file if it has changed. An invalid file has no effect."""
         watched = *self.service.files, self._developers.path
         versions, now = [file_version(path) for path in watched], time.monotonic()
         if versions == self._file_versions and now < self._next_reload_at:
@@ -305,7 +305,7 @@ class Server:
         try:
             self.service = self._accept_changes(self._read_service())
         except CmkmsError as error:
-            # The mistake may be in a second file, which is not watched yet.
+            # The error may be in a second file that we are not watching yet.
             self._next_reload_at = now + _RELOAD_SECONDS
             self._report(FileRejected())
             if self._refusals.should_log(str(error), now):
@@ -317,16 +317,16 @@ class Server:
             self._log.warning(warning)
         if not is_first:
             changed = "; ".join(map(str, changes(last, self.service))) or "nothing"
-            # `operators` is the former name of `key_servers`, kept for existing log queries.
+            # `operators` is the name that earlier releases used for `key_servers`, kept for existing log queries.
             names = ", ".join(self.service.operators)
             self._log.info("the file has changed", key_servers=names, operators=names, changes=changed)
 
     def releases(self, app_id: str) -> Sequence[Release]:
-        """Return the releases of an application: those that its developer sent, else those of the file."""
+        """Return an application's releases, preferring those published by its developer to those in the file."""
         return self._by_developers.get(app_id) or self.service.releases.get(app_id, ())
 
     def publish(self, new: Publication) -> None:
-        """Accept releases from their developer. Raises CmkmsError."""
+        """Accept a developer's publication, or raise `CmkmsError`."""
         if self.published.accept(new, self.service):
             self._by_developers = self.published.releases(self.service.developers)
             self._log.info("a developer has changed the releases", app=new.app_id, number=new.number)
@@ -337,14 +337,14 @@ class Server:
                 sent = self._forwarded.setdefault(other.id, set())
                 for release in self.published.newest:
                     if (release.app_id, release.number) not in sent:
-                        # A server may refuse until it has the file with the developer's key.
+                        # A server may refuse until its configuration includes the developer's key.
                         with suppress(UnavailableError, PeerError):
                             await self._fetch("POST", f"{other.url}/releases", msgspec.json.encode(release))
                             sent.add((release.app_id, release.number))
             await asyncio.sleep(_FORWARD_SECONDS)
 
     def _read_known(self) -> dict[str, Operator]:
-        """Return all key servers that were ever listed. A removed server may still be needed for a renewal."""
+        """Return every key server that has ever been listed. A resharing may still need one that was removed."""
         try:
             listed = read_json(read_bounded(self._home.key_servers_file, _MAX_KNOWN_BYTES))
             return {number: Operator(number, url, bytes.fromhex(key)) for number, (url, key) in listed.items()}
@@ -365,7 +365,7 @@ class Server:
             if self._disk_trouble.should_log(str(error), time.monotonic()):
                 self._log.error("the list of key servers could not be written to the disk", reason=str(error))
 
-    # ------------------------------------------------------------------------------------------------------- serving
+    # ---------------------------------------------------------------------------------------------------------- serving
 
     async def serve(self, app: ASGIApp) -> int:
         loop = asyncio.get_running_loop()
@@ -427,7 +427,7 @@ class Server:
             await asyncio.sleep(_TICK_SECONDS)
 
     async def _follow_registry(self) -> None:
-        """Follow the list of the registry. Without an answer, the last list stays."""
+        """Poll the registry for the list of key servers. If it is unreachable, keep the last list."""
         trouble = RepeatFilter()
         while True:
             try:
@@ -449,11 +449,11 @@ class Server:
             await asyncio.sleep(_REGISTRY_SECONDS if listed else _RETRY_SECONDS)
 
     async def _watch_for_loss(self) -> None:
-        """Log a lost key again and again. A server without a share asks the others."""
+        """Periodically log an error if the master key is lost. A server without a share has to ask the others."""
         while True:
             if self.master.current is None:
                 statuses = await asyncio.gather(*(self._ask_loss(server) for server in self.service.operators.values()))
-                # One wrong server must not cause an alarm, so all servers with a share must agree.
+                # One faulty server must not raise the alarm, so all servers that have a share must agree.
                 having = [status for status in statuses if status is not None and status.epoch]
                 is_lost = having and all(status.loss for status in having)
                 self.master.reported_loss = Verbatim(having[0].loss) if is_lost else None
@@ -467,7 +467,7 @@ class Server:
         except (CmkmsError, ValueError):
             return None
 
-    # ------------------------------------------------------------------------------------------ the other key servers
+    # ------------------------------------------------------------------------------------------------ other key servers
 
     def _link(self, other: str) -> Link:
         if other not in self._links:
@@ -482,14 +482,14 @@ class Server:
         return self._link(question.sender).answer(question)
 
     async def _poll(self, operator: Operator) -> None:
-        """Ask another key server once, and wait for the next time."""
+        """Poll another key server once, and then wait until the next poll is due."""
         try:
             await asyncio.sleep(await self._exchange(operator, self._link(operator.id)))
         finally:
             del self._polls[operator.id]
 
     async def _exchange(self, operator: Operator, link: Link) -> float:
-        """Ask another key server for messages. Return how long to wait before the next question."""
+        """Fetch pending messages from another key server, and return the delay before the next poll."""
         question = link.ask(self.chain_id, self.id, operator.id)
         path = "reshare/share" if self.master.key else "dkg/share"
         try:
@@ -514,7 +514,7 @@ class Server:
 
 
 def _raise_file_limit() -> int:
-    """Raise the limit of open files, and return the largest number of connections."""
+    """Raise the open file limit, and return the maximum number of connections."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _CONNECTIONS + _OTHER_FILES
     if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -525,7 +525,7 @@ def _raise_file_limit() -> int:
 
 
 def _error_of(status: int, body: bytes) -> PeerError:
-    """Return the error that another key server has responded with."""
+    """Convert another key server's error response into an exception."""
     with suppress(ValueError, KeyError, TypeError):
         if reason := str(read_json(body)["error"])[:300]:
             return PeerError(reason)

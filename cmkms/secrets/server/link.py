@@ -1,7 +1,7 @@
-"""The messages between key servers: each polls the others by HTTP for its messages.
+"""Message transport between key servers, in which each server polls the others over HTTP.
 
-Questions and answers are signed, and an answer belongs to one question, so a replay has no effect. Messages arrive in
-order. After an interruption, both servers start a new link.
+Requests and responses are signed, and each response is bound to one request, so replays have no effect. Messages arrive
+in order. After an interruption, both servers start a new link.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from cmkms.secrets.config import Operator
 MAX_QUESTION_BYTES: Final = 256
 MAX_ANSWER_BYTES: Final = 256 * 1024
 _BATCH: Final = 8
-"""Messages in one answer."""
+"""Maximum number of messages in one response."""
 _MAX_MESSAGE_BYTES: Final = 31 * 1024
-"""A plan for 64 key servers takes half of it."""
+"""Upper bound on a message. A dealing plan for 64 key servers takes half of this."""
 _MAX_QUEUED: Final = 64
-"""Messages that are kept for a key server that does not ask. A session has four for each server."""
+"""Messages queued for a key server that is not polling. A DKG or resharing sends four to each server."""
 
 _SIGNATURE_BYTES: Final = 64
 _NAME_BYTES: Final = 16
@@ -36,7 +36,7 @@ _NO_LINK: Final = bytes(_NAME_BYTES)
 
 
 class Question(Struct, frozen=True):
-    """A server asks another one for its messages. `received`: how many messages of this `link` it has."""
+    """A poll for pending messages. `received` acknowledges the number of messages received on this `link`."""
 
     chain_id: Annotated[int, U64]
     sender: Annotated[str, name(32)]
@@ -54,7 +54,7 @@ class Question(Struct, frozen=True):
         return key.sign(self._signed_part(data)).signature + data
 
     def open_answer(self, operator: Operator, data: bytes) -> Answer:
-        """Return the answer of a key server. Raises PeerError if it is from another server, or to another question."""
+        """Verify and decode a response. Raises `PeerError` if it is from another server or for another request."""
         signature, answer = data[:_SIGNATURE_BYTES], data[_SIGNATURE_BYTES:]
         _check(operator, self._signed_part(answer), signature)
         return ANSWER.unpack(answer, "an answer")
@@ -67,7 +67,7 @@ _QUESTION: Final = Record(Question)
 
 
 def open_question(operators: Mapping[str, Operator], data: bytes) -> Question:
-    """Return a question, if one of these key servers signed it. Raises PeerError."""
+    """Verify and decode a request. Raises `PeerError` unless one of `operators` signed it."""
     question = _QUESTION.unpack(data[_SIGNATURE_BYTES:], "a question")
     sender = operators.get(question.sender)
     if sender is None:
@@ -82,7 +82,7 @@ def _check(operator: Operator, signed: bytes, signature: bytes) -> None:
 
 
 class Answer(Struct, frozen=True):
-    """Messages of this `link`. `first`: the number of the first one. More may follow."""
+    """A batch of messages on this `link`, numbered from `first`. More may follow."""
 
     link: Annotated[bytes, exactly(_NAME_BYTES)]
     first: Annotated[int, U64]
@@ -93,10 +93,10 @@ ANSWER: Final = Record(Answer)
 
 
 class Link:
-    """The messages to and from another key server. The link is up after the other server answered."""
+    """An ordered message channel to and from another key server. It is up once the other server has responded."""
 
     def __init__(self, up: Callable[[], None], down: Callable[[], None], handle: Callable[[bytes], None]) -> None:
-        """`handle` receives the other's messages while the link is up."""
+        """Initialize the link. `handle` receives the other server's messages while the link is up."""
         self._up, self._down, self._handle = up, down, handle
         self._name = os.urandom(_NAME_BYTES)
         self._their_name = _NO_LINK
@@ -104,10 +104,10 @@ class Link:
         self._queue = deque[bytes](maxlen=_MAX_QUEUED)
         self._sent = 0
         self.is_unknown = False
-        """Whether the other server does not know this link yet. It gets no messages until this server asks it, too."""
+        """Whether the other server polled with an unknown link ID. It gets no messages until we poll it in return."""
 
     def send(self, data: bytes) -> None:
-        """Keep a message until the other server asks. It is lost while the link is down."""
+        """Queue a message until the other server polls. The message is dropped if the link is down."""
         if self._their_name != _NO_LINK:
             self._queue.append(data)
             self._sent += 1
@@ -117,7 +117,7 @@ class Link:
         return Question(chain_id, sender, recipient, os.urandom(16), self._their_name, self._received)
 
     def answer(self, question: Question) -> Answer:
-        """Answer the other's question. A replayed question changes nothing."""
+        """Respond to the other server's poll. A replayed request has no effect."""
         self.is_unknown |= question.link != self._name
         first = self._sent - len(self._queue)
         while question.link == self._name and self._queue and first < question.received:
@@ -126,9 +126,9 @@ class Link:
         return Answer(self._name, first, tuple(islice(self._queue, _BATCH)))
 
     def receive(self, answer: Answer) -> None:
-        """Process the other's answer. Raises PeerError as `handle` does."""
+        """Process the other server's response. Propagates any `PeerError` from `handle`."""
         if answer.link != self._their_name:
-            # The other server was restarted, or has reset the link.
+            # The other server has restarted or reset the link.
             self._end()
             self._their_name, self._received = answer.link, 0
             self._up()
@@ -138,7 +138,7 @@ class Link:
                 self._handle(data)
 
     def reset(self) -> None:
-        """The other server does not answer. A new name of the link starts it again."""
+        """Take the link down because the other server is unresponsive. A new link ID makes both sides start over."""
         if self._their_name != _NO_LINK:
             self._name = os.urandom(_NAME_BYTES)
             self._end()

@@ -1,6 +1,6 @@
-"""The master key of the key servers. Their file lists the holders, and the shares are renewed at fixed times.
+"""DKG and periodic resharing of the key servers' master key, among the holders in the configuration file.
 
-It is made and renewed like the key shares of a validator (`cmkms.signing.shares.sharing`), on another curve.
+This reuses the protocol for a validator's key shares (`cmkms.signing.shares.sharing`) on a different curve.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ from cmkms.signing.shares.status import SharesStatus
 from cmkms.signing.shares.store import ShareStore
 
 KEY_NAME: Final = KeyId("kms")
-"""The name of its shares, where a signer has the chain id."""
+"""The name under which the shares are stored. A signer uses its chain ID here."""
 
 
 class Answers:
-    """The answers of a server with one share. Each is computed once."""
+    """The responses that a server can give from one share, each computed only once."""
 
     def __init__(self, operator: str, epoch: Epoch) -> None:
         self.epoch = epoch
@@ -68,39 +68,40 @@ class Answers:
 
 
 class FileList(SavedPeers):
-    """The holders of the master key by the shared file, which has the key of each."""
+    """The master key's holders according to the shared configuration file, which also pins each one's key."""
 
     def __init__(self, me: str, operators: Iterable[str], store: ShareStore, threshold_override: int) -> None:
         super().__init__(me, dict.fromkeys(operators, b""), store)
         self._override = threshold_override
 
     def threshold(self, count: int) -> int:
-        """An override counts if there are enough servers."""
+        """Return the threshold for `count` servers. An override applies only if there are that many."""
         return self._override if 0 < self._override <= count else usual_threshold(count)
 
     def threshold_among(self, count: int) -> int:
-        """Return how many servers open a key if only `count` of them get a share.
+        """Return the threshold to use if only `count` of the servers receive a share.
 
-        It is the normal number if one of them can still fail. So nobody can lower it by keeping a server offline.
+        We keep the normal threshold as long as one of them could still fail, so that nobody can lower it by keeping a
+        server offline.
         """
         usual = self.threshold(len(self.members))
         return usual if self._override == usual else max(min(usual, count - 1), usual_threshold(count))
 
     def unfit(self, members: tuple[str, ...]) -> Problem | None:  # noqa: ARG002
-        """A key server signs its messages with the key in the file."""
+        """Return None, because every key server is authenticated by its key in the configuration file."""
         return None
 
     def takers(self, there: Iterable[str]) -> tuple[str, ...]:
-        """A server with another file is not left out, but named and waited for."""
+        """Return the servers that receive shares. One with a different file is reported and awaited, not skipped."""
         connected = tuple(member for member in self.members if member in {*there})
         return connected if len(connected) > self.threshold_among(len(connected)) else self.members
 
     def agrees(self, member: str) -> bool:
-        """`MasterKey.objection` compares the thresholds."""
+        """Return False if `member` lists different servers. `MasterKey.objection` compares the thresholds."""
         return member not in self.lists or self.lists[member].keys() == {*self.members}
 
     def objection_to(self, members: tuple[str, ...], needed: int) -> Problem | None:  # noqa: ARG002
-        """`MasterKey._takers` decides which servers may be left out."""
+        """Object only to unlisted servers. `MasterKey._takers` decides which listed ones may be left out."""
         if {*members} <= {*self.members}:
             return None
         return LocalFileDiffers(self.me, self.members)
@@ -111,17 +112,17 @@ class FileList(SavedPeers):
 
 
 class MasterKeyStatus(SharesStatus, frozen=True, kw_only=True):
-    """The state of the master key. `needed` is how many key servers an application has to reach."""
+    """The state of the master key. `needed` is the number of key servers that an application must reach."""
 
     needed: int
 
 
 class MasterKey(Sharing):
-    """The master key as one key server sees it."""
+    """One key server's view of the master key."""
 
     group = G2
     session_seconds = 30.0
-    """With twenty key servers, each calculates for about four seconds on this curve."""
+    """Time limit for a DKG or resharing. With twenty key servers, each needs about four seconds on this curve."""
 
     def __init__(
         self,
@@ -134,14 +135,14 @@ class MasterKey(Sharing):
         make_at: float | None = None,
         threshold_override: int = 0,
     ) -> None:
-        """`make_at`: when to make a missing key, in Unix seconds. Default: the next full interval."""
+        """Initialize the key. `make_at` is the Unix time to generate it if missing (default: the next interval)."""
         self._file = FileList(me, operators, store, threshold_override)
         super().__init__(KEY_NAME, self._file, store, ports, interval)
         self._make_at = ports.wall() // interval * interval + interval if make_at is None else make_at
         self.reported_loss: Problem | None = None
-        """The `loss` that other key servers report. Only people use it."""
+        """The `loss` reported by other key servers. It is used only for display."""
         self._answers: Answers | None = None
-        # The operators may not know each other, so a removed server must not keep a useful share for another day.
+        # The operators may not know each other, so a removed server must not keep a usable share for another day.
         self._held.keeps_a_spare = False
         self._override = threshold_override
 
@@ -158,15 +159,16 @@ class MasterKey(Sharing):
 
     @property
     def _serving_epoch(self) -> Epoch | None:
-        """The epoch for answers: the newest one that enough servers use.
+        """The epoch to serve from, which is the newest one that a threshold of servers are using.
 
-        If a key server fails during a renewal, some of the others already use the new shares, and some do not.
+        If a key server fails during a resharing, some of the others may have switched to the new shares while the rest
+        have not.
         """
         epochs = (self.current, *filter(self._held.is_used, reversed(self._store.epochs)))
         return next((epoch for epoch in epochs if epoch and self._count_users(epoch) >= epoch.threshold), self.current)
 
     def _count_users(self, epoch: Epoch) -> int:
-        """Return how many servers use their share of this epoch. This one always counts."""
+        """Return the number of servers that are using their share from `epoch`, counting this one."""
         return sum(
             member == self._me or any(held.id == epoch.id and not held.staged for held in self._held.of(member))
             for member in self._held.having(epoch)
@@ -174,7 +176,7 @@ class MasterKey(Sharing):
 
     @property
     def others(self) -> set[str]:
-        """The servers to connect to: the listed ones, and those that still have shares."""
+        """The servers to connect to: those that are listed, plus any that still hold shares."""
         holders = {holder for epoch in self._store.epochs for holder in epoch.holders}
         is_concerned = self._me in self.listed.members or holders
         return {*self.listed.members, *holders} - {self._me} if is_concerned else set()
@@ -192,7 +194,7 @@ class MasterKey(Sharing):
 
     @property
     def loss(self) -> Problem | None:
-        """Set if too few shares of the key are left, and this is certain."""
+        """The problem to report if it is certain that too few shares of the key remain."""
         connected, members = self._held.connected, self.listed.members
         exists = self.key or any(self._keys.values())
         if not exists or self._me not in members or not {*members, *self.others} <= {*connected}:
@@ -219,7 +221,7 @@ class MasterKey(Sharing):
         return super().objection(plan)
 
     def _objection_to_key(self, plan: DealingPlan, known: bytes) -> Problem | None:
-        """Accept the key that at least half of the servers have, because nobody types the key here."""
+        """Accept a key that at least half of the servers hold, since no operator enters the public key here."""
         if known or not plan.group_key:
             return super()._objection_to_key(plan, known)
         if len(plan.dealers) >= max(2, -(-len(plan.members) // 2)):
@@ -227,7 +229,7 @@ class MasterKey(Sharing):
         return TooFewVouch(tuple(dealer.id for dealer in plan.dealers))
 
     def plan_first_shares(self) -> DealingPlan | Problem | None:
-        """After all are connected, it waits until `make_at`."""
+        """Plan the DKG, once all servers are connected and `make_at` has passed."""
         if any(self._keys.values()):
             return KeyExistsElsewhere(self.how_to_join)
         plan = super().plan_first_shares()
@@ -238,9 +240,10 @@ class MasterKey(Sharing):
         return KeyScheduled(self._make_at)
 
     def _takers(self) -> tuple[str, ...]:
-        """A new key server does not wait for an offline one, if another can still fail.
+        """Return the servers that receive shares in the next resharing.
 
-        A normal renewal needs all servers. Otherwise each failure would leave fewer shares.
+        A new key server need not wait for an offline one, as long as one more could still fail. A routine resharing
+        needs all servers, because otherwise every failure would leave fewer shares.
         """
         source = self._held.source
         is_joined = source is None or any(
@@ -255,19 +258,22 @@ class MasterKey(Sharing):
         return replace(plan, threshold=self._file.threshold_among(len(takers)))
 
     def tick(self, operators: Mapping[str, Operator], interval: float) -> None:
-        """Continue the work, a few times in a second. `operators`: the holders; `interval`: between renewals (s)."""
+        """Advance any DKG or resharing. Call this several times a second.
+
+        `operators` lists the intended holders, and `interval` is the time between resharings in seconds.
+        """
         if {*operators} != {*self.listed.members}:
-            with suppress(OperatorError):  # The failure is logged, and the next tick tries again.
+            with suppress(OperatorError):  # The failure is logged, and the next tick retries.
                 self.hand_to(dict.fromkeys(operators, b""), self.listed.threshold(len(operators)))
         self.renew_seconds = interval
         self.run_periodic(self.listed.members)
         if self._answers is not None and self._answers.epoch is not self._serving_epoch:
-            self._answers = None  # and with it an older share
+            self._answers = None  # Also drops our reference to the old share.
         if self.current is not None:
             self._log_override(self.current)
 
     def _log_override(self, current: Epoch) -> None:
-        """Log when `--threshold-override` starts and ends to count. The disk has the present value."""
+        """Log when `--threshold-override` starts or stops applying. The current value is persisted on disk."""
         marker, needed = self._store.marker, f"{current.threshold} of {len(current.holders)}"
         if current.threshold == self._override != marker.threshold:
             self._log.warning("--threshold-override begins", needed=needed)

@@ -1,6 +1,6 @@
-"""The metrics of a key server for Prometheus. docs/secrets/README.md explains them.
+"""A key server's Prometheus metrics, which are documented in docs/secrets/README.md.
 
-Names of applications are no labels, because everybody can read the metrics.
+Application IDs are never used as labels, because the metrics are public.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ _REFUSED, _BUSY, _FAILED = 400, 429, 500
 
 
 class Metrics(Collector):
-    """All metrics of one key server."""
+    """All of one key server's metrics."""
 
     def __init__(self, master: MasterKey, trouble: Callable[[], Problem | None]) -> None:
-        # Without this, each counter has a useless series `_created`.
+        # Otherwise every counter gets a useless `_created` series.
         disable_created_metrics()  # type: ignore[no-untyped-call]
         self._master, self._trouble = master, trouble
         self._registry = CollectorRegistry()

@@ -1,4 +1,4 @@
-"""Opens a key server's shares, which can be encrypted, and recovers the shares of lost servers."""
+"""Open a key server's optionally encrypted shares, and recover the shares of lost servers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ from cmkms.signing.shares.store import KeyMarker, ShareStore, open_kept, read_ke
 
 
 def open_shares(home: Home, operator: str, passphrase: str) -> ShareStore:
-    """Open the shares in a home. `passphrase`: its source, or empty. Raises OperatorError."""
+    """Open the shares in a home directory. `passphrase` is a passphrase source, or empty for none.
+
+    May raise `OperatorError`.
+    """
     sealer = None
     if passphrase:
         if not is_source(passphrase):
@@ -32,7 +35,8 @@ def open_shares(home: Home, operator: str, passphrase: str) -> ShareStore:
         sealer = OwnSealer("share", operator, KEY_NAME, read)
     store = ShareStore(home, KEY_NAME, read_key_marker(home, KEY_NAME) or KeyMarker(), sealer=sealer)
     if sealer is not None:
-        # After the store, because a passphrase that opened a share is correct, and is not typed twice.
+        # Do this after opening the store. A passphrase that decrypted a share is known to be correct, so the user need
+        # not type it twice.
         sealer.prepare()
     return store
 
@@ -40,9 +44,12 @@ def open_shares(home: Home, operator: str, passphrase: str) -> ShareStore:
 def recover_shares(
     left: Path, operator: str, passphrase: str, key_file: Path, out: Path, group: Group = G2
 ) -> dict[str, Path]:
-    """Write new homes with the shares that one key server keeps for the others. Return them by key server.
+    """Create new home directories from the backup shares that one key server holds for the others.
 
-    Each has a new identity. `key_file`: the private half of the recovery key. Raises OperatorError.
+    Each new home gets a new identity. `key_file` is the private recovery key. May raise `OperatorError`.
+
+    Returns:
+        The new home directories, by key server ID.
     """
     store = open_shares(Home(left), operator, passphrase)
     if not store.epochs:
