@@ -1,1 +1,4 @@
-"""Who coordinates: elections and the replicated view by pysyncobj, the lease by our own clock. No part of safety."""
+"""Cluster coordination: Raft leader election and replication (pysyncobj), the leader lease and peer connections.
+
+Double-sign protection does not depend on anything in this package choosing the right leader.
+"""

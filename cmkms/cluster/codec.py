@@ -1,7 +1,8 @@
-"""All messages of elections and of the replicated view, and their bytes: a closed set, decoded strictly. Pure.
+"""The wire format of Raft messages for leader election and the replicated view: a closed, strictly decoded set.
 
-pysyncobj's other messages (forwarded commands, pickled chunks, changes of members or code version) cannot be encoded,
-so no peer can send them. Unlike pysyncobj's, acknowledgements contain the term and send time of what they acknowledge.
+pysyncobj's other messages (forwarded commands, pickled chunks, membership and code version changes) have no encoding
+here, so no peer can send them. Unlike pysyncobj's acknowledgments, ours carry the term and send time of the message
+that they acknowledge.
 """
 
 from __future__ import annotations
@@ -27,23 +28,23 @@ from cmkms.common.binary import (
 )
 
 MAX_MESSAGE_BYTES: Final = 256 * 1024
-"""The longest is a whole view with two log entries."""
+"""Upper bound on an encoded message. The largest is a full view plus two log entries."""
 
 MAX_ENTRIES: Final = 1024
-"""Log entries per message; the rest follows after the acknowledgement."""
+"""Upper bound on the log entries in one message. The rest are sent after the acknowledgment."""
 
 MAX_INDEX: Final = 2**62
-"""Leaves room for all later indices."""
+"""Upper bound on a log index, which leaves room to encode all the indices that follow it."""
 
 MAX_COMMAND_BYTES: Final = MAX_DELTA_BYTES + 1
-"""pysyncobj's kind of command (one byte) and a change of the view."""
+"""The size of pysyncobj's one-byte command type plus one delta of the view."""
 
 _VERSION: Final = b"\x01"
 _MAX_NAME: Final = 64
 
 REGULAR: Final = b"\x00"
 _NO_OP: Final = b"\x01"
-"""pysyncobj's kinds of command in use. Kinds 2 (membership) and 3 (code version) would be unpickled."""
+"""The pysyncobj command types that we allow. Types 2 (membership) and 3 (code version) would be unpickled."""
 
 
 def _check_command(command: bytes) -> bytes:
@@ -55,20 +56,20 @@ def _check_command(command: bytes) -> bytes:
 Number = Annotated[int, NUMBER]
 Flag = Annotated[bool, FLAG]
 Index = Annotated[int, Fixed("Q", NUMBER.put, within("Q", 1, MAX_INDEX).take)]
-"""Bounded, so that the next index can be written."""
+"""A log index, bounded so that its successor can also be encoded."""
 Seconds = Annotated[float, Fixed("d", take=within("d", 0, MAX_NUMBER).take)]
 ViewBytes = Annotated[bytes, Sized[bytes]("I", MAX_VIEW_BYTES)]
 
 
 class LogEnd(Struct, frozen=True):
-    """The last entry of a member's log. Older releases prefer the candidate with the longer log."""
+    """The last entry in a member's log. Older releases prefer the candidate with the longer log."""
 
     term: Number
     index: Number
 
 
 class Entry(Struct, frozen=True):
-    """A log entry; its index follows from its position."""
+    """A log entry. Its index is implied by its position."""
 
     term: Number
     command: Annotated[bytes, Sized("I", MAX_COMMAND_BYTES, decode=_check_command)]
@@ -79,26 +80,26 @@ ENTRY: Final = Record(Entry)
 
 
 class TermMessage(Struct, frozen=True):
-    """A message of a term."""
+    """Base class for messages that carry a Raft term."""
 
     term: Number
 
 
 class RequestVote(TermMessage, frozen=True):
-    """A candidate requests a vote. `transfer`: the leader asked it to campaign."""
+    """A candidate's request for a vote. `transfer` is set if the leader asked it to campaign."""
 
     end: Annotated[LogEnd, END]
     transfer: Flag
 
 
 class GrantVote(TermMessage, frozen=True):
-    """The vote in `term`."""
+    """A vote for the receiver in `term`."""
 
 
 class AppendEntries(TermMessage, frozen=True):
-    """The leader's entries after (`previous_index`, `previous_term`); without entries, its heartbeat.
+    """The leader's entries after (`previous_index`, `previous_term`), or a heartbeat if there are none.
 
-    `sent`: seconds of the leader's own clock.
+    `sent` is the send time in seconds on the leader's clock.
     """
 
     sent: Seconds
@@ -109,7 +110,7 @@ class AppendEntries(TermMessage, frozen=True):
 
 
 class InstallView(TermMessage, frozen=True):
-    """The leader's view, in place of a log that starts with `first` (at `first_index`) and `second`."""
+    """A snapshot of the leader's view. The receiver restarts its log with `first`, at `first_index`, and `second`."""
 
     sent: Seconds
     commit_index: Number
@@ -120,7 +121,7 @@ class InstallView(TermMessage, frozen=True):
 
 
 class Acknowledge(TermMessage, frozen=True):
-    """A follower's answer to an `AppendEntries` or `InstallView` that was sent at `sent`."""
+    """A follower's response to the `AppendEntries` or `InstallView` that was sent at time `sent`."""
 
     sent: Seconds
     next_index: Index
@@ -129,29 +130,32 @@ class Acknowledge(TermMessage, frozen=True):
 
 
 class TimeoutNow(TermMessage, frozen=True):
-    """The leader transfers the leadership to the receiver."""
+    """A leadership transfer from the leader to the receiver."""
 
 
 class RequestPreVote(TermMessage, frozen=True):
-    """Would the receiver vote for the sender in `term`? The sender found the port of `refused` closed (empty: none)."""
+    """A pre-vote request, which asks whether the receiver would vote for the sender in `term`.
+
+    `refused` names a member whose port the sender found closed, or is empty.
+    """
 
     end: Annotated[LogEnd, END]
     refused: Annotated[str, name(_MAX_NAME, "I")]
 
 
 class AnswerPreVote(TermMessage, frozen=True):
-    """The answer, with the receiver's current term."""
+    """The response to a pre-vote request. `own_term` is the responder's current term."""
 
     granted: Flag
     own_term: Number
 
 
 class NewerTerm(TermMessage, frozen=True):
-    """Informs a leader that there is a newer term."""
+    """Tells a stale leader that there is a newer term."""
 
 
 class ShareView(Struct, frozen=True):
-    """The sender's view, or changes of it, outside of the log."""
+    """All or part of the sender's view, sent outside the log."""
 
     view: ViewBytes
 
@@ -160,7 +164,7 @@ Message = TermMessage | ShareView
 
 
 def _check_terms(*terms: int) -> None:
-    """Terms never fall along a log, nor exceed the leader's term."""
+    """Check that terms never decrease along a log or exceed the leader's term."""
     if any(later < earlier for earlier, later in pairwise(terms)):
         raise ValueError("the terms in it do not rise")
 
@@ -172,7 +176,7 @@ def _check_append(message: AppendEntries) -> None:
 def _check_install(message: InstallView) -> None:
     _check_terms(message.first.term, message.second.term, message.term)
     if message.first_index > message.commit_index:
-        # pysyncobj would count up to this index one by one.
+        # pysyncobj would count up to this index one step at a time.
         raise ValueError(f"it begins at {message.first_index}, above what is committed ({message.commit_index})")
 
 
@@ -193,7 +197,7 @@ MESSAGES: Final = OneOf[Message](
 
 
 def encode(message: Message) -> bytes:
-    """Encode a message. An exception is a bug."""
+    """Encode a message. Any exception indicates a bug."""
     data = _VERSION + MESSAGES.write(message)
     if len(data) > MAX_MESSAGE_BYTES:
         raise ValueError(f"a message of {len(data)} bytes, at most {MAX_MESSAGE_BYTES} are possible")
@@ -201,7 +205,7 @@ def encode(message: Message) -> bytes:
 
 
 def decode(data: bytes) -> Message:
-    """Decode a message. Raises PeerError for anything that `encode` would not write."""
+    """Decode a message. Raises `PeerError` for anything that `encode` could not have produced."""
     if len(data) > MAX_MESSAGE_BYTES or data[:1] != _VERSION:
         raise PeerProtocolError(f"a message of the election: {len(data)} bytes of version {data[:1].hex() or 'none'}")
     return MESSAGES.unpack(data, "a message of the election", len(_VERSION))

@@ -1,6 +1,6 @@
-"""How to read the reports of a peer that runs an earlier release, during a rolling upgrade.
+"""Interpret the reports of a peer that runs an earlier release, as happens during a rolling upgrade.
 
-A release omits the messages that were introduced after it, so their absence shows what it cannot do.
+A release never sends messages that were introduced after it, so their absence shows which features it lacks.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from cmkms.core.votes.names import ChainId, KeyId, chain_of
 
 
 class PeerReports(Protocol):
-    """The last messages of a connected peer."""
+    """The latest messages received from a connected peer."""
 
     status: Status | None
     node_info: NodeInfo | None
@@ -24,15 +24,15 @@ class PeerReports(Protocol):
 
 
 def chain_of_node(node: NodeSeen) -> ChainId:
-    """Return the chain of a reported node. Releases before key rotation keep a suffix such as `#2` in its id."""
+    """Return the chain of a reported node. Releases that predate key rotation leave a suffix such as `#2` in the ID."""
     return chain_of(KeyId(node.chain_id))
 
 
 def serves_unknown_nodes(peer: PeerReports) -> bool:
-    """Return whether a peer reports only how many nodes it serves, so that they may be of any chain."""
+    """Return True if a peer reports only the number of nodes that it serves, so they could be on any chain."""
     return peer.node_info is None and peer.status is not None and peer.status.nodes > 0
 
 
 def exchanges_keys(peer: PeerReports) -> bool:
-    """Return whether a peer takes part in key rotation by key tables. It announces that just after it connects."""
+    """Return True if a peer supports key tables for key rotation, which it announces right after connecting."""
     return bool(peer.key_tables)

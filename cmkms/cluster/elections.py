@@ -1,26 +1,30 @@
-"""The election state of one member: its role, when it campaigns, and for whom it votes. Time and chance are passed in.
+"""Leader election and the leader lease: one member's role, when it campaigns and whom it votes for.
 
-| role | becomes | when |
+| From | To | When |
 |---|---|---|
-| `Leaderless` | `Follower` | a leader of the current term sends a message |
-| `Follower` | `Leaderless` | its leader is gone, or is no voter any more |
-| `Leaderless`, `Follower` | `Leader` | it wins the pre-vote, and then the votes, which pysyncobj counts |
-| `Leader` | `Leaderless` | it steps down |
+| `Leaderless` | `Follower` | A leader of the current term sends a message |
+| `Follower` | `Leaderless` | Its leader is gone or is no longer a voter |
+| `Leaderless`, `Follower` | `Leader` | It wins the pre-vote and then the election, which pysyncobj tallies |
+| `Leader` | `Leaderless` | It steps down |
 
-A **pre-vote** first asks whether a majority would vote, without raising the term. So a member that was cut off, or that
-alone does not hear the leader, disturbs nobody.
+A **pre-vote** checks whether a majority would vote for the member without incrementing the term. A member that was
+partitioned, or is the only one that cannot reach the leader, therefore does not disrupt the others.
 
-A leader has the **lease** while a majority, itself included, has acknowledged a message of its term that was *sent*
-less than a lease ago. Safety does not depend on it: it keeps two leaders from wasting each other's votes.
+A leader holds the **lease** while a majority, including itself, has acknowledged a message from its term that was
+*sent* less than one lease duration ago. Safety does not depend on the lease; it keeps two leaders from splitting the
+guards' votes.
 
-These rules also prevent two leases at the same time:
+These rules also prevent overlapping leases:
 
-1. No vote and no pre-vote while the leader is heard: it sent something less than the shortest election timeout ago,
-   which is longer than any lease that the last acknowledgement can have given.
-2. Exceptions: the leader is gone (its connection ended *and* its port is closed, or it said goodbye), it is itself the
-   candidate, or it has asked the candidate to take over.
-3. After a restart, or as a new voter, a member assumes that it heard a leader just now.
-4. Attempts are spread: by rank if all learn at once that a leader died, else randomly, and later after a vote.
+1. A member grants no votes or pre-votes until the minimum election timeout has passed since it last heard from the
+   leader. That outlasts any lease that its last acknowledgment can have granted.
+2. The exceptions are when the leader is gone (its connection ended *and* its port is closed, or it sent a goodbye), is
+   itself the candidate, or has asked the candidate to take over.
+3. After a restart, or on becoming a voter, a member acts as if it had just heard from a leader.
+4. Campaigns are staggered: by rank if all members detect a dead leader at once, and randomly otherwise. A member that
+   has just voted waits longer.
+
+This module performs no I/O; time and randomness are passed in.
 """
 
 from __future__ import annotations
@@ -35,32 +39,32 @@ from cmkms.cluster.timing import Timing
 from cmkms.core.guard.roster_id import majority
 
 _VOTE_STEPS: Final = 2
-"""Stagger steps that a member waits after its vote; after a pre-vote it waits one."""
+"""How many stagger steps a member waits after granting a vote. After a pre-vote it waits one."""
 
 _CANDIDACY_STEPS: Final = 2
-"""Stagger steps from a candidacy to the next attempt, and as many again by chance."""
+"""Stagger steps between one candidacy and the next attempt, plus up to as many again as random jitter."""
 
 _HANDED_OVER_STEPS: Final = 34
-"""Stagger steps (1 s at a lease of 400 ms) in which a member does not campaign after it transferred the leadership."""
+"""Stagger steps (1 s with a 400 ms lease) during which a member does not campaign after a leadership transfer."""
 
 _PROMPT: Final = 1 / 4
-"""Of a lease: a slower follower could hardly keep a lease as leader."""
+"""The longest acceptable round trip, as a fraction of the lease. A slower follower would struggle to keep a lease."""
 
 _SHORTEST_GROWTH: Final = 1.1
-"""Growth of the remembered shortest delay at each acknowledgement, so that a short load does not count as distance."""
+"""How fast the tracked minimum delay may grow per acknowledgment, so that a load spike is not taken for distance."""
 
 _LONGEST_DECAY: Final = 0.8
-"""Decay of the remembered longest delay at each acknowledgement, of which there are four per lease."""
+"""How fast the tracked maximum delay decays per acknowledgment. There are four acknowledgments per lease."""
 
 _MAX_UNSTEADY_LEASES: Final = 2.5
-"""A leader may be without a steady lease for so many leases: longer than an election or a short network problem."""
+"""How many lease durations a leader may go without a steady lease. This outlasts an election or a network blip."""
 
 _TOO_SLOW_SECONDS: Final = 60.0
-"""If all members are too slow, each steps down at most once in this time."""
+"""The minimum interval at which a member steps down for being slow, in case all members are too slow."""
 
 
 class Lease(Struct, frozen=True):
-    """The leader, its term, and the end of its lease (CLOCK_BOOTTIME, seconds)."""
+    """A leader lease: its holder, its term and its expiry time (seconds on `CLOCK_BOOTTIME`)."""
 
     holder: str
     term: int
@@ -68,13 +72,13 @@ class Lease(Struct, frozen=True):
 
 
 class Leaderless(Struct, frozen=True):
-    """No leader is known. `gone`: the last one, if its process has ended."""
+    """No leader is known. `gone` names the previous leader if its process has exited."""
 
     gone: str = ""
 
 
 class Follower(Struct):
-    """`has_resigned`: the leader has asked another member to lead, which ends its lease."""
+    """This member follows `leader`. `has_resigned` means that the leader started a handover, ending its lease."""
 
     leader: str
     term: int
@@ -83,21 +87,24 @@ class Follower(Struct):
 
 
 class Leader(Struct):
-    """This member won `term` at `since`. `acknowledged`: when the newest message was sent that each follower got."""
+    """This member won `term` at time `since`.
+
+    `acknowledged` maps each follower to the send time of the newest message that it acknowledged.
+    """
 
     term: int
     since: float
     steady_at: float
-    """When it last had the lease for a whole lease without a gap."""
+    """The last time at which it had held the lease for a full lease duration without a gap."""
     lapsed_at: float
-    """When it last had no lease."""
+    """The last time at which it did not hold the lease."""
     acknowledged: dict[str, float] = field(default_factory=dict)
     confirmed: float = -inf
-    """When the newest message was sent that a majority acknowledged. Cached, because each signature reads it."""
+    """The send time of the newest message that a majority acknowledged. Cached because every signature reads it."""
 
 
 class Election:
-    """The state machine of one member. `chance()` returns numbers from 0 to 1; `now` is in seconds."""
+    """One member's election state machine. `chance()` returns a random number from 0 to 1; times are in seconds."""
 
     def __init__(
         self,
@@ -132,12 +139,12 @@ class Election:
 
     @property
     def linked(self) -> tuple[str, ...]:
-        """The connected voters, in order."""
+        """The connected voters, sorted by ID."""
         return tuple(sorted(self._linked))
 
     @property
     def gone(self) -> str:
-        """The last leader, if it is known to be gone; else empty."""
+        """The previous leader if it is known to be gone, or an empty string."""
         return self.role.gone if isinstance(self.role, Leaderless) else ""
 
     @property
@@ -147,15 +154,15 @@ class Election:
     # ----------------------------------------------------------------------------------------------------------- events
 
     def set_voters(self, members: Iterable[str], now: float, *, is_new: bool = False) -> None:
-        """Change the voters; this member is one of them. `is_new`: it was none before."""
+        """Replace the set of voters, which includes this member. Set `is_new` if it was not a voter before."""
         if is_new:
             self._quiet_until = now + self._timing.election_min
         before, self._members = self._members, tuple(sorted(members))
         self._majority = majority(len(self._members))
         self._linked.intersection_update(self._members)
         if isinstance(role := self.role, Leader):
-            # A new voter knows no other leader, and waits longer than a lease before it campaigns. So it counts as if
-            # it had just acknowledged. Otherwise the lease would end when many join at once.
+            # A new voter knows of no other leader and waits longer than a lease before campaigning, so treat it as
+            # having just acknowledged. Otherwise the lease would lapse when several members join at once.
             known = role.acknowledged | dict.fromkeys({*self._members} - {*before}, now)
             role.acknowledged = {member: sent for member, sent in known.items() if member in self._members}
             self._confirm(role)
@@ -174,10 +181,10 @@ class Election:
             self._schedule_first(now)
 
     def link_down(self, member: str, now: float, *, goodbye: bool) -> None:
-        """A voter is disconnected; after a goodbye its port is closed, too."""
+        """Handle a voter's disconnection. A goodbye implies that its port is closed too."""
         self._linked.discard(member)
         if member == self._successor:
-            # It never led, and the others may not know yet that there is no leader.
+            # The successor never took over, and the others may not know yet that there is no leader.
             self._successor = None
             self._not_before = self._due_at = now
         if goodbye:
@@ -185,13 +192,13 @@ class Election:
         self._check_leader_gone(now)
 
     def refuse(self, member: str, now: float) -> None:
-        """A voter's port is closed: its process has ended."""
+        """Record that a voter's port is closed, which means that its process has exited."""
         if member not in self._linked:
             self._refused.add(member)
             self._check_leader_gone(now)
 
     def leader_heartbeat(self, leader: str, term: int, now: float) -> bool:
-        """The leader of the current term sent a message. Returns whether it is a new one."""
+        """Handle a message from the leader of the current term, and return True if the leader or term is new."""
         before, self.role = self.role, Follower(leader, term, now)
         self._refused.discard(leader)
         self._quiet_until = now
@@ -200,12 +207,12 @@ class Election:
         return not isinstance(before, Follower) or (before.leader, before.term) != (leader, term)
 
     def leader_resigned(self) -> None:
-        """The leader has asked another member to lead."""
+        """Record that the leader has asked another member to take over."""
         if isinstance(self.role, Follower):
             self.role.has_resigned = True
 
     def voted(self, now: float) -> None:
-        """This member voted: the candidate goes first."""
+        """Record that this member granted a vote, and defer its own campaign in favor of the candidate."""
         self._defer(now, _VOTE_STEPS)
 
     def won(self, term: int, now: float) -> None:
@@ -215,16 +222,16 @@ class Election:
         self._granted.clear()
 
     def lost(self, now: float) -> None:
-        """This member leads no more, and no other leader is known: it may campaign a little later."""
+        """Record that this member lost the leadership to no known successor, and schedule a new campaign."""
         self.role = Leaderless()
         self._due_at = now + self._retry_delay()
 
     def deposed(self, now: float) -> None:
-        """This member led, and another has a newer term without leading: it campaigns immediately."""
+        """Campaign immediately, because this leader was deposed by a non-leader with a newer term."""
         self._due_at = now
 
     def handed_over(self, successor: str, now: float) -> None:
-        """This member transferred the leadership: it does not campaign for a while, if the successor stays."""
+        """Record a leadership transfer, and hold off campaigning for a while unless the successor disconnects."""
         self._successor = successor
         self._not_before = now + _HANDED_OVER_STEPS * self._timing.stagger
         self._due_at = now + self._random_between(self._timing.election_min, self._timing.election_max)
@@ -232,7 +239,7 @@ class Election:
     # ------------------------------------------------------------------------------------------------------------ lease
 
     def acknowledge(self, member: str, term: int, sent: float, now: float) -> None:
-        """Count an acknowledgement by `member` for a message of `term`, sent at `sent` by this replica's clock."""
+        """Count `member`'s acknowledgment of a message from `term` that was sent at `sent` on the local clock."""
         role, delay = self.role, now - sent
         if not isinstance(role, Leader) or term != role.term or member not in self._members or delay < 0:
             return
@@ -242,15 +249,15 @@ class Election:
         self._shortest_delays[member] = min(delay, self._shortest_delays.get(member, delay) * _SHORTEST_GROWTH)
 
     def _confirm(self, role: Leader) -> None:
-        sent = [inf, *sorted(role.acknowledged.values(), reverse=True)]  # The leader has its own messages at once.
+        sent = [inf, *sorted(role.acknowledged.values(), reverse=True)]  # the leader acknowledges instantly
         role.confirmed = sent[self._majority - 1] if len(sent) >= self._majority else -inf
 
     def leads(self, now: float) -> bool:
-        """Whether this member has the lease."""
+        """Return True if this member holds the lease."""
         return isinstance(self.role, Leader) and now < self.role.confirmed + self._timing.lease
 
     def lease(self, now: float) -> Lease | None:
-        """Return the lease of this member, or of the leader that it hears; None if there is none."""
+        """Return the lease held by this member or by the leader that it follows, or None if there is none."""
         match self.role:
             case Leader(term=term, confirmed=confirmed) if self.leads(now):
                 return Lease(self._me, term, min(confirmed, now) + self._timing.lease)
@@ -260,15 +267,15 @@ class Election:
                 return None
 
     def defends_lease(self, now: float) -> bool:
-        """Whether to refuse votes for others: there is a lease, or the term is so young that one may follow."""
+        """Return True if this leader must deny votes to others: it holds the lease, or may be about to acquire it."""
         role = self.role
         return isinstance(role, Leader) and now < max(role.since, role.confirmed) + self._timing.lease
 
     def check_lease(self, now: float) -> bool:
-        """Return whether a leader keeps its lease well enough; called at each tick.
+        """Return False if this leader cannot keep its lease and should step down. Called on every tick.
 
-        If acknowledgements come too late, there is no lease; but the heartbeats still arrive, so no other replica
-        campaigns.
+        If acknowledgments arrive too late, the leader has no lease, yet its heartbeats still keep the other replicas
+        from campaigning.
         """
         role, timing = self.role, self._timing
         if not isinstance(role, Leader):
@@ -285,43 +292,43 @@ class Election:
 
     @property
     def followers(self) -> list[str]:
-        """The members that have acknowledged anything in this member's term, the one with the newest message first."""
+        """The members that have acknowledged a message in this leader's term, most recent first."""
         acknowledged = self.role.acknowledged if isinstance(self.role, Leader) else {}
         return sorted(acknowledged, key=lambda member: (acknowledged[member], member), reverse=True)
 
     def is_prompt(self, member: str) -> bool:
-        """Whether this follower has acknowledged quickly for a while, so that it can lead as well."""
+        """Return True if a follower has been acknowledging quickly enough to make a good leader."""
         return self._longest_delays.get(member, self._timing.lease) <= self._timing.lease * _PROMPT
 
     @property
     def too_far(self) -> float:
-        """The longest round trip to a follower (s), if the lease is too short for it; else 0."""
+        """The longest round trip to a follower in seconds if it is too long for the lease, and 0 otherwise."""
         longest = max((self._shortest_delays.get(member, 0.0) for member in self.followers), default=0.0)
         return longest if longest > self._timing.lease * _PROMPT else 0.0
 
     # ------------------------------------------------------------------------------------------------------------ votes
 
     def hears_leader(self, now: float, candidate: str = "") -> bool:
-        """Whether there may be a leader other than `candidate` (rules 1 and 3)."""
+        """Return True if a leader other than `candidate` may still hold a lease (rules 1 and 3)."""
         return now < self._heard_until(candidate)
 
     @property
     def due_at(self) -> float:
-        """When to request pre-votes, if this member does not lead."""
+        """When this member should request pre-votes, unless it is the leader."""
         if not self._connected():
             return inf
         return max(self._due_at, self._not_before, self._heard_until())
 
     def grants(self, candidate: str, refused: str, now: float) -> bool:
-        """Decide on a pre-vote for `candidate`, which found the port of `refused` closed (empty: none)."""
+        """Decide whether to grant `candidate` a pre-vote. `refused` is a member whose port it found closed, if any."""
         if self.defends_lease(now):
             return False
         if refused == self._followed:
             self.refuse(refused, now)
         if self.hears_leader(now, candidate):
             return False
-        # If two members campaign at once, the first by id goes on. The length of their logs does not matter: a log has
-        # no more than the view.
+        # If two members campaign at once, the lower ID wins. Log length is irrelevant, because the log holds nothing
+        # that is not also in the view.
         if now < self._asked_at + self._timing.stagger and candidate > self._me:
             return False
         self._defer(now, 1)
@@ -330,7 +337,7 @@ class Election:
     # -------------------------------------------------------------------------------------------------------- pre-votes
 
     def ask(self, term: int, now: float) -> bool:
-        """Start to request pre-votes for `term`. Returns True if this member alone is a majority."""
+        """Start a pre-vote for `term`. Return True if it is already won, as when this member alone is a majority."""
         if term != self._asked_term:
             self._granted.clear()
         self._asked_term, self._asked_at = term, now
@@ -338,10 +345,10 @@ class Election:
         return self._has_won(now)
 
     def granted(self, member: str, term: int, now: float) -> bool:
-        """Count a pre-vote. Returns True if it makes a majority.
+        """Count a pre-vote, and return True if it completes a majority.
 
-        Pre-votes for the same term stay valid for an election timeout: on a slow network they arrive after the next
-        attempt.
+        Pre-votes for the same term remain valid for one election timeout, because on a slow network they may arrive
+        after the next attempt has started.
         """
         if term != self._asked_term or member not in self._members or self.hears_leader(now):
             return False
@@ -357,7 +364,7 @@ class Election:
         self._due_at = now + _CANDIDACY_STEPS * self._timing.stagger * (1 + self._chance())
         return True
 
-    # ------------------------------------------------------------------------------------------------------- times
+    # ----------------------------------------------------------------------------------------------------------- timing
 
     def _heard_until(self, candidate: str = "") -> float:
         role = self.role

@@ -1,7 +1,7 @@
-"""Connects the election (`elections.py`) and the replicated view to pysyncobj and to the peer connections.
+"""Leader election and failover: wires `elections.py` and the replicated view to pysyncobj and the peer connections.
 
-Runs on the event loop, without threads or sockets. Safety does not depend on it. Any exception except a PeerError for a
-message is a bug and ends the process.
+Everything here runs on the event loop, without threads or sockets, and safety does not depend on it. Any exception
+other than a `PeerError` for an invalid message is a bug and terminates the process.
 """
 
 from __future__ import annotations
@@ -40,21 +40,22 @@ from cmkms.core.votes.names import KeyId
 
 _TERMS_A_SECOND: Final = 2
 _ENTRIES_A_SECOND: Final = 1000
-"""Real terms and logs never grow faster than this since 1970. So a member cannot exhaust the numbers by inventing a
-high one, and the clocks of the others agree on the limit.
+"""Upper bounds on how fast terms and the log can have grown since 1970.
+
+They stop a member from exhausting the number space with an inflated value, and give all replicas the same limit.
 """
 _MAX_TERMS_AHEAD: Final = 1000
-"""Another member may always be this many terms ahead."""
+"""How far ahead of ours a member's term may always be, regardless of the clock."""
 
 _MAX_CALLS: Final = 1024
-"""Calls that wait for the current one. More mean endless recursion."""
+"""Upper bound on queued re-entrant calls. Exceeding it indicates infinite recursion."""
 
 _REPLICATE_SECONDS: Final = 0.1
-"""Seconds between two messages with changes of the view; only the newest state counts."""
+"""The minimum interval between view updates. Only the latest state matters, so changes are coalesced."""
 
 
 class _Reported(NamedTuple):
-    """The state whose changes call `changed`. `holder` is empty without a lease."""
+    """The state whose changes trigger the `changed` callback. `holder` is empty if there is no lease."""
 
     term: int
     holder: str
@@ -62,10 +63,10 @@ class _Reported(NamedTuple):
 
 
 class Leadership:
-    """The leader election of one replica. Times are seconds of `clock` (CLOCK_BOOTTIME).
+    """Leader election for one replica. Times are in seconds on `clock` (`CLOCK_BOOTTIME`).
 
-    `send(member, data)` returns before any answer arrives; `changed(led)` is called with the former `led_term` after
-    the leader or the term changed. Raises OperatorError if pysyncobj is not the audited version.
+    `send(member, data)` must return before any response arrives. `changed(led)` is called with the previous `led_term`
+    whenever the leader or term changes. The constructor raises `OperatorError` if pysyncobj is not the audited version.
     """
 
     def __init__(  # noqa: PLR0913
@@ -84,30 +85,30 @@ class Leadership:
         random: Random,
         wall: Callable[[], float],
     ) -> None:
-        """`wall`: Unix seconds."""
+        """Set up the election. `wall` returns Unix time."""
         check_audited()
         self._wall = wall
         if me not in members or len(set(members)) != len(members):
             raise BrokenInvariantError(f"{me} is not once among the members {members}")
         self.members = frozenset(members)
-        """The voters."""
+        """The voting members."""
         self._connected: set[str] = set()
-        """All connected replicas, voters or not."""
+        """All connected replicas, including non-voters."""
         self._me, self._timing, self._clock, self._timer, self._send = me, timing, clock, timer, send
         self._changed = changed
         self.view: Final = view
         self.yields_leadership = False
-        """Whether this replica leads no more: see `yield_leadership`."""
+        """Whether this replica is giving up the leadership; see `yield_leadership`."""
         self._transfer_target: str | None = None
         self._unsent: set[KeyId] = set()
-        """Names of the view that the leader has not received."""
+        """The entries of the view that have not been sent to the leader yet."""
         self._next_broadcast_at = clock()
         self._raft = Raft(me, members, clock, terms, view, self._apply, self._send_message, self._leadership_changed)
         restarted = self._raft.term > 0
         self.election: Final = Election(me, members, timing, random.random, clock(), restarted=restarted)
         self._wakes_at = 0.0
         self._on_request = on_request
-        """Called on the leader if an operator wants another member to lead."""
+        """Called on the leader when an operator asks for another member to lead."""
         self._calls: deque[Callable[[], None]] = deque()
         self._running = False
         self._reported = self._current_state()
@@ -116,72 +117,72 @@ class Leadership:
 
     @property
     def term(self) -> int:
-        """The newest known term."""
+        """The latest known term."""
         return self._raft.term
 
     @property
     def lease(self) -> Lease | None:
-        """The current lease: this replica's own, or that of the leader whose heartbeats arrive."""
+        """The current lease, held either by this replica or by the leader whose heartbeats it receives."""
         return self.election.lease(self._clock())
 
     @property
     def leads(self) -> bool:
-        """Whether this replica leads now."""
+        """Whether this replica currently holds the lease."""
         return self.election.leads(self._clock())
 
     @property
     def led_term(self) -> int | None:
-        """The term in which this replica leads, as `changed` reported it last; None if another one leads, or none.
+        """The term in which this replica leads, as of the last `changed` call, or None if it is not the leader.
 
-        The lease itself may end between two reports, and return.
+        The lease itself may lapse and recover between two calls.
         """
         return self._reported.lease_term if self._reported.holder == self._me else None
 
     # ----------------------------------------------------------------------------------------------------------- events
 
     def set_voters(self, members: frozenset[str]) -> None:
-        """Change the voters. A replica that is none neither leads nor campaigns."""
+        """Replace the set of voters. A replica that is not a voter neither leads nor campaigns."""
         if members != self.members:
             self._run(lambda: self._change_voters(members))
 
     def peer_up(self, member: str) -> None:
-        """A replica is connected: send it the view."""
+        """Handle a new peer connection, and send the view to that peer."""
         self._run(lambda: self._link_up(member))
 
     def peer_down(self, member: str, *, goodbye: bool = False) -> None:
-        """A replica is disconnected; `goodbye`: it stops cleanly."""
+        """Handle a peer's disconnection. `goodbye` is True if it is shutting down gracefully."""
         self._run(lambda: self._link_down(member, goodbye=goodbye))
 
     def peer_refused(self, member: str) -> None:
-        """A replica's port is closed."""
+        """Record that a peer's port is closed."""
         self._run(lambda: self._port_closed(member))
 
     def received(self, member: str, data: bytes) -> None:
-        """Handle a message. Raises PeerError for an invalid one."""
+        """Handle a message from a peer. Raises `PeerError` if it is invalid."""
         message = decode(data)
         if isinstance(message, ShareView):
             self.release(View.decode(message.view))
             return
         if member not in self.members:
-            return  # It has yet to become one, or was one: others may count other members for a moment.
+            return  # replicas can briefly disagree about who is a voter
         self._check(member, message)
         self._run(lambda: self._handle(member, message))
 
     def tick(self) -> None:
-        """Handle timeouts; to be called every `Timing.tick` seconds. Any exception ends the process."""
+        """Process timeouts. Call this every `Timing.tick` seconds; any exception terminates the process."""
         self._run(self._tick)
 
     def release(self, news: View) -> None:
-        """Merge new signatures into the view, and replicate them."""
+        """Merge new signatures into the view and replicate them."""
         self._run(lambda: self._merge(news))
 
     def broadcast_view(self) -> None:
-        """Send the whole view to all now, before any later message."""
+        """Send the full view to all peers immediately, ahead of any later message."""
         for member in sorted(self._connected):
             self._send_view(member)
 
     def hand_over(self, to: str | None = None) -> bool:
-        """Transfer the leadership to this follower, or to the one heard last. Returns whether it was asked.
+        """Transfer the leadership to `to`, or to the follower heard from last, and return True if it was asked.
 
         The lease ends immediately.
         """
@@ -193,23 +194,23 @@ class Leadership:
         return True
 
     def request_leadership(self, leader: str) -> bool:
-        """Ask the leader to hand over to this member, by an operator's word; returns whether it is reached.
+        """Ask the leader, on an operator's behalf, to hand over to this member. Return True if the request was sent.
 
-        A leader of an earlier release does not heed it.
+        A leader that runs an earlier release ignores the request.
         """
         return leader in self.election.linked and self._send_message(leader, TimeoutNow(self.term))
 
     def yield_leadership(self, *, aside: bool, to: str | None = None) -> None:
-        """Stop leading while `aside`: transfer the leadership, preferably to `to`, and do not campaign.
+        """While `aside` is set, hand over the leadership, preferably to `to`, and do not campaign.
 
-        If `to` is given, this replica still accepts a transfer, because the leader may have newer knowledge.
+        If `to` is given, this replica still accepts a transfer, because the leader may have newer information.
         """
         self.yields_leadership, self._transfer_target = aside, to
 
-    # ---------------------------------------------------------------------------------------------------- serialisation
+    # ---------------------------------------------------------------------------------------------------- serialization
 
     def _run(self, call: Callable[[], None]) -> None:
-        """Run a call now, or after the current one: pysyncobj is not re-entrant."""
+        """Run a call now, or queue it behind the current one, because pysyncobj is not re-entrant."""
         if len(self._calls) >= _MAX_CALLS:
             raise BrokenInvariantError("calls come from inside of calls, without end")
         self._calls.append(call)
@@ -233,7 +234,7 @@ class Leadership:
         lease = self.lease
         return _Reported(self.term, "", 0) if lease is None else _Reported(self.term, lease.holder, lease.term)
 
-    # ------------------------------------------------------------------------------------------------ connections, time
+    # ------------------------------------------------------------------------------------------- connections and timers
 
     def _change_voters(self, members: frozenset[str]) -> None:
         now, present = self._clock(), members | {self._me}
@@ -278,20 +279,19 @@ class Leadership:
         self._campaign_when_due()
 
     def _check_lease(self) -> None:
-        """Step down if this replica should not lead, or cannot keep its lease."""
+        """Step down if this replica should not be the leader or cannot keep its lease."""
         now = self._clock()
         if self.yields_leadership and self.hand_over(self._transfer_target):
             return
         if self.yields_leadership and self._transfer_target is not None:
-            # It does not follow: the others have elected a leader among themselves, which this replica has not heard
-            # yet.
+            # The target is not following us, so the others must have elected a leader that we have not heard from yet.
             self._raft.step_down(self.term + 1)
         elif not self.election.check_lease(now):
             self._raft.step_down(self.term + 1)
             self.election.handed_over("", now)
 
     def _campaign_when_due(self) -> None:
-        """Request pre-votes if it is time; else set a timer if that is before the next tick."""
+        """Request pre-votes if a campaign is due, or set a timer if one falls due before the next tick."""
         if self.yields_leadership or self._raft.leads or self._me not in self.members:
             return
         now, due_at = self._clock(), self.election.due_at
@@ -308,10 +308,10 @@ class Leadership:
         for member in self.election.linked:
             self._send_message(member, request)
 
-    # ------------------------------------------------------------------------------------------------------- messages
+    # --------------------------------------------------------------------------------------------------------- messages
 
     def _check(self, member: str, message: TermMessage) -> None:
-        """Reject a well-formed message that no correct replica sends. Raises PeerError."""
+        """Raise `PeerError` for a well-formed message that a correct replica would never send."""
         if isinstance(message, InstallView):
             View.decode(message.view)
         if isinstance(message, AppendEntries) and not self._raft.has_room_for(message):
@@ -359,7 +359,7 @@ class Leadership:
 
     def _handle_vote_request(self, candidate: str, request: RequestVote) -> None:
         now = self._clock()
-        # A transfer is valid only for the next term; a late one counts as a normal candidacy.
+        # A transfer is valid only for the next term; a late one is treated as an ordinary candidacy.
         transfer = request.transfer and request.term == self.term + 1
         if self.election.defends_lease(now) or (not transfer and self.election.hears_leader(now, candidate)):
             return
@@ -391,10 +391,10 @@ class Leadership:
         elif answer.granted and answer.term == self.term + 1 and self.election.granted(member, answer.term, now):
             self._raft.campaign()
 
-    # ------------------------------------------------------------------------------------------------------ leadership
+    # ------------------------------------------------------------------------------------------------------- leadership
 
     def _leadership_changed(self, leads: bool) -> None:
-        """Update the election state. This must not call pysyncobj, which is in the middle of the change."""
+        """Update the election state. This must not call into pysyncobj, which is in the middle of the transition."""
         now = self._clock()
         if leads:
             self.election.won(self.term, now)
@@ -409,7 +409,7 @@ class Leadership:
             self._raft.step_down(self.term + 1)
             self.election.handed_over(successor, self._clock())
 
-    # ------------------------------------------------------------------------------------------------------------ view
+    # ------------------------------------------------------------------------------------------------------------- view
 
     def _send_view(self, member: str) -> None:
         if self.view.names:
@@ -419,17 +419,17 @@ class Leadership:
         self._unsent |= self.view.merge(news)
 
     def _apply(self, delta: bytes) -> None:
-        """Merge a committed change, or skip it if another release wrote it in an unknown form."""
+        """Merge a committed delta, skipping it if another release wrote it in an unknown format."""
         with suppress(PeerError):
             self.view.merge(delta)
 
     def _rebroadcast_view(self) -> None:
-        """Send the whole view with the next tick: the last leader may have lost changes."""
+        """Resend the full view on the next tick, because the previous leader may have lost updates."""
         self._unsent = self.view.names
         self._next_broadcast_at = self._clock()
 
     def _replicate(self) -> None:
-        """Append changes to the log, or send them to the leader. They wait while neither is possible."""
+        """Append pending changes to the log or send them to the leader. If neither is possible, keep them queued."""
         now = self._clock()
         if not self._unsent or now < self._next_broadcast_at:
             return

@@ -1,6 +1,7 @@
-"""The state of the other replicas: connections, last heartbeats, and the route to the leader.
+"""What this replica knows about its peers: their connections, their latest heartbeats and the route to the leader.
 
-The route leads through a third replica if the direct connection is down. Pure; the clock is passed in.
+If the direct connection to the leader is down, the route goes through a third replica. This module performs no I/O; the
+clock is passed in.
 """
 
 from __future__ import annotations
@@ -24,15 +25,15 @@ from cmkms.problems.signing import CutOff, Electing
 from cmkms.signing.routing import LocalLeader, NoLeader, Route, ViaPeer
 
 _COUNTED: Final = {GuardPhase.BOUND, GuardPhase.ARMED}
-"""Guards in these phases count for activations and changes."""
+"""The phases in which a guard counts toward an activation or a membership change."""
 
 
 _RELAYED_SECONDS: Final = 3.0
-"""Relayed statuses come every second."""
+"""How long a relayed status stays valid. They are sent every second."""
 
 
 class OtherReplica(Struct):
-    """Another replica with a session. `identity` is authenticated; times are CLOCK_BOOTTIME seconds."""
+    """A connected peer. `identity` is authenticated, and times are in seconds on `CLOCK_BOOTTIME`."""
 
     member: str
     identity: bytes
@@ -42,27 +43,27 @@ class OtherReplica(Struct):
     status: Status | None = None
     differences: tuple[str, ...] = ()
     asked: dict[KeyId, HRS] = field(default_factory=dict)
-    """What a node requests there, by key that is not activated; or `NEVER`."""
+    """For each inactive key, the HRS that a node is requesting from this peer, or `NEVER`."""
     node_info: NodeInfo | None = None
-    """None from an older release."""
+    """Its latest `NodeInfo`, which older releases do not send."""
     nodes: dict[ChainId, tuple[NodeSeen, ...]] = field(default_factory=dict)
-    """How its nodes look from there, by chain."""
+    """The state of its nodes as it sees them, by chain."""
     served: frozenset[ChainId] = frozenset()
-    """The chains of which a node is connected there."""
+    """The chains for which it is serving a node."""
     too_far: float = 0.0
-    """See `LatencyWarning`."""
+    """The round-trip time from its latest `LatencyWarning`."""
     accepts_watermark_updates: bool = False
     listed: dict[str, bytes] = field(default_factory=dict)
-    """Its peer list when it connected: the identities by id, empty without a fingerprint."""
+    """Its peer list when it connected, mapping each ID to an identity (empty if there is no fingerprint)."""
     key_tables: dict[ChainId, KeyTable] = field(default_factory=dict)
-    """By chain. Empty if its release sends none."""
+    """Its key tables by chain. Empty if its release does not send them."""
 
     def key_table(self, chain_id: ChainId) -> KeyTable:
-        """Return what it reports about the keys of a chain, or an empty table."""
+        """Return the peer's report on a chain's keys, or an empty table."""
         return self.key_tables.get(chain_id, KeyTable())
 
     def update_node_info(self, node_info: NodeInfo) -> frozenset[ChainId]:
-        """Store what it reports about its keys and nodes. Returns the chains that it began or ceased to serve."""
+        """Store the peer's report on its keys and nodes, and return the chains that it started or stopped serving."""
         self.node_info, nodes = node_info, defaultdict[ChainId, list[NodeSeen]](list)
         for node in node_info.nodes:
             nodes[chain_of_node(node)].append(node)
@@ -73,9 +74,10 @@ class OtherReplica(Struct):
 
 
 class OtherReplicas(Struct):
-    """All other replicas. `members`: this machine's own peer list.
+    """The set of all peers.
 
-    `quiet`: seconds without a message after which a connected replica does not count as heard.
+    `members` is the local peer list. `quiet` is the number of seconds without a message after which a connected peer
+    counts as silent.
     """
 
     me: str
@@ -84,18 +86,18 @@ class OtherReplicas(Struct):
     clock: Callable[[], float]
     quiet: float
     trusts: Callable[[str, KeyId, bytes], bool]
-    """Whether a replica's guard, by its nonce, was never seen rolled back."""
+    """Returns True if the guard file with the given nonce has never been seen to roll back."""
     _connected: dict[str, OtherReplica] = field(default_factory=dict)
     _seen: set[str] = field(default_factory=set)
-    """All replicas that were ever connected."""
+    """Every peer that has connected at least once."""
     _reported: dict[str, tuple[str, OtherReplica]] = field(default_factory=dict)
-    """Replicas without a session, with the replica that reports them."""
+    """Peers without a direct session, each with the replica that relays its status."""
 
     def __iter__(self) -> Iterator[OtherReplica]:
         return iter(tuple(self._connected.values()))
 
     def get(self, member: str) -> OtherReplica | None:
-        """Return a connected replica, or None."""
+        """Return a connected peer, or None."""
         return self._connected.get(member)
 
     def up(self, member: str, identity: bytes, hello: Hello) -> OtherReplica:
@@ -111,12 +113,12 @@ class OtherReplicas(Struct):
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The connected replicas, in order."""
+        """The IDs of the connected peers, sorted."""
         return tuple(sorted(self._connected))
 
     @property
     def hears(self) -> dict[str, frozenset[str]]:
-        """Which replicas each replica has a session with, by its own report."""
+        """For each replica, the peers that it reports having a session with."""
         reported = (other for _, other in self._reported.values())
         by_report = {
             other.member: frozenset(other.status.hears) for other in (*reported, *self) if other.status is not None
@@ -124,25 +126,25 @@ class OtherReplicas(Struct):
         return by_report | {self.me: frozenset(self.names)}
 
     def absent(self) -> dict[str, str]:
-        """Return why each other member is not connected."""
+        """Return the members that are not connected, each with a reason."""
         missing = [member for member in self.members if member != self.me and member not in self._connected]
         return {member: "not connected any more" if member in self._seen else "never seen" for member in missing}
 
     @property
     def heard(self) -> int:
-        """How many voters, this one included, were heard recently."""
+        """The number of voters heard from recently, including this replica."""
         now, voters = self.clock(), self.leadership.members
         return 1 + sum(now - other.heard <= self.quiet for other in self._connected.values() if other.member in voters)
 
     @property
     def cut_off(self) -> bool:
-        """Whether this replica hears no majority of the voters."""
+        """Whether this replica is out of contact with a majority of the voters."""
         return self.heard <= len(self.leadership.members) // 2
 
     def guards(self, key_id: KeyId) -> dict[str, ObservedGuard]:
-        """Return the guards of a chain at connected replicas.
+        """Return the connected peers' guards for a key.
 
-        A guard that was rolled back is omitted until its own replica reports it.
+        A guard that has been rolled back is omitted until its own replica reports it as unusable.
         """
         return {
             other.member: ObservedGuard(other.member, other.identity, claim)
@@ -152,7 +154,7 @@ class OtherReplicas(Struct):
         }
 
     def statuses_to_relay(self) -> Iterator[tuple[str, RelayedStatus]]:
-        """Yield the statuses to relay: to each receiver, those of replicas that it has no session with."""
+        """Yield `(receiver, status)` pairs that tell each peer about the replicas that it has no session with."""
         for receiver, status in self._recently_heard():
             for other in self:
                 if other.member not in {receiver, *status.hears} and other.status and other.node_info:
@@ -160,7 +162,7 @@ class OtherReplicas(Struct):
                     yield receiver, RelayedStatus(other.member, other.release, reported, other.node_info)
 
     def report(self, by: str, reported: RelayedStatus) -> None:
-        """Store a status that another replica relays."""
+        """Store a status that was relayed by the replica `by`."""
         if reported.member in {*self.members, *self.leadership.members} - {self.me, by}:
             guards = {claim.chain_id: claim for claim in reported.status.guards}
             seen = OtherReplica(reported.member, b"", reported.release, self.clock(), guards, reported.status)
@@ -168,12 +170,12 @@ class OtherReplicas(Struct):
             self._reported[reported.member] = by, seen
 
     def reported(self, member: str) -> tuple[str, OtherReplica] | None:
-        """Return a relayed status that is recent, with its relay; None if there is none. For display only."""
+        """Return a recent relayed status and the replica that relayed it, or None. For display only."""
         found = None if member in self._connected else self._reported.get(member)
         return found if found and self.clock() - found[1].heard <= _RELAYED_SECONDS else None
 
     def nodes(self, chain_id: ChainId, own: tuple[NodeSeen, ...]) -> dict[str, tuple[NodeSeen, ...]]:
-        """Return how each replica sees the nodes of a chain; empty if one of an older release may serve them."""
+        """Return each replica's view of a chain's nodes, or nothing if an older release may be serving them."""
         if any(map(serves_unknown_nodes, self)):
             return {}
         seen = [*self, *(found[1] for member in self._reported if (found := self.reported(member)))]
@@ -181,7 +183,7 @@ class OtherReplicas(Struct):
         return {self.me: own, **reported}
 
     def serving(self, chain_id: ChainId) -> list[str]:
-        """Return the connected replicas that seem to serve a node of this chain."""
+        """Return the connected peers that appear to be serving a node on this chain."""
         return [
             other.member
             for other in self
@@ -190,7 +192,7 @@ class OtherReplicas(Struct):
         ]
 
     def is_able(self, member: str, key_id: KeyId) -> bool | None:
-        """Return whether another replica reaches enough guards of a chain, by its own report; None if there is none."""
+        """Return whether a peer reports reaching a quorum of a key's guards, or None if it has not reported."""
         found = self.reported(member)
         other = found[1] if found else self._connected.get(member)
         if other is None or other.status is None:
@@ -201,7 +203,7 @@ class OtherReplicas(Struct):
         return member in self._connected
 
     def route(self) -> Route:
-        """See `Routes.route`: by the own lease first, then by the reports of the others."""
+        """Return the route to the leader (see `Routes.route`), preferring the local lease to peers' reports."""
         if self.leadership.leads:
             return LocalLeader()
         lease = self.leadership.lease
@@ -221,7 +223,7 @@ class OtherReplicas(Struct):
         return None
 
     def leader(self) -> tuple[str, int]:
-        """Return the current leader and its term; empty and 0 if unknown."""
+        """Return the current leader and its term, or `("", 0)` if the leader is unknown."""
         match self.route():
             case LocalLeader():
                 return self.me, self.leadership.term
@@ -231,7 +233,7 @@ class OtherReplicas(Struct):
                 return "", 0
 
     def _reported_route(self) -> ViaPeer | None:
-        """Return the route to the leader that others report: direct, or through one of them."""
+        """Return a route to the leader that peers report, either directly or through one of them."""
         found: ViaPeer | None = None
         for member, status in self._recently_heard():
             leader = status.leader
@@ -244,7 +246,7 @@ class OtherReplicas(Struct):
         return found
 
     def _recently_heard(self) -> Iterator[tuple[str, Status]]:
-        """Yield the status of each replica that was heard recently, in order of their ids."""
+        """Yield the status of each peer that was heard from recently, sorted by ID."""
         now = self.clock()
         for member, other in sorted(self._connected.items()):
             if other.status is not None and now - other.heard <= self.quiet:
@@ -252,7 +254,7 @@ class OtherReplicas(Struct):
 
 
 def differences(other: OtherReplica, ours: Mapping[KeyId, bytes]) -> tuple[str, ...]:
-    """Return how the chains of another replica differ from ours. `ours` has the hash of each key, by key id."""
+    """Describe how a peer's chains differ from ours. `ours` maps each key ID to its key hash."""
     theirs = {claim.chain_id: claim.key_hash for claim in other.guards.values()}
     here, there = {*map(chain_of, ours)}, {*map(chain_of, theirs)}
     found = [f"chain {chain} is not configured at {other.member}" for chain in here - there]

@@ -1,4 +1,4 @@
-"""Accepts only the audited version of pysyncobj, because `raft.py` depends on its private names."""
+"""Check that the installed pysyncobj is the audited version, because `raft.py` depends on its private names."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from cmkms.core.errors import OperatorError
 
 AUDITED_VERSION: Final = "0.3.17"
 AUDITED_SHA256: Final = "db2a77da4e2ac7e51143a5b97c230f46014ebf314fcbeabe6012723962438a5a"
-"""Of all .py files, by `source_digest`. Change it only together with docs/adr/0009, after reading the difference."""
+"""The `source_digest` of the audited version. Change it only after reviewing the diff, and update docs/adr/0009."""
 
 
 _INSTALL: Final = f"install exactly pysyncobj=={AUDITED_VERSION} (pip install --force-reinstall from the lock file)"
 
 
 def source_digest(package: Path) -> str:
-    """Return the SHA-256 over name, length and content of each .py file below `package`, in order of names."""
+    """Return the SHA-256 of the name, length and contents of every `.py` file under `package`, sorted by name."""
     digest = hashlib.sha256()
     for path in sorted(package.rglob("*.py")):
         content = path.read_bytes()
@@ -28,7 +28,7 @@ def source_digest(package: Path) -> str:
 
 
 def check_audited() -> None:
-    """Raise OperatorError if another pysyncobj is installed."""
+    """Raise `OperatorError` unless the audited version of pysyncobj is installed."""
     spec = find_spec("pysyncobj")
     if spec is None or spec.origin is None:
         raise OperatorError(f"pysyncobj is not installed; {_INSTALL}")

@@ -1,7 +1,8 @@
-"""Wraps pysyncobj, which counts votes, sends heartbeats and replicates changes of the view.
+"""The Raft adapter around pysyncobj, which tallies votes, sends heartbeats and replicates changes to the view.
 
-Only this module uses its private names; docs/adr/0009 explains why its known defects do no harm. It has no thread,
-socket or file, pickles nothing and reads no clock. Calls are not re-entrant. An exception ends the process.
+This is the only module that uses pysyncobj's private names; docs/adr/0009 explains why the library's known defects are
+harmless here. As wrapped, it uses no threads, sockets or files, pickles nothing and makes no decisions by its own
+clock. Calls are not re-entrant, and any exception terminates the process.
 """
 
 from __future__ import annotations
@@ -33,27 +34,27 @@ from cmkms.cluster.terms import TermStore, TermVote
 from cmkms.core.errors import BrokenInvariantError
 
 _COMPACT_BEYOND: Final = 256
-"""Entries: 25 s of changes at ten per second, and a few hundred KB at most."""
+"""The log length that triggers compaction: 25 s of changes at ten per second, or a few hundred KB at most."""
 
 _MAX_WAITING: Final = 1024
-"""Entries that may wait for a majority; no more are proposed."""
+"""Upper bound on the entries awaiting a majority. Beyond it, nothing more is proposed."""
 
 _MAX_FOLLOWED: Final = 2 * _MAX_WAITING
-"""Entries in a follower's log: uncommitted ones, those before the next compaction, and one message."""
+"""Upper bound on a follower's log: uncommitted entries, entries awaiting compaction and one more message."""
 
 _NEVER: Final = 1e9
-"""Seconds (30 years): switches a timeout of pysyncobj off."""
+"""A timeout in seconds (about 30 years) that effectively disables one of pysyncobj's timers."""
 
 _AT_EACH_TICK: Final = 1e-9
-"""Seconds between heartbeats: one for each call of `tick`."""
+"""A heartbeat period short enough that every call to `tick` sends one."""
 
-# Its messages assume a trusted log, and errors arrive as exceptions.
+# Silence pysyncobj's logger: its messages assume a trusted log, and errors reach us as exceptions anyway.
 logging.getLogger("pysyncobj").addHandler(logging.NullHandler())
 logging.getLogger("pysyncobj").propagate = False
 
 
 class _Member(Node):
-    """A node with the same hash in every process, so that a simulation repeats exactly."""
+    """A pysyncobj `Node` whose hash is the same in every process, which keeps simulations deterministic."""
 
     def __hash__(self) -> int:
         return zlib.crc32(self.id.encode())
@@ -69,12 +70,13 @@ class _Transport(Transport):
 
 
 class Raft(SyncObj):
-    """`say(member, message)` sends. `led(leads)` reports a won or lost leadership during a call.
+    """One member's Raft state machine, driven entirely by its caller.
 
-    `apply(delta)` merges a committed change, and must not raise for any bytes.
+    `say(member, message)` sends a message. `led(leads)` is called from within a method when the leadership is won or
+    lost. `apply(delta)` merges a committed change and must not raise, whatever the bytes.
     """
 
-    def __init__(  # noqa: PLR0913, PLR0917 - one argument for each collaborator
+    def __init__(  # noqa: PLR0913, PLR0917 - one argument per collaborator
         self,
         me: str,
         members: tuple[str, ...],
@@ -106,12 +108,12 @@ class Raft(SyncObj):
 
     @property
     def term(self) -> int:
-        """The newest known term."""
+        """The latest known term."""
         return self.raftCurrentTerm
 
     @property
     def leads(self) -> bool:
-        """Whether this member won the current term. To lead, it also needs a lease."""
+        """Whether this member won the current term. To act as the leader, it also needs a lease."""
         return self._isLeader()
 
     @property
@@ -122,7 +124,7 @@ class Raft(SyncObj):
 
     @property
     def end(self) -> LogEnd:
-        """The last entry of the log."""
+        """The last entry in the log."""
         _, index, term = self._log[-1]
         return LogEnd(term, index)
 
@@ -132,12 +134,12 @@ class Raft(SyncObj):
         return len(self._log) < _MAX_WAITING
 
     def has_room_for(self, message: AppendEntries) -> bool:
-        """Whether the log can store these entries; a correct leader never sends more."""
+        """Return True if the log has room for these entries. A correct leader never exceeds the limit."""
         kept = min(message.previous_index, self.end.index) - self._first_index
         return kept + len(message.entries) < _MAX_FOLLOWED
 
     def tick(self) -> None:
-        """Handle time: heartbeats, commits, compaction."""
+        """Run the periodic work: heartbeats, commits and log compaction."""
         self.doTick()
         self._store_vote()
 
@@ -148,7 +150,7 @@ class Raft(SyncObj):
         self._SyncObj__onNodeDisconnected(self._members[member])
 
     def set_voters(self, members: Collection[str]) -> None:
-        """Change the voters, this member included. New ones start disconnected."""
+        """Replace the set of voters, which includes this member. New voters start out disconnected."""
         for member in members:
             self._members.setdefault(member, _Member(member))
         others = {node for member, node in self._members.items() if member in members and node is not self._me}
@@ -160,35 +162,36 @@ class Raft(SyncObj):
         self._SyncObj__otherNodes = others
 
     def propose(self, delta: bytes) -> None:
-        """As leader, append a change of the view; it leaves with the next heartbeat."""
+        """Append a change to the leader's log. It is sent with the next heartbeat."""
         self._log.add(REGULAR + delta, self.end.index + 1, self.term)
 
-    # ------------------------------------------------------------------------------------------------------- elections
+    # -------------------------------------------------------------------------------------------------------- elections
 
     def campaign(self, *, transfer: bool = False) -> None:
-        """Become a candidate in the next term. `transfer`: the leader asked for it."""
+        """Become a candidate for the next term. Set `transfer` if the leader asked for this."""
         self._voters.clear()
         self._transfer = transfer
         self._SyncObj__raftElectionDeadline = 0.0
         self.tick()
 
     def vote(self, candidate: str, request: RequestVote) -> bool:
-        """Decide on a vote request: one vote per term. Returns whether this candidate has it.
+        """Handle a vote request, granting one vote per term, and return True if this candidate has our vote.
 
-        Raft refuses a candidate with a shorter log. Here the log is no record, so every log counts as long enough.
+        Standard Raft rejects a candidate with a shorter log. Our log is not the source of truth, so we treat every log
+        as up to date.
         """
         last = {"last_log_index": self.end.index, "last_log_term": self.end.term}
         self._feed(candidate, {"type": "request_vote", "term": request.term, **last})
         return self._term_vote == TermVote(request.term, candidate)
 
     def count_vote(self, member: str, vote: GrantVote) -> None:
-        """Count a vote of the current term, once per member (audit S12)."""
+        """Count a vote for the current term, at most once per member (audit finding S12)."""
         if vote.term == self.term and member not in self._voters:
             self._voters.add(member)
             self._feed(member, {"type": "response_vote", "term": vote.term})
 
     def step_down(self, term: int) -> None:
-        """Follow in a newer term, without a vote in it."""
+        """Become a follower in a newer term, without having voted in it."""
         self._SyncObj__setCurrentTerm(term, None)
         self._SyncObj__raftLeader = None
         self._SyncObj__setState(_RAFT_STATE.FOLLOWER)
@@ -197,7 +200,7 @@ class Raft(SyncObj):
     # -------------------------------------------------------------------------------------------------------------- log
 
     def follow(self, leader: str, message: AppendEntries | InstallView) -> None:
-        """Handle entries or a view from the leader of this or a newer term, and acknowledge them."""
+        """Handle and acknowledge entries or a view from the leader of the current or a newer term."""
         if isinstance(message, InstallView):
             message = self._install(message)
         elif self._is_plain_heartbeat(leader, message):
@@ -205,8 +208,8 @@ class Raft(SyncObj):
                 leader, Acknowledge(message.term, message.sent, self.end.index + 1, reset=False, success=True)
             )
             return
-        # pysyncobj cuts off later entries even if they are applied (audit S4). So the new ones are applied again:
-        # merging is idempotent.
+        # pysyncobj truncates later entries even if they have been applied (audit finding S4), so rewind and apply their
+        # replacements. This is safe because merging is idempotent.
         applied = max(message.previous_index, self._first_index)
         self._SyncObj__raftLastApplied = min(self.raftLastApplied, applied)
         numbered = enumerate(message.entries, message.previous_index + 1)
@@ -224,7 +227,7 @@ class Raft(SyncObj):
         )
 
     def _is_plain_heartbeat(self, leader: str, message: AppendEntries) -> bool:
-        """Whether this is a heartbeat without changes, which needs only an acknowledgement."""
+        """Return True for a heartbeat that changes nothing and only needs to be acknowledged."""
         return (
             not message.entries
             and (message.previous_term, message.previous_index) == (self.end.term, self.end.index)
@@ -233,16 +236,16 @@ class Raft(SyncObj):
         )
 
     def acknowledged(self, member: str, message: Acknowledge) -> None:
-        """Handle an acknowledgement; one of another term does not count (audit S11)."""
+        """Handle an acknowledgment, ignoring any from another term (audit finding S11)."""
         if message.term != self.term or not self.leads or (message.success and message.next_index > self.end.index + 1):
             return
-        # A follower whose log does not match, for example after a restart, gets the whole view.
+        # A follower whose log does not match, for example after a restart, is sent the full view.
         following = self._first_index if message.reset else message.next_index
         answer = {"next_node_idx": following, "reset": message.reset, "success": message.success}
         self._feed(member, {"type": "next_node_idx", **answer})
 
     def _install(self, message: InstallView) -> AppendEntries:
-        """Merge a view and restart the log; returns the heartbeat that continues it."""
+        """Merge a view snapshot and restart the log. Return the heartbeat that continues from it."""
         self._view.merge(message.view)
         index = message.first_index + 1
         self._log.clear()
@@ -266,7 +269,7 @@ class Raft(SyncObj):
         return TermVote(self.term, self._SyncObj__votedForNodeId)
 
     def _store_vote(self) -> None:
-        """Store a changed term or vote before anything is sent."""
+        """Persist the term and vote if they changed. This must happen before anything is sent."""
         if self._term_vote != self._stored:
             self._stored = self._term_vote
             self._terms.store(self._stored)
@@ -276,7 +279,7 @@ class Raft(SyncObj):
         self._store_vote()
 
     def _send(self, node: Node, message: dict[str, Any]) -> bool:
-        """Send a message of pysyncobj. Only those of `codec.py` can be encoded."""
+        """Send a message on behalf of pysyncobj. Only those defined in `codec.py` can be encoded."""
         self._store_vote()
         return self._send_out(node.id, self._translate(message))
 
@@ -286,7 +289,7 @@ class Raft(SyncObj):
                 first, second = (Entry(entry[2], entry[0]) for entry in self._log[:2])
                 return InstallView(term, self._clock(), message["commit_index"], self._first_index, first, second, view)
             case {"type": "append_entries", "term": term, "prevLogIdx": int(previous), "entries": entries}:
-                # The rest is sent later: the follower acknowledges only what it got.
+                # The remaining entries follow later, because the follower acknowledges only what it received.
                 included = tuple(Entry(entry[2], entry[0]) for entry in entries[:MAX_ENTRIES])
                 commit, previous_term = message["commit_index"], message["prevLogTerm"]
                 return AppendEntries(term, self._clock(), commit, previous, previous_term, included)
@@ -306,28 +309,28 @@ class Raft(SyncObj):
             self._on_leadership(after == _RAFT_STATE.LEADER)
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> None:  # noqa: N802
-        """Apply a committed entry; pysyncobj would unpickle it."""
+        """Apply a committed entry, overriding pysyncobj's implementation, which would unpickle it."""
         if command[:1] == REGULAR:
             self._apply(command[1:])
 
     def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802
-        """Drop applied entries, which the view contains. A leader's log keeps at least two."""
+        """Drop applied entries, which the view already contains. A leader's log keeps at least two."""
         if len(self._log) > _COMPACT_BEYOND:
             self._SyncObj__deleteEntriesTo(self.raftLastApplied - 1)
 
     def getTransmissionData(self, transmissionID: Node) -> tuple[bytes, bool, bool]:  # noqa: N802, N803, ARG002
-        """As pysyncobj's serializer, return the snapshot in one piece.
+        """Return the snapshot in a single chunk, acting as pysyncobj's serializer.
 
-        Merging is idempotent, so the current view can replace any earlier state.
+        Merging is idempotent, so the current view can stand in for any earlier state.
         """
         return self._view.encode(), True, True
 
     def cancelTransmisstion(self, id: Node) -> None:  # noqa: N802, A002
-        """Required by pysyncobj; there are no partial transmissions."""
+        """Do nothing. pysyncobj requires this method, but we never have a partial transmission."""
 
 
 def _settings(changed: Callable[[int, int], None]) -> SyncObjConf:
-    """Return settings without automatic elections and without files."""
+    """Return pysyncobj settings that disable automatic elections and all file access."""
     return SyncObjConf(
         autoTick=False,
         appendEntriesUseBatch=True,
@@ -336,7 +339,7 @@ def _settings(changed: Callable[[int, int], None]) -> SyncObjConf:
         leaderFallbackTimeout=_NEVER,
         raftMinTimeout=_NEVER,
         raftMaxTimeout=2 * _NEVER,
-        connectionTimeout=2 * _NEVER,  # has to exceed the one above; we have no connections of its
+        connectionTimeout=2 * _NEVER,  # must not be below raftMaxTimeout; otherwise unused
         journalFile=None,
         fullDumpFile=None,
         onStateChanged=changed,

@@ -1,7 +1,8 @@
-"""The replicated view: the last released signature of each chain, and the leader. Pure.
+"""The replicated view: the last signature issued for each key, and the current leader.
 
-Merging is idempotent, commutative and associative, so lost, repeated or reordered changes only delay it. Repeated
-requests are answered from it. Safety must never depend on it, because it contains claims of other replicas.
+Merging is idempotent, commutative and associative, so lost, duplicated or reordered updates can only delay convergence.
+Repeated sign requests are served from the view. Safety must never depend on it, because its contents are reported by
+other replicas.
 """
 
 from __future__ import annotations
@@ -17,33 +18,33 @@ from cmkms.core.votes.names import KeyId
 from cmkms.keys.state_file import SignState
 
 LEASE: Final = KeyId("")
-"""The name of the lease, among the names of chains."""
+"""The name under which the lease is tracked alongside the key IDs."""
 
 MAX_CHAINS: Final = 256
-"""More than one replica can sign for."""
+"""Upper bound on the keys in a view, which is as many as a replica can serve."""
 
 MAX_DELTA_BYTES: Final = 16 * 1024
-"""A change in the log, well below pysyncobj's limit for one piece."""
+"""Upper bound on one change in the log, well below the size at which pysyncobj splits an entry."""
 
 MAX_VIEW_BYTES: Final = 240 * 1024
-"""The sum of the limits below."""
+"""Upper bound on an encoded view, derived from the limits below."""
 
 _CHAINS_IN_A_DELTA: Final = 16
-"""Each has at most 900 bytes."""
+"""The number of keys per delta. Each takes at most 900 bytes."""
 
 _VERSION: Final = b"\x01"
 _MAX_NAME: Final = 64
-"""Chain ids have at most 50 characters (CometBFT `types/genesis.go`), as member ids have."""
+"""Upper bound on a chain ID or member ID. Neither exceeds 50 characters (see CometBFT's `types/genesis.go`)."""
 _MAX_SIGN_BYTES: Final = 512
-"""Canonical votes and proposals have at most 232 (`core/guard/record_format.py`)."""
+"""Upper bound on sign-bytes. Canonical votes and proposals need at most 232 (`core/guard/record_format.py`)."""
 _MAX_SIGNATURE: Final = 256
-"""Ed25519 has 64."""
+"""Upper bound on a signature. Ed25519 needs 64 bytes."""
 _MAX_LEASES: Final = 16
-"""Older releases send earlier leases, too, the newest first."""
+"""Upper bound on the leases in a view. Older releases also send previous leases, newest first."""
 
 
 class LeaseTaken(Struct, frozen=True, order=True):
-    """A member became leader in this term."""
+    """Records that `holder` became the leader in `term`."""
 
     term: int
     holder: str
@@ -85,7 +86,7 @@ _CONTENT: Final = Record(
 
 
 class View:
-    """The last released signature of each chain, and the last leader."""
+    """The last signature issued for each key, and the latest leader."""
 
     def __init__(self, released: Mapping[KeyId, SignState] | None = None, lease: LeaseTaken | None = None) -> None:
         self.states = dict(released or {})
@@ -93,28 +94,28 @@ class View:
 
     @property
     def names(self) -> set[KeyId]:
-        """The chains with a released signature, and `LEASE` if there was a leader."""
+        """The IDs of the keys that have a signature, plus `LEASE` if there has been a leader."""
         return {*self.states, *([LEASE] if self.lease else [])}
 
     def released(self, key_id: KeyId) -> SignState | None:
-        """Return the last known signature of this chain."""
+        """Return the last known signature for a key."""
         return self.states.get(key_id)
 
     def encode(self, names: Iterable[KeyId] | None = None) -> bytes:
-        """Encode the view, or these names of it."""
+        """Encode the given entries of the view, or all of them by default."""
         named = sorted(self.names if names is None else names)
         leases = [self.lease] if self.lease is not None and LEASE in named else []
         chains = [_Released(key_id, self.states[key_id]) for key_id in named if key_id != LEASE]
         return _VERSION + _CONTENT.write(_Content(chains, leases))
 
     def deltas(self, names: Iterable[KeyId]) -> list[bytes]:
-        """Encode these names in pieces of at most `MAX_DELTA_BYTES`."""
+        """Encode the given entries in chunks of at most `MAX_DELTA_BYTES`."""
         named = sorted(names)
         return [self.encode(named[at : at + _CHAINS_IN_A_DELTA]) for at in range(0, len(named), _CHAINS_IN_A_DELTA)]
 
     @staticmethod
     def decode(data: bytes) -> View:
-        """Read what `encode` wrote. Raises PeerError."""
+        """Decode the output of `encode`. Raises `PeerError` if the data is invalid."""
         if len(data) > MAX_VIEW_BYTES or data[:1] != _VERSION:
             raise PeerProtocolError(f"a view: {len(data)} bytes of version {data[:1].hex() or 'none'}")
         content = _CONTENT.unpack(data, "a view", len(_VERSION))
@@ -122,10 +123,10 @@ class View:
 
 
 class LocalView(View):
-    """The view that one replica keeps, into which it merges those of the others.
+    """A replica's own view, into which it merges the views of its peers.
 
-    `admit(key_id, state)` verifies a signature from another replica, and returns what to store, or None.
-    `risen(key_id)` is called after a merge changed this chain.
+    `admit(key_id, state)` verifies a signature from a peer and returns the state to store, or None. `risen(key_id)` is
+    called after a merge has changed that key's entry.
     """
 
     def __init__(self, admit: Callable[[KeyId, SignState], SignState | None], risen: Callable[[KeyId], None]) -> None:
@@ -133,7 +134,7 @@ class LocalView(View):
         self._admit, self._risen = admit, risen
 
     def merge(self, news: View | bytes) -> set[KeyId]:
-        """Merge another view; returns the names that changed. Raises PeerError for invalid bytes."""
+        """Merge another view and return the names of the changed entries. Raises `PeerError` for invalid bytes."""
         other = news if isinstance(news, View) else View.decode(news)
         risen = [key_id for key_id, state in sorted(other.states.items()) if self._join(key_id, state)]
         newer = other.lease is not None and (self.lease is None or other.lease > self.lease)
@@ -155,5 +156,8 @@ class LocalView(View):
 
 
 def _order(state: SignState) -> tuple[tuple[int, HRS], bytes, bytes]:
-    """Order the states of one chain. At one HRS of a roster any order works, because guards accept only one vote."""
+    """Return the sort key for a key's states.
+
+    Ties can break either way, as guards accept one vote per roster and HRS.
+    """
     return state.order, state.sign_bytes or b"", state.signature or b""

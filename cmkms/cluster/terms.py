@@ -1,7 +1,7 @@
-"""The durable term and vote of one member, so that it does not vote twice in one term after a restart.
+"""Persist a member's Raft term and vote, so that it cannot vote twice in one term across a restart.
 
-Safety does not depend on them: without them, two members may lead for a while. So a damaged or unwritable file only
-warns.
+Safety does not depend on this; at worst, two members lead for a while. A corrupt or unwritable file therefore causes
+only a warning.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from cmkms.core.errors import CmkmsError, DiskError
 from cmkms.core.files import read_bounded, write_durably
 
 _HEAD: Final = b"CMKMSTRM\0\1"
-"""Type and version of the file."""
+"""The file's magic number and format version."""
 _MAX_FILE_BYTES: Final = 300
 
 
 class TermVote(Struct, frozen=True):
-    """The newest term that a member knows, and its vote in this term."""
+    """The latest term known to a member, and whom it voted for in that term."""
 
     term: int
     voted_for: str | None
@@ -33,24 +33,24 @@ _TERM_VOTE: Final = Record(TermVote, term=NUMBER, voted_for=name(255))
 
 
 class TermStore(Protocol):
-    """Stores term and vote. Neither method raises."""
+    """Storage for the term and vote. Neither method raises."""
 
     def load(self) -> TermVote:
-        """Return what was stored last; term 0 without a usable file."""
+        """Return the last stored value, or term 0 if there is no usable one."""
 
     def store(self, vote: TermVote) -> None:
-        """Store it durably, or warn."""
+        """Store the value durably, or log a warning on failure."""
 
 
 class FileTermStore:
-    """Stores term and vote in a small file with a checksum. `warn(text)` reports errors."""
+    """Stores the term and vote in a small checksummed file, and reports errors through `warn(text)`."""
 
     def __init__(self, path: Path, warn: Callable[[str], None]) -> None:
         self._path = path
         self._warn = warn
 
     def load(self) -> TermVote:
-        """Read the file; term 0 if there is none, or it is damaged."""
+        """Read the file, or return term 0 if it is missing or corrupt."""
         try:
             return _decode(read_bounded(self._path, _MAX_FILE_BYTES))
         except FileNotFoundError:
@@ -77,7 +77,7 @@ def _encode(vote: TermVote) -> bytes:
 
 
 def _decode(data: bytes) -> TermVote:
-    """Read what `_encode` wrote. Raises PeerProtocolError."""
+    """Decode the output of `_encode`. Raises `PeerProtocolError` if the data is invalid."""
     body = data[:-4]
     if not body.startswith(_HEAD) or data[-4:] != U32.write(zlib.crc32(body)):
         raise PeerProtocolError("it is damaged")

@@ -1,6 +1,6 @@
-"""The times of elections and leases, all derived from `default_ttl`. Pure values.
+"""Election timeouts, the heartbeat interval and the leader lease duration, all derived from `default_ttl`.
 
-Their order is essential: tick < lease < shortest election timeout.
+The ordering is essential: tick < lease < minimum election timeout.
 """
 
 from __future__ import annotations
@@ -11,31 +11,31 @@ from typing import Final
 from msgspec import Struct
 
 _TICK: Final = 1 / 4
-"""One heartbeat per tick: two may be late before the lease ends."""
+"""The heartbeat interval as a fraction of the lease. Two heartbeats can be late before the lease expires."""
 
 _ELECTION_MIN: Final = 1.125
-"""Longer than the lease that a follower's last acknowledgement can have given."""
+"""The minimum election timeout in leases. It outlasts any lease granted by a follower's last acknowledgment."""
 
 _ELECTION_MAX: Final = 1.75
-"""Wide enough that two followers seldom time out together; a leader is replaced well within a second."""
+"""The maximum election timeout in leases. Followers rarely time out together, yet failover takes under a second."""
 
 _STAGGER: Final = 3 / 40
-"""30 ms at the usual 400: several round trips of a network that fits this lease."""
+"""The stagger step as a fraction of the lease: 30 ms at the default of 400 ms, or several round trips."""
 
 
 _ROUND_TRIPS: Final = 10
-"""Per lease, so that acknowledgements are in time and candidates seldom meet."""
+"""How many round trips should fit in a lease, so that acknowledgments arrive in time and candidates rarely collide."""
 _USUAL_TTL: Final = 0.4
 
 
 def fitting_ttl(round_trip: float) -> str:
-    """Return the right `default_ttl` for replicas with this round trip (s), as text."""
+    """Return a suitable `default_ttl` setting for replicas with the given round-trip time in seconds."""
     ttl = _ROUND_TRIPS * round_trip
     return "400ms" if ttl <= _USUAL_TTL else f"{ceil(ttl)}s"
 
 
 def too_short(ttl: float, round_trip: float) -> str:
-    """Return the warning that a `default_ttl` (s) is too short for this round trip (s)."""
+    """Return the warning that `default_ttl` is too short for a round-trip time. Both arguments are in seconds."""
     return (
         f"default_ttl, {ttl:g} s, is too short for replicas that are {round_trip:.2g} s apart, so votes may take two "
         f'round trips. Write default_ttl = "{fitting_ttl(round_trip)}" on all replicas, and restart them together'
@@ -43,7 +43,7 @@ def too_short(ttl: float, round_trip: float) -> str:
 
 
 class Timing(Struct, frozen=True):
-    """Seconds. `stagger`: between the attempts of two members that learn of a dead leader together."""
+    """Election timings in seconds. `stagger` separates the campaigns of members that detect a dead leader together."""
 
     lease: float
     election_min: float
@@ -57,7 +57,7 @@ class Timing(Struct, frozen=True):
 
     @classmethod
     def of(cls, default_ttl_seconds: float) -> Timing:
-        """Return the times for a lease of this many seconds."""
+        """Return the timings for a lease of the given duration."""
         ttl = default_ttl_seconds
         return cls(
             lease=ttl,

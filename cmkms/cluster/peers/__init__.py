@@ -1,1 +1,1 @@
-"""Connections between replicas: TLS 1.3, both sides authenticated, one message per frame."""
+"""Connections between replicas: mutual TLS (mTLS) 1.3, with one message per frame."""

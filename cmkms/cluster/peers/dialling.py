@@ -1,4 +1,4 @@
-"""Dials a peer: to open a session, or to check whether its port is open."""
+"""Dial a peer, either to open a session or to check whether its port is open."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from cmkms.core.limits import explain_limit
 OTHER_KEY: Final = (
     "another consensus key, or none: compare `cmkms key show` there and here (an older release needs a fingerprint)"
 )
-"""Shown if no consensus key of this replica has certified the peer's identity."""
+"""The explanation shown when a peer's identity is not certified by any of this replica's consensus keys."""
 
 
 _Protocol = TypeVar("_Protocol", bound=asyncio.Protocol)
 
 
 async def connect_tls(link: PeerLink, context: ssl.SSLContext, make_protocol: Callable[[], _Protocol]) -> _Protocol:
-    """Dial a peer and return the protocol of the new connection. Raises OSError (ssl.SSLError included)."""
+    """Dial a peer and return the new connection's protocol. Raises `OSError`, which includes `ssl.SSLError`."""
     sock = await dial(link.host, link.peer.addr.port)
     try:
         async with asyncio.timeout(HANDSHAKE_SECONDS):
@@ -43,9 +43,9 @@ async def connect_tls(link: PeerLink, context: ssl.SSLContext, make_protocol: Ca
 
 
 async def present_certificate(link: PeerLink, credentials: Credentials) -> None:
-    """Show this replica's certificate to a peer that it does not trust, and hang up.
+    """Present this replica's certificate to an untrusted peer and hang up.
 
-    Otherwise the peer could not report to its operator that the consensus keys differ.
+    This lets the peer tell its own operator that the consensus keys differ.
     """
     with contextlib.suppress(OSError, UnicodeError):
         await connect_tls(link, credentials.trusting_any(), _HangUp)
@@ -57,7 +57,7 @@ class _HangUp(asyncio.Protocol):
 
 
 async def is_listening(link: PeerLink) -> bool | None:
-    """Return whether a peer's port is open; None if that is unknown."""
+    """Return whether a peer's port is open, or None if that cannot be determined."""
     try:
         sock = await dial(link.host, link.peer.addr.port)
     except ConnectionRefusedError:

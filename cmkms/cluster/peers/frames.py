@@ -1,6 +1,6 @@
-"""Splits a byte stream into frames: a length of four bytes, big-endian, then the frame. Pure.
+"""Framing for the peer protocol: each frame is preceded by its length as four big-endian bytes.
 
-A frame that is too long is refused by its length, before any of it is stored.
+An oversized frame is rejected as soon as its length is read, without waiting for its contents.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ def with_length(frame: bytes) -> bytes:
 
 
 class FrameReader:
-    """Splits a stream into frames. `limit`, in bytes, may change between two frames."""
+    """Splits a byte stream into frames. `limit`, the maximum frame size in bytes, may change between frames."""
 
     __slots__ = ("_offset", "_size", "_stream", "limit")
 
@@ -27,11 +27,11 @@ class FrameReader:
         self._stream: bytes | bytearray = b""
         self._size = 0
         self._offset = 0
-        """Number of bytes of `_stream` that were returned already."""
+        """The number of bytes of `_stream` that have already been consumed."""
 
     def feed(self, data: bytes) -> None:
         if self._offset < self._size:
-            # Appended in place, because a long frame arrives in many pieces.
+            # Append in place, because a large frame arrives in many pieces.
             rest = self._stream if isinstance(self._stream, bytearray) else bytearray(self._stream)
             del rest[: self._offset]
             rest += data
@@ -41,9 +41,9 @@ class FrameReader:
         self._offset, self._size = 0, len(self._stream)
 
     def next_frame(self) -> bytes | None:
-        """Return the next frame, or None while it is incomplete.
+        """Return the next frame, or None if it is still incomplete.
 
-        Raises PeerProtocolError if a frame is empty or too long: the stream is unreadable from there on.
+        Raises `PeerProtocolError` if a frame is empty or too large, after which the rest of the stream is unreadable.
         """
         stream, start = self._stream, self._offset + _LENGTH.size
         if start > self._size:

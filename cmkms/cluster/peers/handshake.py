@@ -1,7 +1,8 @@
-"""Checks two hellos against each other, and raises if the replicas cannot talk. Pure.
+"""The peer handshake: compare two `Hello` messages, and decline the session if the replicas are incompatible.
 
-Compared are versions, ids, `default_ttl` and, until the guards are activated, members and fingerprints. A difference in
-one chain does not matter here. Both operators read the reason, so it names both replicas.
+We compare protocol versions, IDs and `default_ttl` and, until the guards are activated, peer lists and fingerprints. A
+difference in a single chain does not prevent a session. The operators of both replicas see the reason, so it names
+both.
 """
 
 from __future__ import annotations
@@ -12,11 +13,11 @@ from cmkms.core.guard.status import GuardPhase
 
 
 class SessionDeclinedError(PeerError):
-    """This replica declines a session. The message is sent to the peer."""
+    """This replica declines a session. The error message is sent to the peer."""
 
 
 def check_versions(ours: Hello, versions: tuple[int, int], member: str) -> None:
-    """Raise SessionDeclinedError if this replica and `member` share no protocol version."""
+    """Raise `SessionDeclinedError` if this replica and `member` have no protocol version in common."""
     oldest, newest = versions
     if max(oldest, ours.oldest_version) > min(newest, ours.newest_version):
         raise SessionDeclinedError(
@@ -27,7 +28,7 @@ def check_versions(ours: Hello, versions: tuple[int, int], member: str) -> None:
 
 
 def check_hello(ours: Hello, theirs: Hello, member: str) -> None:
-    """Raise SessionDeclinedError if the two hellos disagree. `member` is the id that TLS has authenticated."""
+    """Raise `SessionDeclinedError` if the two hellos disagree. `member` is the ID that TLS authenticated."""
     _check_id(ours, theirs, member)
     _check_members(ours, theirs)
     _check_ttl(ours, theirs)
@@ -53,12 +54,12 @@ def _check_id(ours: Hello, theirs: Hello, member: str) -> None:
 
 
 def _check_members(ours: Hello, theirs: Hello) -> None:
-    """Compare the peer lists only until the first guard is armed: after that, the roster names the members."""
+    """Compare the peer lists, but only until a guard is active. After that, the roster defines the members."""
     if any(claim.phase is GuardPhase.ARMED for claim in (*ours.guards, *theirs.guards)):
         return
     our_ids, their_ids = [member.id for member in ours.members], [member.id for member in theirs.members]
     if ours.member_id not in their_ids or theirs.member_id not in our_ids:
-        return  # They know each other by announcements, and are not activated together.
+        return  # they met through announcements and are not being activated together
     if sorted(our_ids) != sorted(their_ids):
         raise SessionDeclinedError(
             f"the peer lists differ: {theirs.member_id} has {_listed(their_ids)}, "

@@ -1,12 +1,14 @@
-"""Which replicas this one connects to, at which addresses, and by which identity keys. Pure.
+"""Peer discovery: which replicas to connect to, at which addresses and with which identity keys.
 
-1. The peers in this replica's own list, by the fingerprints that an operator wrote there.
-2. The members of a roster in force, by the identities in the roster.
-3. A replica that another one announces under an unknown id: a new machine that joins. Not if an operator removed it
-   here, and not if the key has shares: then an operator has to list each member on each machine.
+Peers come from three sources:
 
-Announcements add addresses, and keys of members without a fingerprint. They never change a fingerprint from the own
-list, and never remove a peer. They only lead to a connection: the own list decides who gets key shares.
+1. This replica's peer list, with the fingerprints that an operator entered there.
+2. The members of a current roster, with the identities in that roster.
+3. Announcements of an unknown ID by another replica, which is how a new host joins. These are ignored if an operator
+   removed that ID here, or if the key is split into shares, in which case every member must be listed on every host.
+
+Announcements can add addresses, and keys for members without a fingerprint. They never override a fingerprint in the
+peer list or remove a peer. They only establish connections: the local peer list decides who receives key shares.
 """
 
 from __future__ import annotations
@@ -21,9 +23,11 @@ from cmkms.config.model import HostPort, Peer
 
 
 class KnownPeer(Struct, frozen=True):
-    """Another replica. `pinned`: its key must be in `keys`; a certificate by the consensus key is not enough.
+    """A replica that we can connect to.
 
-    `identities`: the SHA-256 of its keys in the rosters in force.
+    Attributes:
+        identities: The SHA-256 hashes of its identity keys in the current rosters.
+        pinned: Whether its key must be in `keys`, so that a certificate from the consensus key is not enough.
     """
 
     id: str
@@ -41,10 +45,14 @@ def known_peers(
     *,
     all_typed: bool = False,
 ) -> dict[str, KnownPeer]:
-    """Return all replicas by id, this one included.
+    """Return all known replicas by ID, including this one.
 
-    `signing`: the identities of the members of rosters; `announced`: the most trusted first; `all_typed`: announcements
-    add no replica.
+    Args:
+        own: The local peer list.
+        signing: The identities of the roster members, by ID.
+        announced: The contacts that peers have announced, most trusted first.
+        removed: The IDs that an operator has removed on this replica.
+        all_typed: If True, announcements cannot introduce replicas that are not roster members.
     """
     peers = {
         peer.id: KnownPeer(

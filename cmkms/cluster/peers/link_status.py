@@ -1,6 +1,4 @@
-"""Logs the state of the connections to the other replicas. Repeated events are logged rarely: dials repeat ten times a
-second.
-"""
+"""The status and logging of peer connections. Repeated events are rate limited, as we redial ten times a second."""
 
 from __future__ import annotations
 
@@ -23,22 +21,25 @@ class LinkState(StrEnum):
     ENDED = "ended"
     """The session ended."""
     LEFT = "left"
-    """One side stopped cleanly."""
+    """One side shut down gracefully."""
     UNREACHABLE = "unreachable"
-    """The dial failed, or the TLS handshake did."""
+    """The dial or the TLS handshake failed."""
     REFUSED = "refused"
-    """The hellos do not agree."""
+    """The session was declined because the hellos disagree."""
     MISUNDERSTOOD = "misunderstood"
-    """It sent an invalid message, which was ignored. The session continues."""
+    """The peer sent an invalid message, which was ignored. The session continues."""
     TWIN = "twin"
     """Two running processes have this member's identity."""
 
 
 class PeerLinkStatus(Struct, frozen=True):
-    """The connection to one other member.
+    """The status of the connection to one peer.
 
-    `since`: Unix seconds of the last change. `last_seen`: seconds since the last message, None if there was none.
-    `detail`: why there is no connection. `turns_away`: the member is running and refuses this replica.
+    Attributes:
+        since: When the state last changed (Unix time).
+        last_seen: Seconds since the last message, or None if there has been none.
+        detail: The reason the peer is not connected.
+        turns_away: Whether the peer is running but rejects this replica.
     """
 
     id: str
@@ -52,11 +53,11 @@ class PeerLinkStatus(Struct, frozen=True):
 
 
 MAX_DETAIL_CHARS: Final = 500
-"""A detail may quote the other side."""
+"""Upper bound on a logged detail, which may quote text from the peer."""
 
 
 class PeerJournal:
-    """Logs what happens to the connections."""
+    """Logs connection events, suppressing repeats."""
 
     def __init__(self, log: Log) -> None:
         self._log = log
@@ -70,7 +71,7 @@ class PeerJournal:
                 self._log.info("peer connected", peer=member, addr=detail)
             self._links[member].resolve()
             return
-        # The text counts too: a peer that refuses for a new reason is logged again.
+        # Include the detail in the key, so that a refusal for a new reason is logged again.
         times = self._links[member].should_log((state, detail), time.monotonic())
         if not times:
             return
@@ -86,7 +87,7 @@ class PeerJournal:
             self._log.warning("a stranger at the peer address", addr=address, times=times, why=why[:MAX_DETAIL_CHARS])
 
     def bug(self, member: str, error: Exception) -> None:
-        """Log that a bug dropped a message. Each message may meet the same bug."""
+        """Log that a message was dropped because of a bug. Rate limited, because every message may hit the same bug."""
         *_, (frame, line) = walk_tb(error.__traceback__)
         times = self._bugs.should_log((type(error), frame.f_code.co_filename, line), time.monotonic())
         if times:

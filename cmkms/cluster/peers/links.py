@@ -1,4 +1,4 @@
-"""The state of the connection to one other replica: its keys, its session, its earlier processes. No I/O."""
+"""The state of the link to one peer: its keys, its current session and its previous processes. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -17,22 +17,22 @@ from cmkms.common.tcp import Host
 from cmkms.config.model import HostPort, Peer
 
 MAX_SUPERSEDED: Final = 64
-"""Boot nonces of earlier processes. A duplicate connects within a second of its replacement, not after 64 restarts."""
+"""How many boot nonces of earlier processes to remember. A duplicate reconnects within a second, so 64 is ample."""
 
 
 class PeerLink:
-    """One other replica. `peer` has the address that is dialled now."""
+    """The link to one peer. `peer` holds the address that is currently being dialed."""
 
     def __init__(self, peer: Peer, *, dials: bool) -> None:
         self.dials = dials
         self.first_use_key: bytes | None = None
-        """The key of its first hello, which the consensus key had certified (`trust_on_first_use.py`)."""
+        """The key from its first hello, which the consensus key certified (see `trust_on_first_use.py`)."""
         self.tls_context: ssl.SSLContext | None = None
-        """Cached for dialling, because it takes a millisecond to make."""
+        """The context for dialing, cached because it takes a millisecond to create."""
         self.session: Session | None = None
         self.detail = "never connected"
         self.turns_away = False
-        """Whether the peer is running and refuses this replica."""
+        """Whether the peer is running but rejects this replica."""
         self.host = Host(peer.addr.host)
         self.peer = peer
         self.known = known_peers((peer,), {}, ())[peer.id]
@@ -48,7 +48,7 @@ class PeerLink:
 
     @property
     def pinned(self) -> bool:
-        """Whether its key must be known: a certificate by the consensus key is not enough."""
+        """Whether its key must be known in advance, so that a certificate from the consensus key is not enough."""
         return self.known.pinned
 
     @property
@@ -57,13 +57,13 @@ class PeerLink:
 
     @property
     def verified_key(self) -> bytes | None:
-        """The key of its session, or else the one in the roster; None if there is neither."""
+        """The key of its current session or, failing that, its key in the roster. None if there is neither."""
         return (
             self.session.key if self.session is not None else next(filter(self.is_in_roster, sorted(self.keys)), None)
         )
 
     def is_in_roster(self, key: bytes) -> bool:
-        """Whether a roster in force names this identity for the peer."""
+        """Return True if a current roster lists this identity key for the peer."""
         return hashlib.sha256(key).digest() in self.known.identities
 
     def is_known_by(self, key: bytes) -> bool:
@@ -84,11 +84,11 @@ class PeerLink:
         self.peer, self.host = replace(self.peer, addr=addr), Host(addr.host)
 
     def is_superseded(self, boot: bytes) -> bool:
-        """Whether a later process of this member has replaced this one."""
+        """Return True if the process with this boot nonce has been replaced by a later one."""
         return boot in self._superseded
 
     def connected(self, session: Session, boot: bytes, release: str) -> None:
-        """Start a session with the process `boot` of this member."""
+        """Record a new session with the peer's process that has the boot nonce `boot`."""
         if self._boot not in {b"", boot}:
             self._superseded.append(self._boot)
         self._boot = boot
@@ -105,7 +105,7 @@ class PeerLink:
         self._since = time.time()
 
     def status(self, now: float) -> PeerLinkStatus:
-        """Return the status; `now` is the loop's time."""
+        """Return the link's status. `now` is the event loop's time."""
         received_at = self._received_at if self.session is None else self.session.received_at
         return PeerLinkStatus(
             id=self.id,

@@ -1,7 +1,7 @@
-"""Accepts connections, and takes each through its TLS handshake and hello.
+"""Accept peer connections and take each one through the TLS handshake and the hello.
 
-Until its hello, a caller is unknown: its time is limited, and a new caller replaces the oldest one. So callers that
-never finish cannot lock a replica out.
+A caller is unidentified until it has sent its hello. Such callers have a time limit, and when there are too many the
+oldest is evicted, so stalled connections cannot lock out a real replica.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from cmkms.cluster.peers.sockets import HANDSHAKE_SECONDS, LOOP_HANDSHAKE_SECOND
 from cmkms.monitoring.unhandled import run_callback
 
 MAX_UNKNOWN_CALLERS: Final = 16
-"""Callers without a hello. A replica is one of them for milliseconds."""
+"""Upper bound on callers that have not sent a hello. A real replica needs only milliseconds."""
 
 _EXHAUSTED_SECONDS: Final = 0.1
-"""Pause before the next accept when the process has no file descriptor left."""
+"""How long to pause accepting when the process has run out of file descriptors."""
 
 
 class _UnknownCaller(Struct):
-    """A caller without a hello. `session` is None until TLS is done."""
+    """A caller that has not sent a hello. `session` is None until the TLS handshake completes."""
 
     sock: socket.socket
     host: str
@@ -34,9 +34,9 @@ class _UnknownCaller(Struct):
 
 
 class Listener:
-    """Owns one listening socket until `close`.
+    """Owns a listening socket until `close` is called.
 
-    `on_rejected` gets the caller's IP address, and the reason or the TLS error.
+    `on_rejected` receives the caller's IP address and either a reason or the TLS error.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class Listener:
         self._start_accepting()
 
     def close(self) -> None:
-        """Stop listening, and drop every caller without a hello."""
+        """Stop listening and drop every caller that has not sent a hello."""
         if self._pause is not None:
             self._pause.cancel()
         self._loop.remove_reader(self.sock.fileno())
@@ -98,11 +98,11 @@ class Listener:
         except ssl.SSLError as error:
             self._on_rejected(caller.host, error)
         except OSError:
-            # It hung up, as a peer does that only checks whether the port is open.
+            # The caller hung up, as a peer does when it is only probing the port.
             pass
 
     async def _tls_handshake(self, caller: _UnknownCaller) -> Session:
-        # Not the return value: uvloop wraps the protocol.
+        # Keep our own reference instead of using the return value, because uvloop wraps the protocol.
         session = self._new_session(caller.host)
         async with asyncio.timeout(HANDSHAKE_SECONDS):
             await self._loop.connect_accepted_socket(

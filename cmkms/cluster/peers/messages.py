@@ -1,9 +1,10 @@
-"""All messages between replicas, one per frame, and their bytes: a closed set, strict and bounded. Pure.
+"""The peer protocol: every message between replicas and its wire format, with strict and bounded decoding.
 
-A receiver must know the types below 128, and skips the others if it does not know them: so a newer release can send
-more to an older one. Released replicas speak this protocol 1, so no message may change. A new message is a Struct with
-a form for each field, a row in `MESSAGES`, and an example in tests/data/protocol-1.txt. `core/guard/rpc.py` and
-`signing/messages.py` define the messages of guards and signer.
+Each frame holds one message. A receiver must understand all types below 128 and skips unknown types from 128 up (the
+optional messages), so a newer release can send additional messages to an older one. Released replicas speak this
+protocol, version 1, so existing messages must never change. To add a message, define a Struct with a form for each
+field, and add a row to `MESSAGES` and an example to `tests/data/protocol-1.txt`. The guard and signer messages are
+defined in `core/guard/rpc.py` and `signing/messages.py`.
 """
 
 from __future__ import annotations
@@ -63,36 +64,36 @@ from cmkms.signing.shares.frost import Commitment, Signatory
 from cmkms.signing.shares.nonces import DEALT
 
 MAX_FRAME_BYTES: Final = MAX_REQUEST_BYTES + 4096
-"""The longest message is a forwarded request with a vote extension of 1 MiB."""
+"""Upper bound on a frame. The largest message is a forwarded request with a 1 MiB vote extension."""
 MAX_HELLO_BYTES: Final = 256 * 1024
-"""256 chains whose guards all report a reason, each of at most 960 bytes."""
+"""Upper bound on a hello: 256 guard reports of at most 960 bytes each, including a reason."""
 MAX_FORWARDED_BYTES: Final = MAX_REQUEST_BYTES + 1024
-"""A forwarded request is encoded again, with fields that the node may have omitted."""
+"""Upper bound on a forwarded request, which is re-encoded with fields that the node may have omitted."""
 MAX_GUARDS: Final = 256
-"""Keys per replica. The configuration enforces it as `MAX_CLUSTER_KEYS`."""
+"""Upper bound on the keys of one replica. The configuration enforces it as `MAX_CLUSTER_KEYS`."""
 MAX_NODES: Final = 1024
-"""Nodes per replica: four for each chain."""
+"""Upper bound on the nodes of one replica, allowing four per chain."""
 MAX_MEMBERS: Final = 16
-"""Replicas per cluster. 5 are supported; a longer list must be readable, so that it can be refused by name."""
+"""Upper bound on the replicas in a message. Five are supported, but a longer list must decode for a clear error."""
 MAX_RELEASE_BYTES: Final = 32
 MAX_SIGNATURE_BYTES: Final = 96
-"""Ed25519 and secp256k1 need 64, BLS12-381 needs 96."""
+"""Upper bound on a signature. Ed25519 and secp256k1 need 64 bytes, and BLS12-381 needs 96."""
 MAX_HOST_BYTES: Final = 253
-"""RFC 1035."""
+"""The maximum length of a host name (RFC 1035)."""
 MAX_TEXT_BYTES: Final = 500
-"""A longer text is cut when it is sent: nothing depends on it."""
+"""Upper bound on human-readable text. Longer text is truncated when sent, since nothing depends on it."""
 DIGEST_BYTES: Final = 32
-"""SHA-256; Ed25519's scalars and points have the same size."""
+"""The size of a SHA-256 digest, and also of an Ed25519 scalar or point."""
 MAX_KEY_BYTES: Final = 4096
-"""A key file has 350 bytes."""
+"""Upper bound on a transferred key. A key file is about 350 bytes."""
 MAX_SIGNED_TOGETHER: Final = 2
-"""A precommit and its extension."""
+"""The most messages that are signed in one request: a precommit and its extension."""
 
-# ---------------------------------------------------------------------------------------------- what they are made of
+# ---------------------------------------------------------------------------------------------------------- field types
 
 CHAIN_ID: Final = name(MAX_CHAIN_ID_BYTES)
 REPLICA: Final = plain(MAX_MEMBER_ID_BYTES)
-"""Empty: no replica."""
+"""A replica ID, or an empty string for none."""
 REPLICAS: Final = Many("B", MAX_MEMBERS, REPLICA)
 TEXT: Final = sentence(MAX_TEXT_BYTES)
 DIGEST: Final = exactly(DIGEST_BYTES)
@@ -164,27 +165,30 @@ SignBytes = Annotated[bytes, SIGN_BYTES]
 Signature = Annotated[bytes, SIGNATURE]
 Seconds = Annotated[float, SECONDS]
 
-# ---------------------------------------------------------------------------------------------- what only the link has
+# -------------------------------------------------------------------------------------------------------- link messages
 
 
 class OwnMessage(Struct, frozen=True):
-    """A message that this module defines."""
+    """Base class for the messages defined in this module."""
 
 
 class HelloMember(Struct, frozen=True):
-    """One line of the sender's peer list. `pin` is empty if it has no fingerprint."""
+    """One entry in the sender's peer list. `pin` is empty if the entry has no fingerprint."""
 
     id: Replica
     pin: Annotated[str, of_length(0, DIGEST_BYTES, as_hex=True)]
 
     @property
     def identity(self) -> bytes:
-        """The hash that a roster has for this fingerprint; empty without one."""
+        """The identity hash that a roster would store for this fingerprint, or empty if there is none."""
         return hashlib.sha256(bytes.fromhex(self.pin)).digest() if self.pin else b""
 
 
 class Hello(OwnMessage, frozen=True):
-    """The first frame of each side. `boot`: 16 random bytes of this process; `ttl_ms`: its default_ttl."""
+    """The first message that each side sends.
+
+    `boot` is 16 random bytes that identify the process, and `ttl_ms` is its `default_ttl`.
+    """
 
     oldest_version: Byte
     newest_version: Byte
@@ -197,11 +201,13 @@ class Hello(OwnMessage, frozen=True):
 
 
 class Status(OwnMessage, frozen=True):
-    """The heartbeat: every 200 ms, and immediately after a change.
+    """The heartbeat, sent every 200 ms and immediately after a change.
 
-    `leader`: the current leader in `term` as far as the sender knows; empty if there is none. `hears`: members with a
-    session to the sender. `nodes`: how many node connections it serves. `able`: chains for which it reaches a majority
-    of guards.
+    Attributes:
+        leader: The leader of `term` as far as the sender knows, or empty if there is none.
+        hears: The members that have a session with the sender.
+        nodes: The number of node connections that it serves.
+        able: The keys for which it can reach a majority of guards.
     """
 
     term: Number
@@ -213,13 +219,16 @@ class Status(OwnMessage, frozen=True):
 
 
 class WatermarkUpdate(OwnMessage, frozen=True):
-    """Guards whose watermark rose since the last `Status`. An empty one announces that the sender accepts them."""
+    """The guards whose watermarks have advanced since the last `Status`.
+
+    An empty update announces that the sender supports this message.
+    """
 
     guards: Claims = ()
 
 
 class RaftMessage(OwnMessage, frozen=True):
-    """A message of `cluster/codec.py`."""
+    """Wraps a message from `cluster/codec.py`."""
 
     data: Data
 
@@ -234,11 +243,11 @@ class SignedSequence(OwnMessage, frozen=True):
 
 
 class DisableGuard(OwnMessage, frozen=True):
-    """The receiver's guard was rolled back, or the receiver has a duplicate. Only releases before `SignedSequence`
-    obey.
+    """Reports that the receiver's guard was rolled back, or that the receiver has a duplicate process.
 
-    `nonce` and `sequence`: the highest that the sender has seen of that guard. For a duplicate `chain_id` is empty, and
-    `nonce` is the boot nonce of the replaced process.
+    Only releases that predate `SignedSequence` act on it. `nonce` and `sequence` identify the guard and the highest
+    sequence number that the sender has seen. For a duplicate, `chain_id` is empty and `nonce` is the boot nonce of the
+    replaced process.
     """
 
     chain_id: KeyName
@@ -247,16 +256,16 @@ class DisableGuard(OwnMessage, frozen=True):
 
 
 class GiveUpGuard(OwnMessage, frozen=True):
-    """An operator replaces the receiver's guard. Only releases before `SignedSequence` obey."""
+    """Reports that an operator is replacing the receiver's guard. Only releases before `SignedSequence` act on it."""
 
     chain_id: KeyName
 
 
 class ActivationProgress(OwnMessage, frozen=True):
-    """Progress of a chain whose guards are not armed: its members, without those that an operator excluded at the
-    sender.
+    """The sender's activation progress for a key whose guards are not active yet.
 
-    `asked`: what a node requests now, or `NEVER`.
+    `members` omits any that an operator excluded on the sender. `asked` is the HRS that a node is currently requesting,
+    or `NEVER`.
     """
 
     chain_id: KeyName
@@ -265,21 +274,21 @@ class ActivationProgress(OwnMessage, frozen=True):
 
 
 class Shares(OwnMessage, frozen=True):
-    """A message of `signing/shares/messages.py`."""
+    """Wraps a message from `signing/shares/messages.py`."""
 
     chain_id: KeyName
     data: Data
 
 
 class RosterMessage(OwnMessage, frozen=True):
-    """A message of `replica/membership/messages.py`. Optional."""
+    """Wraps a message from `replica/membership/messages.py`. Optional."""
 
     chain_id: KeyName
     data: Data
 
 
 class Contact(Struct, frozen=True):
-    """A replica's address and its public identity key."""
+    """A replica's address and public identity key."""
 
     id: Annotated[str, plain(MAX_MEMBER_ID_BYTES, least=1)]
     host: Annotated[str, plain(MAX_HOST_BYTES, least=1)]
@@ -288,13 +297,13 @@ class Contact(Struct, frozen=True):
 
 
 class Contacts(OwnMessage, frozen=True):
-    """The replicas that the sender has a session with, and the members of rosters. Sent to all after a change."""
+    """The sender's connected peers and the roster members, broadcast whenever they change."""
 
     known: Annotated[tuple[Contact, ...], Many("B", MAX_MEMBERS, Record(Contact))]
 
 
 class ObservedPrecommit(OwnMessage, frozen=True):
-    """A precommit by this key that a block contains: another signer may have made it. Optional."""
+    """A precommit by this key that was found in a block and may have come from another signer. Optional."""
 
     chain_id: KeyName
     sign_bytes: SignBytes
@@ -302,9 +311,9 @@ class ObservedPrecommit(OwnMessage, frozen=True):
 
 
 class UnsignedHeight(OwnMessage, frozen=True):
-    """Nobody has signed at this height: a node requests the vote before it again, or an operator has confirmed it.
+    """Reports that nothing was signed at `height`: a node re-requested the previous vote, or an operator confirmed it.
 
-    The other fields are for older releases, which read the message as a node's view of all rounds.
+    The other fields exist for older releases, which read the message as a node's view of all rounds.
     """
 
     chain_id: KeyName
@@ -318,29 +327,30 @@ class UnsignedHeight(OwnMessage, frozen=True):
 
 
 class Report(OwnMessage, frozen=True):
-    """Every second, for display: requests of nodes since the last report, and the duration of a disk write."""
+    """Node requests since the last report, and the duration of a disk write. Sent every second, for display."""
 
     sync_seconds: Seconds
     events: Annotated[tuple[SignEvent, ...], Many("B", MAX_REPORTED, EVENT)]
 
 
 class LatencyWarning(OwnMessage, frozen=True):
-    """From the leader, for display: the longest round trip, if `default_ttl` is too short for it; else 0."""
+    """The leader's longest round trip if `default_ttl` is too short for it, and 0 otherwise. For display."""
 
     seconds: Seconds
 
 
 class FailingKey(Struct, frozen=True):
-    """A consensus key that does not sign at the sender, and why."""
+    """A consensus key that cannot sign on the sender, and the reason."""
 
     chain_id: KeyName
     why: Text
 
 
 class NodeInfo(OwnMessage, frozen=True):
-    """Every second, for display and probes: the sender's own keys and nodes.
+    """The state of the sender's keys and nodes. Sent every second, for display and health checks.
 
-    `page`: its status page as host:port; empty on loopback. `left`: an operator has moved the leadership away.
+    `page` is the `host:port` of its status page, or empty if that is on loopback. `left` is set if an operator has
+    moved the leadership away from it.
     """
 
     silent: Annotated[tuple[FailingKey, ...], Many("H", MAX_GUARDS, Record(FailingKey))] = ()
@@ -351,7 +361,10 @@ class NodeInfo(OwnMessage, frozen=True):
 
 
 class RelayedStatus(OwnMessage, frozen=True):
-    """Every second, for display and probes: the status of a replica that the receiver has no session with."""
+    """The status of a replica that the receiver has no session with.
+
+    Sent every second, for display and health checks.
+    """
 
     member: Replica
     release: Release
@@ -360,10 +373,10 @@ class RelayedStatus(OwnMessage, frozen=True):
 
 
 class NewKey(OwnMessage, frozen=True):
-    """A validator's next key, for a replica that has the whole key of today (`replica/rotation/`). Optional.
+    """A validator's next key, sent to a replica that holds the whole current key (`replica/rotation/`). Optional.
 
-    `makes`: the receiver is to make the key after `chain_id`. Without a chain, the sender announces that it accepts
-    such keys.
+    If `makes` is set, the receiver is asked to generate the key that follows `chain_id`. A message without a chain
+    announces that the sender accepts such keys.
     """
 
     chain_id: KeyName = KeyId("")
@@ -375,7 +388,7 @@ class NewKey(OwnMessage, frozen=True):
 
 
 class KeyReport(Struct, frozen=True):
-    """One key of the sender. `pub_key` is empty unless it serves the key; `is_active`: its guards are activated."""
+    """One of the sender's keys. `pub_key` is empty unless it serves the key; `is_active` means activated guards."""
 
     key_id: KeyName
     state: Annotated[KeyState, numbered(dict(enumerate(KeyState)))]
@@ -389,10 +402,10 @@ class KeyReport(Struct, frozen=True):
 
 
 class KeyTable(OwnMessage, frozen=True):
-    """The sender's live keys for a chain that has had a rotation, and its newest key. Optional; sent on each change.
+    """The sender's live keys and newest key for a chain that has had a key rotation. Optional; sent on every change.
 
-    `problem`: why it cannot store or use a new key. `retired_at`: the last height that a retired key signed. Without a
-    chain, the sender announces that it sends such tables.
+    `problem` is the reason it cannot store or use a new key. `retired_at` is the last height that a retired key signed.
+    A message without a chain announces that the sender supports key tables.
     """
 
     chain_id: ChainName = ChainId("")
@@ -402,34 +415,37 @@ class KeyTable(OwnMessage, frozen=True):
 
 
 class KeyRequest(OwnMessage, frozen=True):
-    """Ask for a whole key that the sender lacks. Optional. `proof`: a signature by another key of the same chain."""
+    """A request for a whole key that the sender is missing. Optional.
+
+    `proof` is a signature by another key of the same chain.
+    """
 
     chain_id: KeyName
     proof: Annotated[bytes, SIGNATURE]
 
 
 class Goodbye(OwnMessage, frozen=True):
-    """The sender stops cleanly."""
+    """Announces that the sender is shutting down gracefully."""
 
 
 class Declined(OwnMessage, frozen=True):
-    """The sender ends the session because the hellos do not agree. `reason` is for people."""
+    """The sender is ending the session because the hellos disagree. `reason` is human-readable."""
 
     reason: Text
 
 
 Message = OwnMessage | Accept | Answered | Peek | Peeked | Forward | Forwarded | Cosign | CosignRawBytes | Cosigned
 
-# --------------------------------------------------------------------------------- what guards and signer say to others
+# -------------------------------------------------------------------------------------------- guard and signer messages
 
-# These two are packed by hand, because every signature waits for them.
+# These two are packed by hand because they are on the hot path of every signature.
 _QUESTION: Final = struct.Struct(f">QQQ{DIGEST_BYTES}s{DIGEST_BYTES}sBH")
 _ANSWER: Final = struct.Struct(f">QQ{DIGEST_BYTES}sQIB{DIGEST_BYTES}sB{NONCE_BYTES}sQB")
 _STEPS: Final = {step.value: step for step in Step}
 
 
 class AcceptForm(Form[Accept]):
-    """Request number, term, roster, hash of the key, both lengths; then the chain id and the sign-bytes."""
+    """Encodes the request ID, term, roster ID, key hash and both lengths, then the key ID and the sign-bytes."""
 
     type = Accept
 
@@ -448,14 +464,14 @@ class AcceptForm(Form[Accept]):
         name = at + _QUESTION.size
         asked = name + name_bytes
         end = asked + sign_bytes
-        key_id: KeyId = data[name:asked].decode()  # type: ignore[assignment]  # `KeyId()` would cost a call per vote.
+        key_id: KeyId = data[name:asked].decode()  # type: ignore[assignment]  # `KeyId()` would cost a call per vote
         return Accept(rpc, term, key_id, key, RosterId(number, hash_), data[asked:end]), end
 
 
 class AnsweredForm(Form[Answered]):
-    """Request number, roster, place, digest, nonce, sequence number and chain id; then the verdict.
+    """Encodes the request ID, roster ID, HRS, digest, nonce, sequence number and key ID, then the verdict.
 
-    A missing nonce has length 0 and takes the same room.
+    A missing nonce has length 0 but occupies the same space.
     """
 
     type = Answered
@@ -498,7 +514,7 @@ class AnsweredForm(Form[Answered]):
             raise ValueError(f"a chain id of {name_bytes} bytes")
         name = at + _ANSWER.size
         end = name + name_bytes
-        key_id: KeyId = data[name:end].decode()  # type: ignore[assignment]  # As in `AcceptForm`.
+        key_id: KeyId = data[name:end].decode()  # type: ignore[assignment]  # as in `AcceptForm`
         verdict, end = self._verdict.read(data, end)
         place, roster_id = HRS(height, round_, _STEPS[step]), RosterId(number, hash_)
         return Answered(rpc, key_id, roster_id, place, digest, nonce, counted(sequence), verdict), end
@@ -568,7 +584,7 @@ ANSWER: Final = OneOf[Answer | NotLeader](
     }
 )
 
-# ------------------------------------------------------------------------------------------------------------ the rows
+# -------------------------------------------------------------------------------------------------------- message types
 
 _HELLO: Final = 1
 _FIRST_OPTIONAL: Final = 128
@@ -651,18 +667,18 @@ MESSAGES: Final = OneOf[Message](
 )
 
 encode: Final = MESSAGES.write
-"""Return a message's frame, without its length. An exception here is a bug."""
+"""Encode a message as a frame, without the length prefix. Any exception indicates a bug."""
 
 decode: Final[Callable[[bytes], Message | None]] = MESSAGES.unpack
-"""Decode one frame. Returns None for an unknown optional message.
+"""Decode one frame, or return None for an unknown optional message.
 
-Raises PeerProtocolError for anything that `encode` would not write.
+Raises `PeerProtocolError` for anything that `encode` could not have produced.
 """
 
 
 def versions_of(frame: bytes) -> tuple[int, int] | None:
-    """Return the oldest and newest protocol version in a hello, or None for any other message.
+    """Return the oldest and newest protocol versions in a hello, or None for any other message.
 
-    Every protocol version has them at the same place.
+    These fields are at the same offset in every version of the protocol.
     """
     return (frame[1], frame[2]) if frame[:1] == bytes((_HELLO,)) and frame[2:] else None

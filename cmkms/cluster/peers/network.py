@@ -1,7 +1,7 @@
-"""The connections to all other replicas: dials, listens, keeps one session for each, and reports failures.
+"""The peer mesh: dial and listen for all other replicas, keep one session with each, and report failures.
 
-Of two replicas, the one with the smaller id dials. Nothing here decides about signing or elections, and no peer or
-unknown caller can harm another session.
+In each pair of replicas, the one with the lower ID dials. Nothing here makes signing or election decisions, and no peer
+or unknown caller can disrupt another session.
 """
 
 from __future__ import annotations
@@ -46,53 +46,52 @@ from cmkms.problems import Problem, Verbatim
 from cmkms.problems.network import PeerPortUnusable
 
 REDIAL_SECONDS: Final = (0.05, 0.15)
-"""Random, and without backoff: a peer that is back must be found immediately."""
+"""The range of the random redial delay. There is no backoff, because a returning peer must be found immediately."""
 CALL_BACK_SECONDS: Final = 1.0
-"""How often a member is dialled that should dial this replica: it may have lost its peer list, and sign alone."""
+"""How often to dial a member that should be dialing us. It may have lost its peer list and be running standalone."""
 PROBE_AFTER_SECONDS: Final = (0.0, 0.01, 0.04)
-"""When a peer's port is checked after its session: a killed process may close its listening socket last."""
+"""The delays between port probes after a session ends. A killed process may close its listening socket last."""
 LISTEN_AGAIN_SECONDS: Final = 1.0
-"""A name or a tunnel may come up later; another process may have the port for a while."""
+"""How often to retry listening. A DNS name or tunnel may come up later, or another process may release the port."""
 STOP_SECONDS: Final = 0.15
-"""Time for the goodbyes to leave."""
+"""How long to wait at shutdown for the goodbyes to be sent."""
 
 
 class PeerHandlers(Protocol):
-    """What the replica does with events of its peers. Called on the event loop; must return immediately."""
+    """The replica's handlers for peer events. They are called on the event loop and must not block."""
 
     def hello(self) -> Hello:
-        """Make this replica's hello for a new session."""
+        """Return this replica's hello for a new session."""
 
     def peer_up(self, member: str, identity: bytes, hello: Hello) -> None:
-        """A session is open. `identity`: SHA-256 of the public key that TLS has authenticated."""
+        """Handle a new session. `identity` is the SHA-256 of the public key that TLS authenticated."""
 
     def peer_down(self, member: str, why: str) -> None:
-        """The session ended. Called exactly once after each `peer_up`."""
+        """Handle the end of a session. Called exactly once for each `peer_up`."""
 
     def peer_refused(self, member: str) -> None:
-        """The peer's machine refuses the connection: its process has ended."""
+        """Handle a refused connection, which means that the peer's process has exited."""
 
     def received(self, member: str, message: Message) -> None:
-        """Handle a message, in the order sent; never a Hello. Raises PeerError for an invalid one, which is then
-        ignored.
-        """
+        """Handle any message but a `Hello`, in the order sent. Raise `PeerError` to have an invalid one ignored."""
 
     def status(self) -> Status:
-        """Return the status that the others received last: the heartbeat for older releases."""
+        """Return the status that was last sent to the peers, which serves as the heartbeat for older releases."""
 
     def twin(self, member: str, boot: bytes) -> Iterable[Message]:
-        """A replaced process of this member connects again, so two processes have its identity.
+        """Handle the reconnection of a replaced process, which suggests a duplicate of this member.
 
-        Returns messages for it before it is refused; none while it is not certain that both are running.
+        Returns the messages to send before rejecting it, or none until it is certain that both are running.
         """
 
 
 class PeerNetwork:
-    """All peer connections of one replica. All methods except `start` and `stop` are called on the loop and do not
-    block.
+    """All of a replica's peer connections.
+
+    Apart from `start` and `stop`, all methods are called on the event loop and do not block.
     """
 
-    def __init__(  # noqa: PLR0913, PLR0917 - one argument for each collaborator
+    def __init__(  # noqa: PLR0913, PLR0917 - one argument per collaborator
         self,
         me: str,
         identity: Identity,
@@ -106,10 +105,14 @@ class PeerNetwork:
         identity_store: TrustOnFirstUse | None = None,
         removed: frozenset[str] = frozenset(),
     ) -> None:
-        """`peers` may include this replica. `boot`: 16 random bytes. `removed`: ids that an operator has removed here.
+        """Create the network without opening any connections.
 
-        `identity_store`: for members without a fingerprint. `all_typed`: whether an operator lists each new machine
-        here. Raises OperatorError if a file of `identity_store` is damaged.
+        `peers` may include this replica. `boot` is 16 random bytes that identify the process. `all_typed` returns
+        whether an operator must list every new host here. `identity_store` handles members without a fingerprint, and
+        `removed` holds the IDs that an operator has removed here.
+
+        Raises:
+            OperatorError: If a file in `identity_store` is corrupt.
         """
         self._me = me
         self._own_key = identity.public_key
@@ -121,37 +124,37 @@ class PeerNetwork:
         self._own, self._removed, self._all_typed = peers, removed, all_typed
         self._links = {peer.id: PeerLink(peer, dials=me < peer.id) for peer in peers if peer.id != me}
         self._signing: Mapping[str, frozenset[bytes]] = {}
-        """The identities of the members of rosters in force, by id."""
+        """The identities of the current rosters' members, by ID."""
         self._identity_store = identity_store
         self._announced = {} if identity_store is None else {"": identity_store.contacts.known}
-        """The contacts that each peer has announced, and, by "", those of the last run."""
+        """The contacts that each peer has announced. Those stored by the previous run are under the empty string."""
         self._contacts = Contacts(())
         unpinned = [link for link in self._links.values() if not link.pinned]
         is_open = unpinned or not self._links
         self._trust_on_first_use = identity_store if is_open and identity_store and identity_store.authorities else None
-        """None if every peer needs a fingerprint."""
+        """The TOFU store, or None if every peer needs a fingerprint."""
         if identity_store is not None:
             for link in unpinned:
-                # Also while the consensus key is in a device, or not loaded yet.
+                # Load the stored key even if the consensus key is in a device or has not been loaded yet.
                 link.first_use_key = identity_store.known(link.id)
         self._accept_context: ssl.SSLContext | None = None
         self._listener: Listener | None = None
         self._listen_error: Problem | None = None
-        """Why this replica does not listen."""
+        """The reason this replica is not listening."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._started = self._stopping = False
-        # The last message, encoded once for several members.
+        # Cache the last message, so that a broadcast is encoded only once.
         self._encoded_message: Message | None = None
         self._encoded_frame = b""
-        # Only spreads redials.
+        # Used only to add jitter to redials.
         self._random = random.Random()  # noqa: S311
         self.fatal = fatal
 
-    # ------------------------------------------------------------------------------------------- called by the replica
+    # -------------------------------------------------------------------------------------------- called by the replica
 
     async def start(self) -> None:
         if not self._links and self._trust_on_first_use is None:
-            return  # A single replica without a consensus key cannot authenticate any caller.
+            return  # a standalone replica without a consensus key cannot authenticate any caller
         await self._listen()
         if self._listener is None:
             self._spawn(self._keep_trying_to_listen())
@@ -160,9 +163,9 @@ class PeerNetwork:
             self._dial_forever(link)
 
     async def stop(self) -> None:
-        """Send a Goodbye and close everything, within 0.2 s."""
+        """Send a `Goodbye` to every peer and close all connections, within 0.2 s."""
         self._stopping = True
-        # The port first: peers check it when their session ends.
+        # Close the port first, because peers probe it as soon as their session ends.
         if self._listener is not None:
             self._listener.close()
         for task in list(self._tasks):
@@ -177,13 +180,13 @@ class PeerNetwork:
             session.abort()
 
     def set_signers(self, identities: Mapping[str, frozenset[bytes]]) -> None:
-        """Connect to these members of rosters, too: the SHA-256 of their identity keys, by id."""
+        """Also connect to these roster members. `identities` maps each ID to the SHA-256 of its identity keys."""
         if identities != self._signing:
             self._signing = identities
             self._refresh_peers()
 
     def send(self, member: str, message: Message) -> bool:
-        """Send a message immediately, in order. Returns False if there is no session."""
+        """Send a message immediately, preserving order. Return False if there is no session."""
         link = self._links.get(member)
         if link is None or link.session is None:
             return False
@@ -193,18 +196,18 @@ class PeerNetwork:
         return link.session.write(self._encoded_frame)
 
     def statuses(self) -> tuple[PeerLinkStatus, ...]:
-        """Return the state of each connection, in the order of the peer list."""
+        """Return the status of each connection, in peer list order."""
         now = asyncio.get_running_loop().time()
         return tuple(link.status(now) for link in self._links.values())
 
     @property
     def older_releases(self) -> list[str]:
-        """Connected replicas that announce no contacts: their release connects only to its own peer list."""
+        """The connected peers that announce no contacts, because their release uses only its own peer list."""
         return [link.id for link in self._links.values() if link.session is not None and link.id not in self._announced]
 
     @property
     def contacts(self) -> tuple[Contact, ...]:
-        """This replica, the connected ones, and the offline members whose identity keys are known."""
+        """The contacts of this replica, its connected peers and any offline members whose identity keys are known."""
         return self._contacts.known
 
     def lines(self) -> dict[str, str]:
@@ -212,22 +215,22 @@ class PeerNetwork:
 
     @property
     def trouble(self) -> Problem | None:
-        """Why the others cannot connect to this replica, if the cause is on this machine."""
-        if self._listener is None or self._stopping:  # A request for the status may outlast the socket.
+        """The local problem, if any, that keeps peers from connecting to this replica."""
+        if self._listener is None or self._stopping:  # a status request may outlive the socket
             return self._listen_error
         others = [link.host.known for link in self._links.values()]
         cause = loopback_problem(self._address, self._listener.sock, others)
         return None if cause is None else PeerPortUnusable(cause)
 
-    # ------------------------------------------------------------------------------------------ called by the sessions
+    # ------------------------------------------------------------------------------------------- called by the sessions
 
     def hello(self) -> Hello:
         return self._handlers.hello()
 
     def member_with(self, key: bytes) -> str | None:
-        """Return the member with this public key; None for a new one that the consensus key has certified.
+        """Return the member with this public key, or None for a new identity that the consensus key has certified.
 
-        Raises PeerError if it is no member.
+        Raises `PeerError` if the key cannot belong to a member.
         """
         for link in self._links.values():
             if link.is_known_by(key):
@@ -237,7 +240,7 @@ class PeerNetwork:
         raise PeerError(f"the identity {key.hex()} is pinned for no other member of this cluster")
 
     def admit(self, session: Session, hello: Hello) -> None:
-        """Raise SessionDeclinedError if another process, or this one, uses the member's identity."""
+        """Raise `SessionDeclinedError` if this process or another one is already using the member's identity."""
         if (link := self._links.get(session.member)) is None:
             raise SessionDeclinedError(f"{session.member} was forgotten: the replica that announced it is disconnected")
         if session.called not in {"", hello.member_id} and not link.is_known_by(session.key):
@@ -261,7 +264,10 @@ class PeerNetwork:
         raise SessionDeclinedError(why)
 
     def established(self, session: Session, hello: Hello) -> None:
-        """Replace the member's old session by this one. Raises PeerError if a new identity cannot be stored."""
+        """Make this the member's session, replacing any other.
+
+        Raises `PeerError` if a new identity cannot be stored.
+        """
         link = self._links[session.member]
         if not link.pinned:
             self._bind(link, session.key)
@@ -281,8 +287,8 @@ class PeerNetwork:
             self._refresh_peers()
 
     def keep_alive(self, session: Session) -> None:
-        # A session that is being established has not replaced the link's session yet. On that one, the last status
-        # could be older than an answer sent since, and would look like a rollback.
+        # A session that is still being established has not replaced the link's current one yet. On that session, the
+        # last status could be older than a response sent since, and would look like a rollback.
         if (link := self._links.get(session.member)) is not None and link.session is session:
             self.send(session.member, WatermarkUpdate() if session.accepts_updates else self._handlers.status())
 
@@ -305,12 +311,12 @@ class PeerNetwork:
                 self._announced.pop(link.id, None)
             self._refresh_peers()
 
-    # -------------------------------------------------------------------------------------------------------- contacts
+    # --------------------------------------------------------------------------------------------------------- contacts
 
     def _refresh_peers(self, arriving: str = "") -> None:
-        """Add links to new peers, and remove those that are neither known nor connected."""
+        """Add links to new peers, and remove links to peers that are neither known nor connected."""
         announcers = sorted(self._announced, key=lambda announcer: announcer not in self._signing)
-        # Only a connected replica can announce one that does not sign, which may have been removed since.
+        # Accept a non-member only from a connected announcer, because it may have been removed in the meantime.
         connected = {link.id for link in self._links.values() if link.session is not None} | {arriving} - {""}
         contacts = [
             contact
@@ -333,17 +339,17 @@ class PeerNetwork:
         self._broadcast_contacts()
 
     def write_contacts(self) -> None:
-        """Store the contacts, if that failed before."""
+        """Retry storing the contacts if an earlier write failed."""
         if self._identity_store is not None:
             self._identity_store.write_contacts()
 
     def _broadcast_contacts(self) -> bool:
-        """Send all peers the current contacts. Returns False if nothing changed."""
+        """Send the current contacts to all peers. Return False if they have not changed."""
         own = [(peer.id, peer.addr, self._own_key) for peer in self._own if peer.id == self._me]
         others = [
             (link.id, link.peer.addr, key) for link in self._links.values() if (key := link.verified_key) is not None
         ]
-        # Members of rosters first, because the list is limited.
+        # The list is bounded, so put roster members first.
         others.sort(key=lambda other: (other[0] not in self._signing, other))
         listed = sorted([*own, *others[: MAX_MEMBERS - len(own)]])
         contacts = Contacts(tuple(Contact(name, addr.host, addr.port, key) for name, addr, key in listed))
@@ -360,9 +366,10 @@ class PeerNetwork:
     # ------------------------------------------------------------------------------------------------------- identities
 
     def identify(self, session: Session, member: str, *, signs: bool = False) -> None:
-        """Assign a session's identity to a member. Raises SessionDeclinedError.
+        """Associate a session's identity with a member, or raise `SessionDeclinedError`.
 
-        A new identity was certified by the consensus key. `signs`: its hello has an armed guard.
+        An identity that is not known yet has been certified by the consensus key. `signs` is True if the peer's hello
+        reports an active guard.
         """
         recognised, session.member = session.member, member
         if not recognised:
@@ -380,8 +387,8 @@ class PeerNetwork:
         if member == self._me:
             raise SessionDeclinedError(f"{who} calls itself {member}, too: give each replica an id of its own")
         if signs and {*self._signing} <= {self._me} and member not in {*self._links, *self._removed}:
-            # This replica is new, and has met its first member of the roster, or it signs alone and has lost its peer
-            # list.
+            # Either this replica is new and has just met its first roster member, or it is running standalone because
+            # it has lost its peer list.
             port = next(peer.addr.port for peer in self._own if peer.id == self._me)
             self._announced[member] = (Contact(member, session.address, port, session.key),)
             self._refresh_peers(arriving=member)
@@ -401,7 +408,7 @@ class PeerNetwork:
         self._check_binding(link, session.key)
 
     def _check_binding(self, link: PeerLink, key: bytes) -> None:
-        """Raise SessionDeclinedError if another identity is stored for this member without a fingerprint."""
+        """Raise `SessionDeclinedError` if a different identity is stored for a member that has no fingerprint."""
         try:
             stored = None if self._trust_on_first_use is None else self._trust_on_first_use.known(link.id)
         except (OperatorError, DiskError) as error:
@@ -414,10 +421,10 @@ class PeerNetwork:
         )
 
     def _bind(self, link: PeerLink, key: bytes) -> None:
-        """Store the identity of a member without a fingerprint, before it is used. Raises PeerError."""
+        """Store the identity of a member that has no fingerprint, before trusting it. Raises `PeerError` on failure."""
         if self._trust_on_first_use is None:
             return
-        # Checked again: another session may have been the first since.
+        # Check again, because another session may have bound this ID in the meantime.
         self._check_binding(link, key)
         try:
             self._trust_on_first_use.bind(link.id, key, overwrite=link.is_in_roster(key))
@@ -426,7 +433,7 @@ class PeerNetwork:
         if link.first_use_key != key:
             link.first_use_key, link.tls_context, self._accept_context = key, None, None
 
-    # --------------------------------------------------------------------------------------------------------- dialling
+    # ---------------------------------------------------------------------------------------------------------- dialing
 
     def _dial_forever(self, link: PeerLink) -> None:
         if self._started and not self._stopping:
@@ -444,7 +451,7 @@ class PeerNetwork:
             await asyncio.sleep(self._random.uniform(*REDIAL_SECONDS))
 
     async def _keep_calling_back(self, link: PeerLink) -> None:
-        """Dial a member of the roster that should dial, and does not."""
+        """Keep dialing a roster member that should be dialing us but is not."""
         while self._links.get(link.id) is link:
             await asyncio.sleep(CALL_BACK_SECONDS)
             if link.session is None and link.id in self._signing:
@@ -462,7 +469,7 @@ class PeerNetwork:
             session.end("this replica stops")
 
     def _dialling_context(self, link: PeerLink) -> ssl.SSLContext:
-        """Return the TLS context for dialling a peer. Raises PeerError if no key of it is known."""
+        """Return the TLS context for dialing a peer. Raises `PeerError` if there is no way to authenticate it."""
         if link.tls_context is None:
             keys = link.keys
             certified = self._trust_on_first_use is not None and not link.pinned
@@ -484,7 +491,7 @@ class PeerNetwork:
             self._handlers.peer_refused(link.id)
 
     async def _probe(self, link: PeerLink) -> None:
-        """Check whether the peer's process has ended."""
+        """Probe the peer's port to find out whether its process has exited."""
         for pause in PROBE_AFTER_SECONDS:
             await asyncio.sleep(pause)
             if link.session is not None:
@@ -522,7 +529,7 @@ class PeerNetwork:
         return self._accept_context
 
     def _log_rejected_caller(self, host: str, why: str | ssl.SSLError) -> None:
-        """Log a failed TLS handshake for a member, if only one member has that address; else for a stranger."""
+        """Log a failed TLS handshake, attributing it to a member if exactly one has that address."""
         if isinstance(why, ssl.SSLError):
             why = self._explain_tls_error(why)
             links = [link for link in self._links.values() if host in link.host.known]

@@ -1,8 +1,8 @@
-"""One connection to one peer after its TLS handshake: hello, messages in order, end.
+"""A session with one peer after the TLS handshake: the hello exchange, ordered messages, heartbeats and teardown.
 
-An invalid message is ignored. Invalid framing ends the connection, because nothing after it is readable. A message that
-meets a bug is dropped and logged (`_handle`). Errors in a guard, and all other bugs, go to `fatal`, because the event
-loop would only log them.
+An invalid message is ignored, but invalid framing closes the connection because nothing after it can be parsed. A
+message that triggers a bug is dropped and logged (see `_handle`). Errors inside a guard and all other bugs are passed
+to `fatal`, because the event loop would merely log them.
 """
 
 from __future__ import annotations
@@ -36,66 +36,69 @@ from cmkms.core.guard.status import GuardPhase
 from cmkms.monitoring.unhandled import raised_in_guard
 
 HELLO_SECONDS: Final = 3.0
-"""From the end of the TLS handshake to the complete hello, which takes milliseconds."""
+"""The time allowed from the end of the TLS handshake to a complete hello, which normally takes milliseconds."""
 SILENCE_SECONDS: Final = 1.0
-"""A peer sends something at least every 300 ms."""
+"""How long a peer may be silent before its session ends. A healthy one sends something at least every 300 ms."""
 MAX_UNSENT_BYTES: Final = 4 * 1024 * 1024
-"""Three of the longest messages. A peer that leaves more unread is stuck."""
+"""Upper bound on the send buffer, enough for three of the largest messages.
+
+A peer that falls further behind is stuck.
+"""
 CLOSE_SECONDS: Final = 0.5
-"""Time for the last message to leave."""
+"""How long to wait for the final message to be sent."""
 
 _TICKS: Final = 5
 _TICK_SECONDS: Final = SILENCE_SECONDS / _TICKS
 _KEEPALIVE_SECONDS: Final = 0.1
-"""After this time without a message, the next tick sends a heartbeat."""
+"""The idle time after which the next tick sends a heartbeat."""
 
 _Input = TypeVar("_Input")
 
 
 def until_next(period: float, now: float) -> float:
-    """Return the seconds to the next multiple of `period`, so that all timers wake an idle process together."""
+    """Return the seconds until the next multiple of `period`, so that an idle process's timers all fire together."""
     wait = period - now % period
     return wait if wait > period / 4 else wait + period
 
 
 class SessionOwner(Protocol):
-    """What a session calls."""
+    """The callbacks that a session needs from its owner."""
 
     journal: PeerJournal
 
     def hello(self) -> Hello:
-        """Make this replica's hello."""
+        """Return this replica's hello."""
 
     def member_with(self, key: bytes) -> str | None:
-        """Return the member with this public key, or None for a new one. Raises PeerError."""
+        """Return the member with this public key, or None for a new identity. Raises `PeerError` to reject it."""
 
     def identify(self, session: Session, member: str, *, signs: bool = False) -> None:
-        """Assign this session to a member. Raises SessionDeclinedError."""
+        """Associate the session with a member, or raise `SessionDeclinedError`."""
 
     def admit(self, session: Session, hello: Hello) -> None:
-        """Check that the identified member may open this session. Raises SessionDeclinedError."""
+        """Raise `SessionDeclinedError` unless the identified member may open this session."""
 
     def established(self, session: Session, hello: Hello) -> None:
-        """Both hellos are exchanged."""
+        """Handle the completion of the hello exchange."""
 
     def received(self, session: Session, message: Message) -> None:
-        """Handle a message. Raises PeerError for an invalid one."""
+        """Handle a message. Raises `PeerError` if it is invalid."""
 
     def keep_alive(self, session: Session) -> None:
         """Send a heartbeat."""
 
     def ended(self, session: Session) -> None:
-        """The session ended; see `why`."""
+        """Handle the end of the session. The reason is in `session.why`."""
 
     def fatal(self, error: BaseException, /) -> None:
-        """End the process because of a bug."""
+        """Terminate the process because of a bug."""
 
 
 class Session(asyncio.Protocol):
-    """The protocol object of one connection.
+    """The asyncio protocol for one peer connection.
 
-    `member` is authenticated. It is empty until the hello if the peer is new and has no fingerprint. `called`: the
-    member that was dialled; empty if the peer dialled.
+    `member` is the authenticated peer. For a new peer without a fingerprint, it is empty until the hello arrives.
+    `called` is the member that we dialed, or empty for an inbound connection.
     """
 
     def __init__(self, owner: SessionOwner, address: str, *, dialled: bool, called: str = "") -> None:
@@ -116,21 +119,21 @@ class Session(asyncio.Protocol):
         self.was_established = False
         self.why = ""
         self.declined = False
-        """Whether the hellos did not agree."""
+        """Whether the session was declined because the hellos disagree."""
         self.departing = False
-        """Whether the peer has sent a Goodbye."""
+        """Whether the peer has sent a `Goodbye`."""
         self.accepts_updates = False
-        """Whether the peer knows `WatermarkUpdate`, which is the shortest heartbeat."""
+        """Whether the peer supports `WatermarkUpdate`, which is the smallest heartbeat."""
         self.received_at = self._last_sent_at = loop.time()
         self.hello_done: asyncio.Future[None] = loop.create_future()
-        """Done after the hellos, or at the end."""
+        """Resolves when the hellos have been exchanged or the session ends."""
         self.over: asyncio.Future[None] = loop.create_future()
-        """Done when the connection is closed."""
+        """Resolves when the connection is closed."""
 
-    # ------------------------------------------------------------------------------------------ called by the loop
+    # ----------------------------------------------------------------------------------------------- called by the loop
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # uvloop's transports are no subclass of asyncio.Transport.
+        # uvloop's transports do not subclass `asyncio.Transport`.
         self._transport = stream = cast("asyncio.Transport", transport)
         self._run_callback(self._handle, self._start, stream)
 
@@ -142,7 +145,7 @@ class Session(asyncio.Protocol):
         self._run_callback(self._receive, data)
 
     def pause_writing(self) -> None:
-        """End the session of a peer that does not read. Deferred, because `write` is on the stack."""
+        """End the session of a peer that has stopped reading. This is deferred because `write` is on the stack."""
         self._loop.call_soon(self._run_callback, self.end, "it does not read what it is sent")
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -150,14 +153,14 @@ class Session(asyncio.Protocol):
             self.over.set_result(None)
         self._run_callback(self.end, self._why_ended(exc))
 
-    # ------------------------------------------------------------------------------------------- called by the owner
+    # ---------------------------------------------------------------------------------------------- called by the owner
 
     def send(self, message: Message) -> bool:
-        """Send a message; False if the session is over. An exception is a bug."""
+        """Send a message, or return False if the session has ended. Any exception indicates a bug."""
         return self.write(with_length(encode(message)))
 
     def write(self, framed: bytes) -> bool:
-        """Write a frame with its length; False if the session is over."""
+        """Write a length-prefixed frame, or return False if the session has ended."""
         transport = self._transport
         if self.why or transport is None or transport.is_closing():
             return False
@@ -166,7 +169,7 @@ class Session(asyncio.Protocol):
         return True
 
     def end(self, why: str) -> None:
-        """End the session immediately; unsent data is dropped. The first reason counts."""
+        """End the session immediately, discarding unsent data. Only the first reason is kept."""
         if self._finish(why):
             self.abort()
 
@@ -181,7 +184,7 @@ class Session(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    # ---------------------------------------------------------------------------------------------------------- details
+    # -------------------------------------------------------------------------------------------------------- internals
 
     def _start(self, transport: asyncio.Transport) -> None:
         transport.set_write_buffer_limits(high=MAX_UNSENT_BYTES)
@@ -210,9 +213,9 @@ class Session(asyncio.Protocol):
             self._handle(self._handle_message if self.up else self._handle_hello, frame)
 
     def _handle(self, handler: Callable[[_Input], None], argument: _Input) -> None:
-        """Call a handler. An error drops this message, or ends the session if it happens before the hellos.
+        """Call a handler. An error drops the message or, before the hellos are exchanged, ends the session.
 
-        An error in a guard ends the process.
+        An error inside a guard terminates the process.
         """
         was_up = self.up
         try:
@@ -232,7 +235,7 @@ class Session(asyncio.Protocol):
         message = self._decode(frame)
         match message:
             case None:
-                pass  # an optional message of a newer release
+                pass  # an optional message from a newer release
             case Hello():
                 raise PeerProtocolError("a second hello in one session")
             case Declined(reason=reason):
@@ -244,7 +247,7 @@ class Session(asyncio.Protocol):
                 self._owner.received(self, message)
 
     def _decode(self, frame: bytes) -> Message | None:
-        """Decode a frame, or return the last heartbeat if it did not change."""
+        """Decode a frame, reusing the previous heartbeat if its bytes are unchanged."""
         if self._last_heartbeat is not None and frame == self._last_heartbeat[0]:
             return self._last_heartbeat[1]
         message = decode(frame)
@@ -266,7 +269,7 @@ class Session(asyncio.Protocol):
 
     def _checked_hello(self, frame: bytes, versions: tuple[int, int]) -> Hello:
         ours = self._own_hello or self._owner.hello()
-        # Before decoding, because another protocol version may lay the hello out differently.
+        # Check before decoding, because another protocol version may use a different layout for the hello.
         check_versions(ours, versions, self.member or f"the replica at {self.address}")
         hello = decode(frame)
         if not isinstance(hello, Hello):
@@ -285,7 +288,7 @@ class Session(asyncio.Protocol):
     def _handle_refusal(self, message: Message | None) -> None:
         match message:
             case DisableGuard() | SignedSequence():
-                # A replaced process never gets a hello, and must receive these all the same.
+                # A replaced process never receives a hello, but it still has to get these messages.
                 self._owner.received(self, message)
             case Declined(reason=reason):
                 self._handle_declined(reason)
@@ -306,9 +309,9 @@ class Session(asyncio.Protocol):
         self.end(f"{self.member or self.address} declines: {reason}")
 
     def _watch_silence(self) -> None:
-        """Send heartbeats, and end the session after a silence.
+        """Send heartbeats, and end the session if the peer has gone silent.
 
-        It counts ticks, not seconds, so a pause of this process is no silence.
+        We count ticks rather than seconds, so that a pause in this process is not mistaken for the peer's silence.
         """
         self._silent_ticks += 1
         if self._silent_ticks > _TICKS:
@@ -352,7 +355,7 @@ class Session(asyncio.Protocol):
         return f"the connection broke: {getattr(error, 'strerror', None) or error}"
 
     def _run_callback(self, callback: Callable[..., None], *args: object) -> None:
-        """Run a callback of the loop: an error of the peer ends this session, a bug ends the process."""
+        """Run an event loop callback. A `PeerError` ends this session, and any other error terminates the process."""
         try:
             callback(*args)
         except PeerError as error:

@@ -1,4 +1,4 @@
-"""Socket options of the connections between replicas."""
+"""Socket options and timeouts for connections between replicas."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from typing import Final
 from cmkms.common.tcp import Host, connect
 
 DIAL_SECONDS: Final = 1.0
-"""A reachable replica answers within one round trip; the kernel repeats a lost SYN after 1 s."""
+"""The connect timeout. A reachable replica responds in one round trip, and the kernel resends a lost SYN after 1 s."""
 HANDSHAKE_SECONDS: Final = 3.0
-"""For a TLS handshake, which takes 2 ms and two round trips."""
+"""The TLS handshake timeout. A handshake normally takes 2 ms plus two round trips."""
 LOOP_HANDSHAKE_SECONDS: Final = 60.0
-"""The event loop's own limit. It must be longer, because its error looks like any other."""
+"""The event loop's own handshake timeout. Ours must fire first, because its error looks like any other."""
 SHUTDOWN_SECONDS: Final = 0.2
 
 _OPTIONS: Final = (
     (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-    # Heartbeats detect a dead peer earlier. These make the kernel drop unsent data.
+    # Heartbeats detect a dead peer sooner; these options make the kernel discard unsent data.
     (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 5),
     (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 2),
     (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
@@ -27,14 +27,14 @@ _OPTIONS: Final = (
 
 
 def set_options(sock: socket.socket) -> None:
-    """Set the socket options. Raises OSError if the connection is closed."""
+    """Apply the socket options. Raises `OSError` if the connection is closed."""
     sock.settimeout(0)
     for level, option, value in _OPTIONS:
         sock.setsockopt(level, option, value)
 
 
 async def dial(host: Host, port: int) -> socket.socket:
-    """Connect to a replica. Raises as `Host.dial`."""
+    """Connect to a replica. Raises the same errors as `Host.dial`."""
     return await host.dial(lambda address: _connect(address, port))
 
 

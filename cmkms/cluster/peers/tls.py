@@ -1,7 +1,8 @@
-"""TLS 1.3 between replicas; both sides are authenticated by their identity keys.
+"""Mutual TLS (mTLS) 1.3 between replicas, with both sides authenticated by their identity keys.
 
-Each process has a connection key, certified by its identity key. A certificate authority (CA), derived from the
-consensus key, certifies the identity. A peer is trusted by its identity's public key, or by that CA.
+Each process has a connection key that is certified by its identity key. The identity is in turn certified by a
+certificate authority (CA) derived from the consensus key. A peer is trusted either through its identity's public key or
+through that CA.
 """
 
 from __future__ import annotations
@@ -17,34 +18,34 @@ from cmkms.keys.certificate import anchor_for, certify, issuer_of, make_leaf
 from cmkms.keys.identity import Identity
 
 _NO_CHECK_TIME: Final = 0x200000
-"""X509_V_FLAG_NO_CHECK_TIME of <openssl/x509_vfy.h>: a machine without a battery clock starts in 1970."""
+"""`X509_V_FLAG_NO_CHECK_TIME` from `<openssl/x509_vfy.h>`. A host without a battery-backed clock boots in 1970."""
 
 
 class Credentials:
-    """Makes TLS contexts. Peers are named by their public keys of 32 bytes.
+    """A factory for TLS contexts. Peers are identified by their 32-byte public keys.
 
-    `authorities`: one CA for each consensus key in this home.
+    `authorities` has one CA for each consensus key in this home.
     """
 
     def __init__(self, identity: Identity, authorities: tuple[Identity, ...] = ()) -> None:
         self._leaf = make_leaf(identity)
-        # One is enough if all replicas have the same keys, and OpenSSL follows only the first.
+        # One certificate is enough if all replicas have the same keys, and OpenSSL only follows the first.
         self._certified = b"".join(certify(identity.public_key, authority) for authority in authorities[:1])
         self._authorities = tuple(authority.public_key for authority in authorities)
 
     def accepting(self, trusted: Iterable[bytes], *, certified: bool = False) -> ssl.SSLContext:
-        """Return a context for accepting these peers; `certified`: and all with the consensus key."""
+        """Return a server context that trusts these peers and, if `certified`, anyone with the consensus key."""
         context = self._context(ssl.PROTOCOL_TLS_SERVER, trusted, certified=certified)
-        # No resumption: each session authenticates the peer.
+        # Disable resumption so that every session authenticates the peer.
         context.num_tickets = 0
         return context
 
     def dialling(self, *trusted: bytes, certified: bool = False) -> ssl.SSLContext:
-        """Return a context for dialling this peer; `certified`: or any with the consensus key."""
+        """Return a client context that trusts these keys and, if `certified`, anyone with the consensus key."""
         return self._context(ssl.PROTOCOL_TLS_CLIENT, trusted, certified=certified)
 
     def trusting_any(self) -> ssl.SSLContext:
-        """Return a context that trusts any peer, only to show the own certificate."""
+        """Return a client context that trusts any peer. Use it only to present the local certificate."""
         context = self._context(ssl.PROTOCOL_TLS_CLIENT, (), certified=False)
         context.verify_mode = ssl.CERT_NONE
         return context
@@ -52,7 +53,7 @@ class Credentials:
     def _context(self, side: int, trusted: Iterable[bytes], *, certified: bool) -> ssl.SSLContext:
         context = ssl.SSLContext(side)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        # Certificates have no names.
+        # Our certificates contain no host names.
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED
         context.verify_flags |= _NO_CHECK_TIME
@@ -69,11 +70,11 @@ class _HasCertificate(Protocol):
 
 
 def proven_key(connection: object) -> bytes:
-    """Return the peer's identity key, authenticated by a finished handshake.
+    """Return the peer's identity key, as authenticated by a completed handshake.
 
-    `connection` is the transport's `ssl_object`. Raises PeerError without a certificate.
+    `connection` is the transport's `ssl_object`. Raises `PeerError` if the peer presented no certificate.
     """
-    certificate = cast("_HasCertificate", connection).getpeercert(True)  # noqa: FBT003 - positional in `ssl`
+    certificate = cast("_HasCertificate", connection).getpeercert(True)  # noqa: FBT003 - positional-only
     if certificate is None:
         raise PeerError("it has shown no certificate")
     return issuer_of(certificate)
@@ -82,8 +83,8 @@ def proven_key(connection: object) -> bytes:
 def _load(context: ssl.SSLContext, pem: bytes) -> None:
     """Load a private key and its certificate chain without writing them to disk.
 
-    `ssl` accepts only paths, and some builds of Python lack `os.memfd_create`, so we pass pipes. A pipe can be read
-    only once, and OpenSSL reads the chain and the key separately.
+    `ssl` accepts only paths, and some Python builds do not have `os.memfd_create`, so we use pipes. Two are needed,
+    because OpenSSL reads the chain and the key separately and a pipe can be read only once.
     """
     with _pipe_containing(pem) as chain, _pipe_containing(pem) as key:
         context.load_cert_chain(chain, key)
@@ -91,7 +92,7 @@ def _load(context: ssl.SSLContext, pem: bytes) -> None:
 
 @contextmanager
 def _pipe_containing(data: bytes) -> Iterator[str]:
-    """Yield the path of a pipe that holds `data`, which must fit the smallest pipe buffer (4 KiB)."""
+    """Yield the path of a pipe that holds `data`, which must fit in the smallest pipe buffer (4 KiB)."""
     read_end, write_end = os.pipe()
     try:
         with os.fdopen(write_end, "wb") as writer:

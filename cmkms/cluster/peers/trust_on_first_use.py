@@ -1,7 +1,8 @@
-"""Identities of members without a fingerprint.
+"""Trust on first use (TOFU) for members that have no fingerprint in the peer list.
 
-The shared consensus key certifies a member's identity (`keys/derived_identities.py`). Its first hello binds the id to
-this identity, which is stored and then works like a fingerprint. `cmkms identity forget` removes the file.
+The shared consensus key certifies a member's identity (see `keys/derived_identities.py`). The member's first hello
+binds its ID to that identity, which is stored and from then on acts as a fingerprint. `cmkms identity forget` removes
+the stored identity.
 """
 
 from __future__ import annotations
@@ -23,18 +24,21 @@ _MAX_FILE_BYTES: Final = 4096
 
 
 class TrustOnFirstUse:
-    """`authorities`: one CA for each consensus key in this home; the first certifies this replica."""
+    """Stores peers' identities and contacts.
+
+    `authorities` has one CA for each consensus key in this home. The first one certifies this replica.
+    """
 
     def __init__(self, home: Home, authorities: tuple[Identity, ...]) -> None:
         self.authorities = authorities
         self._home = home
         stored, copy = map(self._read_contacts, (home.contacts_file, home.contacts_backup_file))
         self.contacts = stored or copy or Contacts(())
-        """The last known addresses of the members of rosters."""
+        """The last known addresses of the roster members."""
         self._written = self.contacts if stored == copy else None
 
     def known(self, member: str) -> bytes | None:
-        """Return the stored identity key of this member. Raises OperatorError if the file is damaged."""
+        """Return a member's stored identity key, if any. Raises `OperatorError` if the file is corrupt."""
         path = self._home.known_peer_file(member)
         try:
             content = read_bounded(path, _MAX_FILE_BYTES)
@@ -48,7 +52,7 @@ class TrustOnFirstUse:
         return bytes.fromhex(content.decode())
 
     def bind(self, member: str, key: bytes, *, overwrite: bool = False) -> None:
-        """Store the identity key of this member, unless there is one and `overwrite` is false. Raises DiskError."""
+        """Store a member's identity key, replacing an existing one only if `overwrite` is set. Raises `DiskError`."""
         path = self._home.known_peer_file(member)
         if not overwrite and not is_missing(path):
             return
@@ -56,12 +60,12 @@ class TrustOnFirstUse:
         write_durably(path, key.hex().encode() + b"\n")
 
     def set_contacts(self, contacts: Contacts) -> None:
-        """Store the addresses of the members of rosters, for a start without any peer."""
+        """Store the roster members' addresses, so that they are available at startup before any peer connects."""
         self.contacts = contacts
         self.write_contacts()
 
     def write_contacts(self) -> None:
-        """Write them if they changed. Called repeatedly, because the disk may be full."""
+        """Write the contacts if they have changed. This is called repeatedly, because the disk may be full."""
         if self.contacts != self._written:
             with suppress(DiskError):
                 write_durably(self._home.contacts_file, encode(self.contacts))
@@ -74,4 +78,4 @@ class TrustOnFirstUse:
             stored = decode(read_bounded(path, _MAX_FILE_BYTES))
             if isinstance(stored, Contacts):
                 return stored
-        return None  # The others send them again.
+        return None  # the peers will send them again
