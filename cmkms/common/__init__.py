@@ -1,1 +1,1 @@
-"""What several parts share: TCP, systemd, timers, and the binary form of messages."""
+"""Shared utilities: TCP, HTTP, systemd integration, process hardening, timers and binary encoding."""

@@ -1,7 +1,8 @@
-"""Encodes values: a form for each kind of value, and records of forms. Big-endian. Pure.
+"""Declarative, big-endian binary encoding for peer messages, built from one composable `Form` per value type.
 
-A form reads only what it would write. A length never costs more memory than the bytes that came with it. `unpack` reads
-bytes of others and raises PeerProtocolError. An exception of `write` (ValueError, KeyError, struct.error) is a bug.
+A form decodes only what it could have encoded, and a length field never allocates more memory than the data that came
+with it. Use `unpack` for untrusted input; it raises `PeerProtocolError`. An exception from `write` (`ValueError`,
+`KeyError` or `struct.error`) indicates a bug.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ T = TypeVar("T")
 
 
 class PeerProtocolError(PeerError):
-    """A replica sent an invalid message. This ends its session at most."""
+    """A peer sent an invalid message. At worst, this ends its session."""
 
 
 class Form(Generic[T]):
-    """The encoding of one kind of value. `type`: its class, if a `OneOf` contains it."""
+    """The encoding of one type of value. `type` is the value's class, which `OneOf` needs for dispatch."""
 
     type: type[T]
 
@@ -30,11 +31,11 @@ class Form(Generic[T]):
         raise NotImplementedError
 
     def read(self, data: bytes, at: int) -> tuple[T, int]:
-        """Return the value at `at`, and the index after it, which is beyond `data` if bytes are missing."""
+        """Return the value at offset `at` and the offset after it, which is past the end if `data` is truncated."""
         raise NotImplementedError
 
     def unpack(self, data: bytes, what: str = "a message", start: int = 0) -> T:
-        """Return the value that fills `data` from `start` on. Raises PeerProtocolError, which names it `what`."""
+        """Decode a value that spans all of `data` from `start`, or raise a `PeerProtocolError` that mentions `what`."""
         try:
             value, end = self.read(data, start)
         except KeyError as error:
@@ -51,14 +52,17 @@ class Form(Generic[T]):
 
 
 class Fixed(Form[T]):
-    """A value of one `struct` code. `put` and `take` convert it for `struct` and back."""
+    """A fixed-size value with one `struct` format code.
+
+    `put` and `take` convert it before packing and after unpacking.
+    """
 
     def __init__(
         self, code: str, put: Callable[[T], object] | None = None, take: Callable[[Any], T] | None = None
     ) -> None:
         self.put, self.take = put, take
         self._size = int(code[:-1]) if code.endswith("s") and put is None else 0
-        """The exact length of bytes, which `struct` would cut or pad silently."""
+        """The required length of a bytes value, which `struct` would otherwise silently truncate or pad."""
         self._struct = struct.Struct(">" + code)
 
     def write(self, value: T) -> bytes:
@@ -79,7 +83,7 @@ def exactly(size: int) -> Fixed[bytes]:
 def within(code: str, lowest: float, highest: float) -> Fixed[Any]:
 
     def check(value: float) -> float:
-        if not lowest <= value <= highest:  # also false for what is not a number
+        if not lowest <= value <= highest:  # also rejects NaN
             raise ValueError(f"{value} is out of range")
         return value
 
@@ -87,18 +91,18 @@ def within(code: str, lowest: float, highest: float) -> Fixed[Any]:
 
 
 def numbered(values: Mapping[int, T]) -> Fixed[T]:
-    """Return the form of a few values, each with a number that must never be used for another value."""
+    """Return a form for an enumeration. A number must never be reassigned to a different value."""
     numbers = {value: number for number, value in values.items()}
     is_number = all(value == number for value, number in numbers.items())
     return Fixed("B", None if is_number else numbers.__getitem__, values.__getitem__)
 
 
 MAX_NUMBER: Final = 2**63 - 1
-"""Heights, terms and indices stay below."""
+"""Upper bound on heights, terms and indices."""
 
 
 def counted(number: int) -> int:
-    """Check a number that others increment. Raises ValueError if its successor could not be encoded."""
+    """Validate a counter, raising `ValueError` if it is too large to be incremented and encoded safely."""
     if number > MAX_NUMBER:
         raise ValueError(f"{number} is out of range")
     return number
@@ -112,9 +116,9 @@ FLAG: Final = numbered({0: False, 1: True})
 
 
 class Sized(Form[T]):
-    """At most `limit` bytes after their length, which has the `struct` code `code`.
+    """A length-prefixed value of at most `limit` bytes. `code` is the `struct` format code of the length.
 
-    `encode` and `decode` convert other values to bytes and back; both may raise ValueError.
+    `encode` and `decode` convert other types to and from bytes, and may raise `ValueError`.
     """
 
     def __init__(
@@ -141,12 +145,12 @@ class Sized(Form[T]):
 
 
 def name(limit: int, code: str = "B") -> Sized[str]:
-    """Return the form of a text that is compared."""
+    """Return a form for a string that is compared, and so must be preserved exactly."""
     return Sized(code, limit, str.encode, bytes.decode)
 
 
 def plain(limit: int, *, least: int = 0) -> Sized[str]:
-    """Return the form of a name that is dialled, shown, or part of a file name."""
+    """Return a form for a name that is safe to dial, display or use in a file name."""
 
     def check(data: bytes) -> str:
         if not _PLAIN.fullmatch(data) or len(data) < least:
@@ -160,7 +164,7 @@ _PLAIN: Final = re.compile(rb"[0-9A-Za-z_:.-]*")
 
 
 def one_line(text: str) -> str:
-    """Return a text of another replica on one line, without control characters."""
+    """Collapse text from a peer onto one line, removing control characters."""
     if not text.isprintable():
         text = "".join(char if char.isprintable() else " " for char in text)
     return " ".join(text.split())
@@ -171,16 +175,16 @@ _MARKS: Final = str.maketrans('"`', "''")
 
 
 def quoted(text: str) -> str:
-    """Return a text of another replica in quotes that it cannot close. A single word, such as an address, needs none.
+    """Quote text from a peer so that it cannot escape the quotes. A single word, such as an address, is left as is.
 
-    It loses its backticks, because they mark the commands that cmkms advises and completes.
+    Backticks are replaced, because they mark the commands that cmkms recommends and completes.
     """
     line = one_line(text)
     return line if _WORD.fullmatch(line) else '"{}"'.format(line.strip('"').translate(_MARKS))
 
 
 def sentence(limit: int) -> Sized[str]:
-    """Return the form of a text for people: cut when it is written, quoted when it is read."""
+    """Return a form for human-readable text, which is truncated when encoded and quoted when decoded."""
 
     def cut(text: str) -> bytes:
         return text.encode("utf-8", "replace")[:limit].decode("utf-8", "ignore").encode()
@@ -189,7 +193,7 @@ def sentence(limit: int) -> Sized[str]:
 
 
 def of_length(*lengths: int, as_hex: bool = False) -> Sized[Any]:
-    """Return the form of bytes of one of these lengths. `as_hex`: the value is their hexadecimal text."""
+    """Return a form for bytes with one of the given lengths. With `as_hex`, the value is a hex string."""
 
     def check(data: bytes) -> bytes:
         if len(data) not in lengths:
@@ -202,7 +206,7 @@ def of_length(*lengths: int, as_hex: bool = False) -> Sized[Any]:
 
 
 class Rest(Form[bytes]):
-    """All remaining bytes, at most `limit`."""
+    """All remaining bytes, up to `limit`."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
@@ -216,11 +220,11 @@ class Rest(Form[bytes]):
         return data[at:], max(at, len(data))
 
 
-# ------------------------------------------------------------------------------------------------------ composed values
+# ----------------------------------------------------------------------------------------------------- composite values
 
 
 class OrNone(Form[T | None]):
-    """A value after the bytes `some`, or None, which is encoded as `none`."""
+    """An optional value, encoded either as `some` followed by the value or as `none`."""
 
     def __init__(self, form: Form[T], *, none: bytes, some: bytes = b"") -> None:
         self._form, self._none, self._some = form, none, some
@@ -237,7 +241,7 @@ class OrNone(Form[T | None]):
 
 
 class Many(Form[tuple[T, ...]]):
-    """At most `limit` values of one form after their number, which has the `struct` code `code`."""
+    """A count-prefixed sequence of at most `limit` values. `code` is the `struct` format code of the count."""
 
     def __init__(self, code: str, limit: int, form: Form[T]) -> None:
         self._count, self._limit, self._form = struct.Struct(">" + code), limit, form
@@ -258,15 +262,15 @@ class Many(Form[tuple[T, ...]]):
 
 
 class Record(Form[T]):
-    """The fields of a Struct, each with its form, in this order.
+    """A Struct, encoded field by field in the order given.
 
-    Without arguments, the annotations contain the forms, as in `height: Annotated[int, U64]`. `check` raises ValueError
-    for an impossible combination.
+    If no fields are passed, their forms are taken from the annotations, as in `height: Annotated[int, U64]`. `check`
+    raises `ValueError` for an invalid combination of values.
     """
 
     def __init__(self, make: type[T], check: Callable[[T], None] | None = None, **fields: Form[Any]) -> None:
         self.type = make
-        order: tuple[str, ...] = make.__match_args__  # type: ignore[attr-defined]  # a Struct has them
+        order: tuple[str, ...] = make.__match_args__  # type: ignore[attr-defined]  # every Struct defines this
         if not fields:
             hints = get_type_hints(make, include_extras=True)
             fields = {field: hints[field].__metadata__[0] for field in order}
@@ -290,9 +294,9 @@ class Record(Form[T]):
 
 
 class OneOf(Form[T]):
-    """A value of one of several kinds: a number for the kind, then its form. A value without a form is its kind alone.
+    """A tagged union: a one-byte tag followed by that variant's encoding. A constant is encoded as its tag alone.
 
-    Unknown kinds from `optional_from` on are read as None.
+    Unknown tags at or above `optional_from` decode to None.
     """
 
     def __init__(self, kinds: Mapping[int, Form[Any] | T], optional_from: int = 256) -> None:

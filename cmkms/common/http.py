@@ -1,6 +1,6 @@
-"""What the HTTP clients for key stores and node RPC have in common: bounded reads, and connection errors with remedies.
+"""Helpers shared by the HTTP clients for key stores and node RPC: bounded reads and actionable connection errors.
 
-No message contains any part of a request or response, because either may carry a secret.
+Messages never include any part of a request or response, because either may contain a secret.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from cmkms.core.errors import Defect, UnavailableError
 
 _CHUNK_BYTES: Final = 64 * 1024
 _CLIENT_CERTIFICATE_ERRORS: Final = ("CERTIFICATE_REQUIRED", "HANDSHAKE_FAILURE", "BAD_CERTIFICATE", "UNKNOWN_CA")
-"""OpenSSL's names for the alerts of a server that requires a client certificate."""
+"""OpenSSL's names for the alerts sent by a server that requires a client certificate."""
 _PLAINTEXT_ERRORS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
-"""OpenSSL's names for a plaintext response to a TLS handshake."""
+"""OpenSSL's names for the errors caused by a plaintext response to a TLS handshake."""
 
-# urllib3 warns about a response with malformed headers by quoting the full URL.
+# urllib3's warning about malformed response headers includes the full URL.
 logging.getLogger("urllib3").setLevel(logging.ERROR)
 
 
@@ -31,16 +31,16 @@ class LimitError(UnavailableError):
 
 
 class TlsRemedies(NamedTuple):
-    """How the operator makes one client trust a certificate authority, or present a certificate of its own."""
+    """Client-specific advice on how to trust a certificate authority and how to present a client certificate."""
 
     untrusted: str
     client_certificate: str
 
 
 def stream(response: urllib3.BaseHTTPResponse, deadline: float) -> Iterator[bytes]:
-    """Yield the body as it arrives. Raises LimitError after `deadline`, which is a monotonic time."""
+    """Yield the body as it arrives. Raises `LimitError` once the monotonic clock passes `deadline`."""
     while True:
-        # Decompression would let a small response exhaust the memory.
+        # Do not decompress, or a small response could exhaust our memory.
         chunk = response.read1(_CHUNK_BYTES, decode_content=False)
         if time.monotonic() > deadline:
             raise LimitError("the response is too slow")
@@ -50,7 +50,7 @@ def stream(response: urllib3.BaseHTTPResponse, deadline: float) -> Iterator[byte
 
 
 def collect(chunks: Iterable[bytes], max_bytes: int) -> bytearray:
-    """Join the chunks of a body. Raises LimitError as soon as they exceed `max_bytes`."""
+    """Concatenate the chunks of a body, raising `LimitError` as soon as they exceed `max_bytes`."""
     body = bytearray()
     for chunk in chunks:
         if len(body) + len(chunk) > max_bytes:
@@ -60,12 +60,12 @@ def collect(chunks: Iterable[bytes], max_bytes: int) -> bytearray:
 
 
 def cause_of(error: Exception) -> Exception:
-    """Return the socket or TLS error that urllib3 has wrapped, if there is one."""
+    """Return the socket or TLS error that urllib3 wrapped, or `error` itself if there is none."""
     return next((cause for cause in (error.__cause__, *error.args) if isinstance(cause, OSError)), error)
 
 
 class TlsFailure(Enum):
-    """The TLS errors for which there is a remedy."""
+    """The TLS errors for which we can suggest a fix."""
 
     UNTRUSTED = "its certificate is not trusted ({}); {}"
     CLIENT_CERTIFICATE = "it needs a client certificate that it trusts; {}"
@@ -73,7 +73,7 @@ class TlsFailure(Enum):
 
 
 def explain_tls(cause: Exception, remedies: TlsRemedies) -> Defect | None:
-    """Return the reason and remedy for a TLS error, or None for any other error."""
+    """Return the cause and fix for a known TLS error, or None for any other error."""
     if isinstance(cause, ssl.SSLCertVerificationError):
         return Defect(TlsFailure.UNTRUSTED, (cause.verify_message, remedies.untrusted))
     reason = str(getattr(cause, "reason", "")) if isinstance(cause, ssl.SSLError) else ""
@@ -85,5 +85,5 @@ def explain_tls(cause: Exception, remedies: TlsRemedies) -> Defect | None:
 
 
 def describe(cause: Exception) -> str:
-    """Return the system's text for a socket error. Other errors may quote the URL, so only their type is named."""
+    """Return the OS message for a socket error. For other errors, which may contain the URL, return only the type."""
     return str(cause.strerror or cause) if isinstance(cause, OSError) else type(cause).__name__

@@ -1,4 +1,4 @@
-"""What replicas report to each other about nodes, requests and keys. The peer protocol and monitoring share it."""
+"""The types in which replicas report on nodes, requests and keys, shared by the peer protocol and monitoring."""
 
 from __future__ import annotations
 
@@ -10,22 +10,22 @@ from msgspec import Struct
 from cmkms.core.votes.names import ChainId
 
 NodeState = Literal["away", "waits", "served"]
-"""`waits`: the node accepts connections, and sends nothing."""
+"""The state of a node. `waits` means that it accepts connections but sends nothing."""
 
 
 SignKind = Literal["proposal", "prevote", "precommit"]
 
 
 SignResult = Literal["signed", "replayed", "refused", "gone"]
-"""`replayed`: the same bytes were signed before. `gone`: the node disconnected before the answer."""
+"""A request's outcome. `replayed` means that it was already signed, and `gone` that the node disconnected first."""
 
 
 MAX_REPORTED: Final = 64
-"""Requests that a replica reports to the others at once, every second. A chain has about three for each block."""
+"""Upper bound on the requests in a replica's once-a-second report. A chain makes about three per block."""
 
 
 class NodeSeen(Struct, frozen=True):
-    """The state of a node as one replica sees it, and for how many seconds."""
+    """A node's state as seen by one replica, and how many seconds it has been in that state."""
 
     chain_id: str
     address: str
@@ -34,19 +34,23 @@ class NodeSeen(Struct, frozen=True):
 
 
 class Maintenance(Struct, frozen=True, order=True):
-    """An announced maintenance: when it was announced, and its end, in Unix seconds."""
+    """A maintenance window, with the time at which it was announced and the time at which it ends (Unix time)."""
 
     said: int = 0
     until: int = 0
 
 
 class SignEvent(Struct, frozen=True):
-    """One sign request and its result.
+    """A sign request and its outcome.
 
-    `chain_id` comes from the request, and may be unknown. `step`: 1 proposal, 2 prevote, 3
-    precommit. `block_hash`: 32 bytes, or empty for nil. `who`: the address of the node. `reason`: a
-    short fixed label of a refusal (conflict, regression, sealed, held, policy, ...), else empty. `detail`: a sentence
-    for the reader of the log. `seconds`: from the request's last byte to the answer's first.
+    Attributes:
+        chain_id: The chain named in the request, which may not be a configured one.
+        step: 1 for a proposal, 2 for a prevote or 3 for a precommit.
+        block_hash: The 32-byte block hash, or empty for nil.
+        who: The node's address.
+        reason: A short, fixed label for a refusal (conflict, regression, sealed, held, policy and so on), or empty.
+        detail: A human-readable explanation for the log.
+        seconds: The time from the last byte of the request to the first byte of the response.
     """
 
     chain_id: ChainId
@@ -67,12 +71,12 @@ class SignEvent(Struct, frozen=True):
 
     @property
     def label(self) -> str:
-        """The reason, or `proposal` for a second proposal: each node of a validator makes its own proposal."""
+        """The reason, or `proposal` for a conflicting proposal, since each of a validator's nodes builds its own."""
         return "proposal" if self.kind == "proposal" and self.reason == "conflict" else self.reason
 
 
 class KeyState(StrEnum):
-    """A stage in the life of a consensus key (`replica/home/key_life.py`). Peer messages number them in this order."""
+    """A stage in a consensus key's lifecycle (`replica/home/key_life.py`). The peer protocol depends on this order."""
 
     PENDING = "pending"
     SIGNING = "signing"

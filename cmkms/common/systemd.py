@@ -1,4 +1,4 @@
-"""Reports the state of this process to systemd (`Type=notify`, sd_notify(3))."""
+"""systemd integration: readiness notification (`Type=notify`, sd_notify(3)) and the command that starts a replica."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ _UNITS: Final = (
     "/usr/lib/systemd/system",
 )
 _HOME: Final = Path("/var/lib/cmkms")
-"""The home in the unit."""
+"""The home directory that our systemd unit uses."""
 
 
 def start_command(home: Path) -> str:
-    """Return the command that starts the replica of this home on this machine."""
+    """Return the command that starts the replica for `home` on this host."""
     if home == _HOME and any(Path(folder, _UNIT).exists() for folder in _UNITS):
         return "sudo systemctl start cmkms"
     return f"cmkms start --home {quote(str(home))}"
 
 
 def notify(state: str, environ: Mapping[str, str] = os.environ) -> bool:
-    """Send `state`, such as `READY=1`, to the service manager. Returns whether there is one."""
+    """Send a state such as `READY=1` to the service manager, and return True if it was delivered."""
     address = environ.get("NOTIFY_SOCKET", "")
     if not address.startswith(("/", "@")):
         return False

@@ -1,6 +1,6 @@
-"""Resolves and dials hosts by name, and listens.
+"""TCP helpers: DNS resolution, dialing by host name (Happy Eyeballs) and listening.
 
-A dial uses the last known addresses while the resolver is slow, and changes to new ones as soon as there are any.
+A dial uses the last known addresses while the resolver is slow, and switches as soon as new ones are available.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from cmkms.problems import Problem
 from cmkms.problems.network import ListensOnLoopback
 
 BACKLOG: Final = 64
-"""Connections that wait for accept, which takes milliseconds."""
+"""The listen backlog. Connections are accepted within milliseconds."""
 
 LOOK_UP_SECONDS: Final = 1.0
-"""Minimum time between two lookups of a name, because failed dials repeat several times a second."""
+"""The minimum interval between lookups of one name, because failed dials are retried several times a second."""
 
 HEAD_START_SECONDS: Final = 0.25
-"""After this time without an answer, the next address is tried, too (RFC 8305, section 5)."""
+"""How long to wait for one address before also trying the next (RFC 8305, section 5)."""
 
 _NON_BLOCKING: Final = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
 
@@ -38,7 +38,7 @@ _Connection = TypeVar("_Connection", bound=_Closable)
 
 
 class Host:
-    """A host name or IP address. `known`: its last known IP addresses."""
+    """A host name or IP address. `known` holds its last known IP addresses."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -48,20 +48,20 @@ class Host:
         self._looked_up_at = float("-inf")
 
     async def get(self) -> tuple[str, ...]:
-        """Return its addresses. Waits only for the first answer.
+        """Return the host's addresses, waiting for the resolver only if none are known yet.
 
-        Raises OSError (socket.gaierror) or UnicodeError if the name never resolved.
+        Raises `OSError` (`socket.gaierror`) or `UnicodeError` if the name has never resolved.
         """
         lookup = self._current_lookup()
         if not self.known and lookup is not None:
-            # Shielded, because a lookup cannot be cancelled, and the next dial uses its answer.
+            # Shield the lookup, because it cannot be canceled and the next dial can use its result.
             await asyncio.shield(lookup)
         return self.known
 
     async def dial(self, connect: Callable[[str], Awaitable[_Connection]]) -> _Connection:
-        """Connect to the first of its addresses that accepts. Starts again if the name gets new addresses meanwhile.
+        """Connect to the first address that accepts, starting over if the name resolves to new addresses.
 
-        Raises what `get` raises, ConnectionRefusedError if every address refuses, else OSError.
+        Raises `ConnectionRefusedError` if every address refuses, `OSError` for other failures, or any error from `get`.
         """
         if self._fixed:
             return await connect(self._name)
@@ -80,7 +80,7 @@ class Host:
                     raise
 
     async def _watch_for_new_addresses(self, hosts: tuple[str, ...], dialling: asyncio.Timeout) -> None:
-        """End a dial of these addresses as soon as there are others."""
+        """Abort the dial as soon as the name resolves to different addresses."""
         while set(hosts) == set(self.known):
             if (lookup := self._current_lookup()) is not None:
                 await asyncio.wait({lookup})
@@ -105,7 +105,7 @@ class Host:
             found = await loop.getaddrinfo(self._name, None, type=socket.SOCK_STREAM)
             self.known = tuple(dict.fromkeys(str(entry[4][0]) for entry in found))
         except (OSError, UnicodeError):
-            # Keep the last addresses while the resolver fails.
+            # Keep using the last known addresses while the resolver is failing.
             if not self.known:
                 raise
         finally:
@@ -113,7 +113,7 @@ class Host:
 
 
 async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable[_Connection]]) -> _Connection:
-    """Connect to the first address that accepts. Retry refused ones while another is silent."""
+    """Connect to the first address that accepts, retrying any that refused while another has yet to respond."""
     failed: OSError = ConnectionRefusedError(errno.ECONNREFUSED, "nothing listens there")
     untried, refused = [*hosts], list[str]()
     trying: dict[asyncio.Future[_Connection], str] = {}
@@ -146,22 +146,22 @@ async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable
 
 
 def _close_unused(attempt: asyncio.Future[_Connection]) -> None:
-    """Close a connection that is not needed: a node would serve it as a second signer."""
+    """Close a surplus connection, which a node would otherwise treat as a second signer."""
     if not attempt.cancelled() and attempt.exception() is None:
         attempt.result().close()
 
 
 async def connect(host: str, port: int, seconds: float | None = None) -> socket.socket:
-    """Connect to an IP address. Raises OSError, which is a TimeoutError after `seconds` without a response."""
+    """Connect to an IP address. Raises `OSError`, or specifically `TimeoutError` after `seconds` without a response."""
     # The protocol is explicit for the same reason as in `_listen`.
     sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, _NON_BLOCKING, socket.IPPROTO_TCP)
     try:
         code = sock.connect_ex((host, port))
-        # A local port refuses at once, which saves a timer and an iteration of the event loop.
+        # A closed local port refuses immediately, so checking now saves a timer and an event loop iteration.
         if code == errno.EINPROGRESS and not (code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)):
             await _writable(sock, seconds)
             code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-        # The kernel may choose the dialled port as the local one: then the socket connects to itself.
+        # If the kernel picks the destination port as the source port, the socket connects to itself.
         if not code and sock.getsockname() == sock.getpeername():
             code = errno.ECONNREFUSED
     except BaseException:
@@ -171,8 +171,8 @@ async def connect(host: str, port: int, seconds: float | None = None) -> socket.
 
 
 async def connect_unix(path: str) -> socket.socket:
-    """Connect to a Unix socket, which accepts or fails immediately. Raises OSError."""
-    os.stat(path)  # noqa: PTH116 - fails like `connect` if the node is down, at a fraction of the cost of a socket
+    """Connect to a Unix socket, which succeeds or fails immediately. Raises `OSError` on failure."""
+    os.stat(path)  # noqa: PTH116 - fails like `connect` if the node is down, but is much cheaper than a socket
     sock = socket.socket(socket.AF_UNIX, _NON_BLOCKING)
     try:
         code = sock.connect_ex(path)
@@ -183,7 +183,7 @@ async def connect_unix(path: str) -> socket.socket:
 
 
 def _connected(sock: socket.socket, code: int) -> socket.socket:
-    """Return the socket if `code` is 0. Otherwise close it, and raise the OSError for that code."""
+    """Return the socket if `code` is 0. Otherwise close it and raise the corresponding `OSError`."""
     if code:
         sock.close()
         raise OSError(code, os.strerror(code))
@@ -208,9 +208,9 @@ _ADVICE: Final = {
 
 
 async def listen(address: HostPort) -> socket.socket:
-    """Bind and listen; on IPv4 and IPv6 if the address means all interfaces.
+    """Bind to `address` and listen, on both IPv4 and IPv6 if it means all interfaces.
 
-    Raises UnavailableError. Retry then: a name or a tunnel may come up later.
+    Raises `UnavailableError` on failure. Callers should retry, because a DNS name or tunnel may come up later.
     """
     try:
         if address.host in {"", "::"}:
@@ -229,10 +229,10 @@ async def listen(address: HostPort) -> socket.socket:
 
 
 def loopback_problem(address: HostPort, sock: socket.socket, others: Iterable[Iterable[str]] = ()) -> Problem | None:
-    """Return a problem if `address` resolves to the loopback here, so that no other machine can connect.
+    """Return a problem if `address` resolves to loopback on this host, which keeps other hosts from connecting.
 
-    Debian maps a machine's own name to 127.0.1.1. `others`: the known IP addresses of each peer. If all peers share the
-    address, they run on this machine.
+    Debian, for example, maps a host's own name to 127.0.1.1. `others` holds each peer's known IP addresses. If they all
+    share this address, the peers run on this host and there is no problem.
     """
     ip = str(sock.getsockname()[0])
     is_shared = [ip in known for known in others]
@@ -249,14 +249,14 @@ def _listen_everywhere(address: HostPort) -> socket.socket:
     try:
         return _listen(socket.AF_INET6, ("::", address.port), dual_stack=True)
     except OSError as error:
-        # The kernel may have no IPv6, or no IPv6 address.
+        # The kernel may not support IPv6, or the host may have no IPv6 address.
         if address.host or error.errno not in {errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL}:
             raise
-        return _listen(socket.AF_INET, ("0.0.0.0", address.port))  # noqa: S104 - asked for by `:PORT`
+        return _listen(socket.AF_INET, ("0.0.0.0", address.port))  # noqa: S104 - requested with `:PORT`
 
 
 def _listen(family: int, address: tuple[object, ...], *, dual_stack: bool = False) -> socket.socket:
-    # Only with an explicit protocol does asyncio disable Nagle's algorithm, which costs 44 ms per request.
+    # asyncio disables Nagle's algorithm, which would add 44 ms per request, only if the protocol is explicit.
     sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -1,4 +1,4 @@
-"""The timer that code without a clock gets."""
+"""The timer interface that is injected into code with no direct access to a clock."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from typing import Protocol
 
 
 class Handle(Protocol):
-    """A timer that can be cancelled."""
+    """A scheduled callback that can be canceled."""
 
     def cancel(self) -> None:
-        """Cancel it; no effect after it has run."""
+        """Cancel the callback. This has no effect if it has already run."""
 
 
 class Timer(Protocol):
-    """Calls a function later, as asyncio's `loop.call_later`."""
+    """Schedules a callback, like asyncio's `loop.call_later`."""
 
     def __call__(self, delay: float, callback: Callable[[], None], /) -> Handle:
         """Call `callback` after `delay` seconds."""

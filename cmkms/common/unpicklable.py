@@ -1,4 +1,4 @@
-"""Keeps objects with private keys from being copied or pickled by accident."""
+"""Prevent objects that hold private keys from being copied or pickled by accident."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import NoReturn
 
 
 class Unpicklable:
-    """An object that cannot be pickled or copied."""
+    """Base class for objects that cannot be pickled or copied."""
 
     __slots__ = ()
 
