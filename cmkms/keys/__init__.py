@@ -1,4 +1,4 @@
-"""Private keys: in files, secret stores and devices.
+"""Private key handling for keys in files, secret stores and devices.
 
-No part of a private key may appear in output, logs, pickles or errors, and no key file may be overwritten.
+No part of a private key may appear in output, logs, pickles or errors, and a key file must never be overwritten.
 """

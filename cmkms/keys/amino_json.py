@@ -1,7 +1,7 @@
-"""CometBFT's JSON form of keys: `{"type": "tendermint/PrivKeyEd25519", "value": "<base64>"}`.
+"""Parse CometBFT's Amino JSON key format: `{"type": "tendermint/PrivKeyEd25519", "value": "<base64>"}`.
 
-It must never guess between the forms of a private key, because each loads as some key, and the wrong one is another
-validator. Errors must not contain a value.
+We never guess a private key's format, because any interpretation yields some key, and the wrong one is a different
+validator. Error messages must never include a key's value.
 """
 
 from __future__ import annotations
@@ -20,21 +20,21 @@ from cmkms.keys.ed25519 import GO_PRIVATE_BYTES, SEED_BYTES
 T = TypeVar("T")
 
 Forms = Mapping[str, Callable[[bytes], T]]
-"""The expected type names, each with a function that reads the value. It raises ValueError with a reason."""
+"""Maps each expected type name to a function that loads the value, or raises `ValueError` with a reason."""
 
 MAX_KEY_FILE_BYTES: Final = 16 * 1024
-"""An Ed25519 file has 345 bytes; CometBFT's longest key (ML-DSA-65) about 8 KiB, and must be readable to be refused."""
+"""Upper bound on a key file. Ed25519 needs 345 bytes, but we must read ML-DSA-65 (8 KiB) to reject it by name."""
 
 _TYPE_NAME: Final = re.compile(r"(?:[a-z]{1,12}/|/tm\.)(?:Priv|Pub)Key[A-Za-z0-9_]{1,16}")
-"""Errors contain the type name. A text of another form may be the key itself in the wrong field."""
+"""Matches type names that are safe to show in an error. Anything else could be a key pasted into the wrong field."""
 
 _OTHER_KEY_TYPES: Final = ("secp256k1eth", "sr25519", "bls12_381", "mldsa65")
-"""Types of some CometBFT releases that are not supported, in lower case."""
+"""Unsupported key types that some CometBFT releases offer, in lower case."""
 
 _HEX_KEY: Final = re.compile(r"[0-9A-Fa-f]{128}")
-"""Go's 64 bytes. The second half proves that they are an Ed25519 key."""
+"""Go's 64-byte key format in hex. Its second half proves that it is an Ed25519 key."""
 _HEX_SEED: Final = re.compile(rb"[0-9A-Fa-f]{64}")
-"""32 bytes: a private key of any type, or a public one."""
+"""32 bytes in hex, which is ambiguous: it could be a private key of any type, or a public key."""
 
 _RESTORE: Final = "it was damaged or edited: restore the file from its backup, as it was made"
 
@@ -43,13 +43,13 @@ _BARE_FORMS: Final = {
     64: "a bare base64 64-byte key (the form of cosmos/kms, or an expanded key of tmkms)",
     96: "a bare base64 96-byte key (an export of a YubiHSM)",
 }
-"""By size (tmkms' src/keyring/ed25519/signing_key.rs)."""
+"""Descriptions of bare key formats by size (see `src/keyring/ed25519/signing_key.rs` in tmkms)."""
 
 
 def parse_key_document(content: bytes, path: Path, expected: str) -> dict[str, object]:
-    """Parse the JSON object of a key file. `expected` describes it in errors. Raises SecretFileError.
+    """Parse the JSON object in a key file, or raise a `SecretFileError` that says what was `expected`.
 
-    Repeated fields are refused, because Go and Python read them differently.
+    Duplicate fields are rejected, because Go and Python interpret them differently.
     """
     text = normalise_utf8(content).decode(errors="replace")
     if not text.lstrip().startswith("{"):
@@ -59,14 +59,14 @@ def parse_key_document(content: bytes, path: Path, expected: str) -> dict[str, o
     except _RepeatedFieldError:
         raise SecretFileError(f"{path}: has a field twice, expected {expected}") from None
     except ValueError:
-        # The decoder's own error contains the text.
+        # Suppress the decoder's own error, which contains the file's contents.
         raise SecretFileError(f"{path}: is not valid JSON, expected {expected}; is the file whole?") from None
-    # A valid JSON text that starts with a brace is an object.
+    # Valid JSON that starts with a brace is always an object.
     return cast("dict[str, object]", document)
 
 
 class _RepeatedFieldError(Exception):
-    """A JSON object names a field twice."""
+    """A JSON object has a duplicate field."""
 
 
 def _without_repetition(pairs: list[tuple[str, object]]) -> dict[str, object]:
@@ -77,7 +77,7 @@ def _without_repetition(pairs: list[tuple[str, object]]) -> dict[str, object]:
 
 
 def _describe_bare(content: bytes) -> str:
-    """Describe a file that is no JSON object. Its name does not help: softsign keys are named .json, too."""
+    """Describe a file that is not a JSON object. Its name is no help, because softsign keys also end in `.json`."""
     text = content.strip()
     if not text:
         return "empty"
@@ -92,9 +92,10 @@ def _describe_bare(content: bytes) -> str:
 
 
 def decode_bare_key(content: bytes, loaders: Mapping[int, Callable[[bytes], T]], path: Path) -> T | None:
-    """Read a file with only a key, in base64, or Go's 64 bytes in hex. `loaders`: by number of bytes.
+    """Load a file that contains only a key, either in base64 or as Go's 64 bytes in hex. Return None otherwise.
 
-    Returns None for other content. A loader raises ValueError with a reason. Raises SecretFileError.
+    `loaders` maps each key length to a function that loads the key or raises `ValueError` with a reason, which is
+    re-raised as `SecretFileError`.
     """
     text = normalise_utf8(content).decode(errors="replace").strip()
     value = bytes.fromhex(text) if _HEX_KEY.fullmatch(text) else _decode_base64(text) or b""
@@ -103,7 +104,10 @@ def decode_bare_key(content: bytes, loaders: Mapping[int, Callable[[bytes], T]],
 
 
 def decode_entry(entry: object, field: str, forms: Forms[T], path: Path) -> T:
-    """Read the key in the document's `field`, an object with a type and a value. Raises SecretFileError."""
+    """Load the key from a `{"type": ..., "value": ...}` entry named `field`.
+
+    Raises `SecretFileError` if it is invalid.
+    """
     match entry:
         case {"type": str(found), "value": str(encoded)} | {"@type": str(found), "value": str(encoded)}:
             pass

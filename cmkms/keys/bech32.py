@@ -1,4 +1,4 @@
-"""Bech32 (BIP 173): the form of a validator's address in the chains' own commands and in explorers."""
+"""Bech32 encoding (BIP 173), which chain CLIs and block explorers use for validator addresses."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _CHECKSUM_CHARS: Final = 6
 
 
 def bech32(prefix: str, data: bytes) -> str:
-    """Encode `data` after a lower-case prefix. Its number of bits must be a multiple of five, as in an address."""
+    """Encode `data` with a lowercase prefix. Its length in bits must be a multiple of five, as an address's is."""
     number = int.from_bytes(data, "big")
     values = [number >> shift & 31 for shift in range(len(data) * 8 - 5, -1, -5)]
     expanded_prefix = [ord(char) >> 5 for char in prefix] + [0] + [ord(char) & 31 for char in prefix]

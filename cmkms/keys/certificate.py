@@ -1,7 +1,7 @@
-"""X.509 certificates of replicas.
+"""X.509 certificates for mTLS between replicas.
 
-An identity key issues those of connection keys, and the authority of a consensus key issues those of identities. Only
-the signatures matter; names, dates and serial numbers are formal.
+An identity key certifies connection keys, and the authority derived from a consensus key certifies identities. Only the
+signatures matter; names, validity dates and serial numbers are formalities.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ _UNTIL: Final = dt.datetime(9999, 1, 1, tzinfo=dt.UTC)
 _LEAF_NAME: Final = "cmkms replica"
 _PUBLIC_KEY_BYTES: Final = 32
 _LEAVES_ONLY: Final = 0
-"""The path length of an identity's certificate: no other authority below it (RFC 5280, 4.2.1.9)."""
+"""The path length constraint for an identity's certificate, which permits no CA below it (RFC 5280, 4.2.1.9)."""
 _IDENTITIES_AND_LEAVES: Final = 1
 _FOREIGN: Final = "the certificate is none of a cmkms replica"
 
 
 @dataclass(frozen=True, slots=True)
 class Leaf(Unpicklable):
-    """The connection key of one process, and its certificate. `pem` has both, the key unencrypted."""
+    """A process's connection key and certificate. `pem` contains both, and the key is unencrypted."""
 
     pem: bytes = field(repr=False)
 
 
 def make_leaf(identity: Identity) -> Leaf:
-    """Make a new key, with a certificate by the identity. The issuer's name is the identity's public key."""
+    """Generate a connection key certified by `identity`. The issuer name is the identity's public key."""
     key = Ed25519PrivateKey.generate()
     certificate = _certificate(identity.public_key.hex(), _LEAF_NAME, key.public_key(), None).sign(
         Ed25519PrivateKey.from_private_bytes(identity.seed), None
@@ -51,7 +51,7 @@ def make_leaf(identity: Identity) -> Leaf:
 
 
 def certify(public_key: bytes, authority: Identity) -> bytes:
-    """Return the authority's certificate (PEM) for an identity's public key. It is sent with each leaf."""
+    """Return the authority's PEM certificate for an identity's public key. It is sent along with every leaf."""
     issuer = Ed25519PrivateKey.from_private_bytes(authority.seed)
     key = Ed25519PublicKey.from_public_bytes(public_key)
     certificate = _certificate(authority.public_key.hex(), public_key.hex(), key, _LEAVES_ONLY).sign(issuer, None)
@@ -59,9 +59,9 @@ def certify(public_key: bytes, authority: Identity) -> bytes:
 
 
 def anchor_for(public_key: bytes, *, authority: bool = False) -> bytes:
-    """Return a CA certificate (DER) for the public key of an identity or authority, as a trust anchor for OpenSSL.
+    """Return a DER CA certificate for an identity's or authority's public key, for OpenSSL to use as a trust anchor.
 
-    An anchor's own signature is not checked (RFC 5280, 6.1).
+    It is signed with a throwaway key, because an anchor's own signature is not checked (RFC 5280, 6.1).
     """
     name = public_key.hex()
     path_length = _IDENTITIES_AND_LEAVES if authority else _LEAVES_ONLY
@@ -70,9 +70,9 @@ def anchor_for(public_key: bytes, *, authority: bool = False) -> bytes:
 
 
 def issuer_of(certificate: bytes) -> bytes:
-    """Return the public key (32 bytes) of the identity that issued this leaf certificate (DER).
+    """Return the 32-byte public key of the identity that issued a DER leaf certificate.
 
-    Raises PeerError unless the issuer's name is a public key whose signature is valid.
+    Raises `PeerError` unless the issuer name is a public key that verifies the certificate's signature.
     """
     try:
         with warnings.catch_warnings(action="error"):
@@ -82,7 +82,8 @@ def issuer_of(certificate: bytes) -> bytes:
     except InvalidSignature:
         raise PeerError(f"{_FOREIGN}: its signature is not the issuer's") from None
     except (ValueError, TypeError, x509.InvalidVersion, Warning):
-        # The parser's errors are for programmers. An unexpected name is a TypeError, a serial number below 1 a warning.
+        # The parser's errors are not meant for operators. It raises `TypeError` for an unexpected name, and warns about
+        # a serial number below 1.
         raise PeerError(f"{_FOREIGN}: it is damaged, or its issuer's name is no public key") from None
     return issuer
 
@@ -96,7 +97,7 @@ def _named_key(leaf: x509.Certificate) -> bytes:
 
 
 def _certificate(issuer: str, subject: str, key: Ed25519PublicKey, path_length: int | None) -> x509.CertificateBuilder:
-    """Return an unsigned certificate. `path_length`: as in RFC 5280, 4.2.1.9; None for a leaf."""
+    """Return an unsigned certificate. `path_length` is the constraint from RFC 5280, 4.2.1.9, or None for a leaf."""
     return (
         x509.CertificateBuilder()
         .issuer_name(_name(issuer))

@@ -1,4 +1,4 @@
-"""The interface of a consensus key, wherever it is stored. It never exposes the private part."""
+"""The interface to a consensus key, independent of where it is stored. It never exposes the private key."""
 
 from __future__ import annotations
 
@@ -13,68 +13,71 @@ from cmkms.problems import Problem
 
 
 class ConsensusKey(Protocol):
-    """The key whose signatures are the validator's votes. The guard decides before it signs."""
+    """The key that signs a validator's votes and proposals, after the guards have accepted them."""
 
     @property
     def type_name(self) -> str:
-        """The name of its type (`KEY_TYPES`)."""
+        """The name of the key type (see `KEY_TYPES`)."""
 
     @property
     def pub_key(self) -> bytes:
-        """The raw public key. Its size determines its type (`type_of`)."""
+        """The raw public key. Its length determines its type (see `type_of`)."""
 
     @property
     def address(self) -> str:
-        """The validator's address (`address_of`)."""
+        """The validator's address (see `address_of`)."""
 
     def sign(self, sign_bytes: bytes) -> bytes:
-        """Sign the length-prefixed canonical bytes of a vote or proposal."""
+        """Sign the canonical, length-prefixed sign-bytes of a vote or proposal."""
 
 
 @runtime_checkable
 class AsyncKey(ConsensusKey, Protocol):
-    """A key that signs asynchronously: it is in a device, or was unreachable at the start."""
+    """A key that signs asynchronously, because it is in a device or was unreachable at startup."""
 
     @property
     def trouble(self) -> Problem | None:
-        """Why the key cannot sign now, if a reason is known."""
+        """The problem that currently keeps the key from signing, if one is known."""
 
     @property
     def trouble_since(self) -> float:
-        """Unix time when trouble began or ended."""
+        """When `trouble` last started or ended (Unix time)."""
 
     @property
     def rejection(self) -> Problem | None:
-        """The store's last rejection of a message, if it is recent. The key still signs other messages."""
+        """The key store's most recent rejection of a message, unless it is stale.
+
+        The key still signs other messages.
+        """
 
     def begin(self) -> None:
-        """Prepare for `sign_soon` in this event loop. A second call changes nothing."""
+        """Prepare for calls to `sign_soon` on the current event loop. Calling this again has no effect."""
 
     def end(self) -> None:
-        """Stop trying: the chain is closed, or has another key."""
+        """Stop retrying, because the chain has been closed or has switched to another key."""
 
     def sign_soon(self, sign_bytes: bytes, done: OnSignature) -> None:
-        """Sign as soon as possible, then call `done` with the signature or with the store's rejection."""
+        """Sign as soon as possible, then call `done` with the signature or the key store's rejection."""
 
 
 def is_async(key: ConsensusKey) -> TypeGuard[AsyncKey]:
-    """Return whether a key is an `AsyncKey`, without the `isinstance` of a Protocol, which is slower than signing."""
+    """Return True for an `AsyncKey`. This avoids `isinstance` on a Protocol, which takes longer than signing."""
     return hasattr(key, "sign_soon")
 
 
 def trouble_of(key: ConsensusKey) -> Problem | None:
-    """Return why a key cannot sign now. A key in memory always can."""
+    """Return the problem that currently keeps a key from signing, if any. An in-memory key never has one."""
     return getattr(key, "trouble", None)
 
 
 def signs_of(key: ConsensusKey) -> Callable[[bytes, OnSignature], None]:
-    """Return a function that signs with a key, at once or later, and passes the signature on."""
+    """Return a function that signs with `key`, synchronously or not, and passes the signature to a callback."""
     return key.sign_soon if is_async(key) else lambda sign_bytes, done: done(key.sign(sign_bytes))
 
 
 @dataclass(frozen=True, slots=True)
 class KeyInShares:
-    """A key with shares: no machine has more than one of them, so it never signs by itself."""
+    """A key that is split into shares. No host has more than one, so it can sign only through threshold signing."""
 
     pub_key: bytes
     type_name: str = "ed25519"
@@ -83,5 +86,5 @@ class KeyInShares:
     def __post_init__(self) -> None:
         object.__setattr__(self, "address", address_of(self.pub_key))
 
-    def sign(self, sign_bytes: bytes) -> bytes:  # noqa: ARG002 - part of `ConsensusKey`
+    def sign(self, sign_bytes: bytes) -> bytes:  # noqa: ARG002 - required by `ConsensusKey`
         raise BrokenInvariantError("a key in shares is asked for a signature of its own")

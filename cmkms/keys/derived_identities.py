@@ -1,8 +1,9 @@
-"""Ed25519 keys that every replica derives from the consensus key.
+"""Ed25519 keys that every replica derives from the consensus key with HKDF.
 
-The authority certifies the replicas' identities (`certificate.py`), so that they need no fingerprints. It must never be
-stored, nor sign anything else. The identity for nodes is the only signer that a node accepts at `noise://`. Both give
-no additional power, because a process that derives them has the consensus key.
+The authority certifies the replicas' identities (`certificate.py`) so that they need no fingerprints. It must never be
+stored or used to sign anything else. The identity for nodes is the one signer identity that a node accepts over
+`noise://`. Neither key grants any additional power, because any process that can derive them already has the consensus
+key.
 """
 
 from __future__ import annotations
@@ -23,18 +24,19 @@ from cmkms.keys.types import WholeKey
 
 _AUTHORITY: Final = b"cmkms peer authority v1"
 _FOR_NODES: Final = b"cmkms noise identity v1"
-"""All releases must derive the same keys, so these never change."""
+"""The HKDF labels. They must never change, because all releases have to derive the same keys."""
 
 
 def authority_of(key: ConsensusKey) -> Identity | None:
-    """Return the authority of all replicas with this consensus key; None if the whole key is not here."""
+    """Return the CA shared by all replicas with this consensus key, or None if this replica lacks the whole key."""
     return _derive(key, _AUTHORITY)
 
 
 def identity_for_nodes(home: Home, key_id: KeyId, key: ConsensusKey) -> Identity:
-    """Return the identity at `noise://`, which all replicas share, because a node accepts one signer there.
+    """Return the identity for `noise://` connections. All replicas share it, because a node accepts only one.
 
-    It is read from a file in the home, or else derived from the key. Raises UnavailableError without either.
+    It is read from a file in the home directory or, failing that, derived from the consensus key. Raises
+    `UnavailableError` if neither is possible.
     """
     file = home.noise_key_file(key_id)
     identity = _derive(key, _FOR_NODES) if is_missing(file) else load_identity(file)

@@ -1,7 +1,7 @@
-"""An Ed25519 consensus key in memory.
+"""An in-memory Ed25519 consensus key.
 
-Must never show its private part: not in its repr, not to pickle or copy. Python cannot wipe what it frees, so the key
-lives as long as the process does and is not passed around.
+The private key must never leak through `repr`, pickling or copying. Python cannot wipe freed memory, so the key lives
+as long as the process and is not passed around.
 """
 
 from __future__ import annotations
@@ -16,23 +16,23 @@ from nacl.signing import SigningKey, VerifyKey
 from cmkms.common.unpicklable import Unpicklable
 
 SEED_BYTES: Final = 32
-"""RFC 8032, section 5.1.5: the private key is 32 bytes; everything else is derived from it."""
+"""The size of a private key, from which everything else is derived (RFC 8032, section 5.1.5)."""
 
 SIGNATURE_BYTES: Final = 64
 
 GO_PRIVATE_BYTES: Final = 64
-"""In Go, the public key follows the seed."""
+"""The size of a private key in Go's format, which is the seed followed by the public key."""
 _YUBIHSM_EXPORT_BYTES: Final = 96
 
 _ADDRESS_BYTES: Final = 20
-"""CometBFT crypto/tmhash: an address is the first 20 bytes of the SHA-256 of the public key."""
+"""An address is the first 20 bytes of the public key's SHA-256 (see CometBFT's `crypto/tmhash`)."""
 
 GROUP_ORDER: Final = 2**252 + 27742317777372353535851937790883648493
-"""RFC 8032, section 5.1: L, the order of the base point."""
+"""L, the order of the base point (RFC 8032, section 5.1)."""
 
 
 class Ed25519Key(Unpicklable):
-    """Signs with one Ed25519 private key (RFC 8032: the same bytes always give the same signature)."""
+    """An Ed25519 private key. Signatures are deterministic (RFC 8032)."""
 
     __slots__ = ("_secret", "address", "pub_key", "type_name")
 
@@ -47,25 +47,25 @@ class Ed25519Key(Unpicklable):
 
     @classmethod
     def load(cls, value: bytes) -> Ed25519Key:
-        """Load the `value` of a key file. Raises ValueError as `seed_of`."""
+        """Load the `value` field of a key file. Raises `ValueError` if `seed_of` rejects it."""
         return cls(seed_of(value))
 
     def sign(self, sign_bytes: bytes) -> bytes:
-        """Sign `sign_bytes`: 64 bytes. Takes about 16 us."""
-        # The binding itself: SigningKey.sign wraps the same call and copies the message, for half the time again.
+        """Return the 64-byte signature of `sign_bytes`. This takes about 16 us."""
+        # Call the binding directly: `SigningKey.sign` wraps the same call but copies the message, which adds 50%.
         return crypto_sign(sign_bytes, self._secret)[:SIGNATURE_BYTES]
 
     def expose_secret(self) -> bytes:
-        """Return the private key itself, 64 bytes, seed and public key as Go has it. Only for writing a key file."""
+        """Return the 64-byte private key in Go's format. Use this only to write a key file."""
         return self._secret
 
     def scalar(self) -> bytes:
-        """Return the secret scalar modulo L, 32 bytes, little-endian. Only to derive other secrets from.
+        """Return the secret scalar modulo L as 32 little-endian bytes. Use this only to derive other secrets.
 
-        A key that was combined from shares has the same scalar, but no seed.
+        A key that was reconstructed from shares has the same scalar but no seed.
         """
-        # RFC 8032, section 5.1.5: the first half of the seed's hash, its lowest three bits and the highest one cleared,
-        # the second highest set.
+        # Clamp the first half of the seed's hash: clear the lowest three bits and the highest bit, and set the second
+        # highest (RFC 8032, section 5.1.5).
         digest = int.from_bytes(hashlib.sha512(self._secret[:SEED_BYTES]).digest()[:SEED_BYTES], "little")
         secret = digest & (2**254 - 8) | 2**254
         return crypto_core_ed25519_scalar_reduce(secret.to_bytes(2 * SEED_BYTES, "little"))
@@ -75,10 +75,10 @@ class Ed25519Key(Unpicklable):
 
 
 def seed_of(value: bytes) -> bytes:
-    """Return the seed of a private key in Go's form: 64 bytes, of which the second half is the public key.
+    """Return the seed of a 64-byte private key in Go's format, whose second half is the public key.
 
-    An expanded key (scalar and prefix) has the same length, and read as a seed is a *different* key. Raises ValueError
-    with a reason that shows nothing of the value.
+    An expanded key (scalar and prefix) has the same length, and treating it as a seed would yield a *different* key.
+    Raises `ValueError` with a message that reveals nothing about the value.
     """
     if len(value) == SEED_BYTES:
         raise ValueError("is a 32-byte seed alone, expected 64 bytes: the seed, then its public key")
@@ -94,12 +94,12 @@ def seed_of(value: bytes) -> bytes:
 
 
 def address_of(pub_key: bytes) -> str:
-    """Return the address of an Ed25519 key: 40 upper-case hex digits (CometBFT crypto/ed25519/ed25519.go)."""
+    """Return a public key's address as 40 uppercase hex digits (see CometBFT's `crypto/ed25519/ed25519.go`)."""
     return hashlib.sha256(pub_key).digest()[:_ADDRESS_BYTES].hex().upper()
 
 
 def verify(pub_key: bytes, sign_bytes: bytes, signature: bytes) -> bool:
-    """Return whether this key made `signature` (RFC 8032)."""
+    """Return True if `signature` is a valid signature of `sign_bytes` by this key (RFC 8032)."""
     try:
         VerifyKey(pub_key).verify(sign_bytes, signature)
     except (BadSignatureError, ValueError):

@@ -1,6 +1,6 @@
-"""An Ed25519 key without a seed, because it was combined from shares: only its secret scalar is known.
+"""An Ed25519 key that was reconstructed from shares, so that only its secret scalar is known and not its seed.
 
-Signs as in RFC 8032, section 5.1.6, with libsodium's arithmetic. Must never show its private part.
+It signs as specified in RFC 8032, section 5.1.6, using libsodium's arithmetic. The private key must never leak.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ from cmkms.keys.ed25519 import SEED_BYTES, address_of
 EXPANDED_BYTES: Final = 2 * SEED_BYTES
 
 _PREFIX_PURPOSE: Final = b"cmkms nonce prefix v1"
-"""All replicas must derive the same prefix to make the same signatures, so this never changes."""
+"""The label for deriving the nonce prefix. It must never change, so that all replicas produce identical signatures."""
 
 
 class Ed25519ScalarKey(Unpicklable):
-    """Signs with an expanded key of 64 bytes: the scalar, little-endian, and the prefix for nonces."""
+    """A 64-byte expanded Ed25519 key: the little-endian scalar followed by the nonce prefix."""
 
     __slots__ = ("_prefix", "_scalar", "address", "pub_key", "type_name")
 
     def __init__(self, expanded: bytes) -> None:
-        """`expanded`: scalar and prefix. The prefix is secret, too: with one signature it reveals the key."""
+        """Load an expanded key. The prefix is secret too: together with one signature, it reveals the key."""
         if len(expanded) != EXPANDED_BYTES:
             raise ValueError(f"has {len(expanded)} bytes, expected {EXPANDED_BYTES}: scalar and prefix")
         self.type_name: Final = "ed25519"
@@ -41,11 +41,11 @@ class Ed25519ScalarKey(Unpicklable):
 
     @classmethod
     def from_scalar(cls, scalar: bytes) -> Ed25519ScalarKey:
-        """Derive the prefix from the scalar (32 bytes, little-endian)."""
+        """Create a key from a 32-byte little-endian scalar, deriving the prefix from it."""
         return cls(scalar + hashlib.sha512(_PREFIX_PURPOSE + scalar).digest()[:SEED_BYTES])
 
     def sign(self, sign_bytes: bytes) -> bytes:
-        """Sign `sign_bytes`: 64 bytes, always the same for the same bytes."""
+        """Return the deterministic 64-byte signature of `sign_bytes`."""
         nonce = crypto_core_ed25519_scalar_reduce(hashlib.sha512(self._prefix + sign_bytes).digest())
         commitment = crypto_scalarmult_ed25519_base_noclamp(nonce)
         challenge = crypto_core_ed25519_scalar_reduce(hashlib.sha512(commitment + self.pub_key + sign_bytes).digest())
@@ -53,11 +53,11 @@ class Ed25519ScalarKey(Unpicklable):
         return commitment + crypto_core_ed25519_scalar_add(nonce, product)
 
     def scalar(self) -> bytes:
-        """Return the secret scalar modulo L (32 bytes, little-endian). Only to derive other secrets."""
+        """Return the secret scalar modulo L as 32 little-endian bytes. Use this only to derive other secrets."""
         return self._scalar
 
     def expose_secret(self) -> bytes:
-        """Return the private key (64 bytes, scalar and prefix). Only to write a key file."""
+        """Return the 64-byte private key (scalar and prefix). Use this only to write a key file."""
         return self._scalar + self._prefix
 
     def __repr__(self) -> str:

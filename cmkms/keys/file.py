@@ -1,6 +1,6 @@
-"""Consensus keys in files: CometBFT's `priv_validator_key.json` (privval/file.go), gno.land's, and bare base64.
+"""Consensus key files: CometBFT's `priv_validator_key.json` (`privval/file.go`), gno.land's variant and bare base64.
 
-Must never overwrite a key, nor load one that other users could read.
+We never overwrite a key, or load one that other users could read.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ from cmkms.keys.types import ED25519, KEY_TYPES, SECRET_BYTES, KeyType, WholeKey
 _EXPECTED: Final = "CometBFT's priv_validator_key.json"
 
 _SCALAR_KEY_TYPE: Final = "cmkms/PrivKeyEd25519Expanded"
-"""Our own type, for a key without a seed: scalar and prefix. CometBFT refuses the name, and would misread the value."""
+"""Our own type name for an expanded key, which has no seed.
+
+CometBFT rejects the name instead of misreading the value.
+"""
 
 _PRIVATE: Final = {kind.priv_key_name: kind.load for kind in KEY_TYPES.values()} | {
     _SCALAR_KEY_TYPE: Ed25519ScalarKey,
@@ -34,23 +37,23 @@ _PRIVATE: Final = {kind.priv_key_name: kind.load for kind in KEY_TYPES.values()}
 _PUBLIC: Final = {kind.pub_key_name: kind.check_pub_key for kind in KEY_TYPES.values()} | {
     "/tm.PubKeyEd25519": ED25519.check_pub_key
 }
-"""The names that begin with a slash are gno.land's."""
+"""The public key validators by type name. Names that start with a slash are gno.land's."""
 _GNO_ADDRESS_PREFIX: Final = "g"
 
 _ADDRESS: Final = re.compile(r"[0-9A-Fa-f]{0,40}|g1[a-z0-9]{38}")
-"""Errors contain the address of the file. A text of another form may be the key itself."""
+"""Matches addresses that are safe to show in an error. Anything else could be the key itself."""
 
 
 def load_key_file(path: Path) -> WholeKey:
-    """Load a consensus key from a file that only its owner can read. Raises SecretFileError."""
+    """Load a consensus key from a file that only its owner can read. Raises `SecretFileError` on failure."""
     return parse_key(read_secret(path, MAX_KEY_FILE_BYTES), path)
 
 
 def parse_key(content: bytes, path: Path, bare: KeyType = ED25519) -> WholeKey:
-    """Read a consensus key. A public key or address in the file must match the private key.
+    """Parse a consensus key, checking that any public key or address in the file matches the private key.
 
-    A file with only base64 does not contain its type: 32 bytes, as in tmkms, are of the type `bare`; 64 bytes, as in
-    cosmos/kms, are Ed25519. Raises SecretFileError.
+    A bare base64 file does not state its key type, so 32 bytes (as in tmkms) are taken to be of type `bare`, and 64
+    bytes (as in cosmos/kms) to be Ed25519. Raises `SecretFileError` if the contents are invalid.
     """
     loaders = {SECRET_BYTES: bare.make, GO_PRIVATE_BYTES: ED25519.load}
     if (found := decode_bare_key(content, loaders, path)) is not None:
@@ -81,12 +84,12 @@ def _mismatch(path: Path, field: str, stated: str, derived: str) -> str:
 
 
 def write_key_file(path: Path, key: WholeKey) -> None:
-    """Write a consensus key as CometBFT does, with mode 0600. Raises AlreadyThereError."""
+    """Write a consensus key in CometBFT's format with mode 0600. Raises `AlreadyThereError` if the file exists."""
     create_durably(path, encode_key(key, indent=2))
 
 
 def encode_key(key: WholeKey, indent: int | None = None) -> bytes:
-    """Encode a key file. A key without a seed has a type of ours, with scalar and prefix as its value."""
+    """Encode a key file. A key without a seed uses our own type name, with the scalar and prefix as its value."""
     usual = type_of(key.pub_key).priv_key_name
     document = {
         "address": key.address,
@@ -100,16 +103,16 @@ def encode_key(key: WholeKey, indent: int | None = None) -> bytes:
 
 
 def genesis_pub_key(pub_key: bytes) -> dict[str, str]:
-    """Return a public key in the form of a genesis file's `validators`."""
+    """Return a public key in the format used by `validators` in a genesis file."""
     return {"type": type_of(pub_key).pub_key_name, "value": base64.b64encode(pub_key).decode("ascii")}
 
 
 def sdk_pub_key(pub_key: bytes) -> dict[str, str]:
-    """Return a public key in the form of the Cosmos SDK's transactions."""
+    """Return a public key in the format used by Cosmos SDK transactions."""
     value = base64.b64encode(pub_key).decode("ascii")
     return {"@type": f"/cosmos.crypto.{type_of(pub_key).name}.PubKey", "key": value}
 
 
 def generate_key(key_type: KeyType = ED25519) -> WholeKey:
-    """Make a new consensus key from the kernel's random source."""
+    """Generate a consensus key from the kernel's random number generator."""
     return key_type.make(random_bytes(SECRET_BYTES))

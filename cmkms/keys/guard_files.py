@@ -1,7 +1,7 @@
-"""The files of one chain's guard in a home, and what they record of signatures of its key.
+"""The files in a home directory that belong to one key's guard, and what they record about the key's signatures.
 
-The **last released** signature answers repeated requests, even if the guard is blocked there. It may be old or missing,
-but no guard of its key and roster may be below it.
+The **last issued signature** (`released`) is used to answer repeated requests, even if the guard is blocked at that
+HRS. It may be stale or missing, but no guard for the same key and roster may be below it.
 """
 
 from __future__ import annotations
@@ -30,14 +30,16 @@ from cmkms.problems import Problem
 from cmkms.problems.configuration import StateFileMissing
 
 _MAX_NOTE_BYTES: Final = 64 * 1024
-"""A roster of nine members with its starting vote takes about 3 KiB."""
+"""Upper bound on a joins file. A roster of nine members with its starting vote takes about 3 KiB."""
 
 
 class GuardFiles(Struct, frozen=True):
-    """One chain and key at one replica. `members`: the ids of the peer list, in its order.
+    """The identity and file paths of the guard for one chain and key on one replica.
 
-    `typed`: the hashes of the identity keys in the peer list, without the own one. `needs_state`: the configuration
-    names the state file of the old signer, so it must exist.
+    Attributes:
+        members: The IDs in the peer list, in their configured order.
+        needs_state: Whether the configuration names the previous signer's state file, which must then exist.
+        typed: The hashes of the identity keys in the peer list, excluding this replica's.
     """
 
     home: Home
@@ -65,27 +67,27 @@ class GuardFiles(Struct, frozen=True):
 
     @property
     def marker_file(self) -> Path:
-        """The marker, which names the activated guard."""
+        """The activation marker, which identifies the activated guard."""
         return self.home.activation_marker(self.key_id)
 
     @property
     def rosters_file(self) -> Path:
-        """The rosters in force since the activation, each with its proof."""
+        """The file with every roster since activation, each with its proof."""
         return self.marker_file.with_suffix(".rosters")
 
     @property
     def change_file(self) -> Path:
-        """The pending change of an older release."""
+        """The file with an unfinished membership change left by an older release."""
         return self.marker_file.with_suffix(".change")
 
     @property
     def joins_file(self) -> Path:
-        """Exists after this home's guard was given up: it may only return by a membership change."""
+        """The file that marks the guard as abandoned, so that it can return only through a membership change."""
         return self.marker_file.with_suffix(".joins")
 
     @property
     def founders_file(self) -> Path:
-        """The members of the pending activation, until the marker has them."""
+        """The file with the members of a pending activation, until the marker is written."""
         return self.path.with_name("founders.json")
 
     @property
@@ -106,13 +108,16 @@ class _JoinsNote(Struct, kw_only=True):
 
 
 def write_joins_note(files: GuardFiles, disk: Disk, roster: Roster | None) -> None:
-    """Record that the guard was given up, with the roster that its successor is to join. Raises DiskError."""
+    """Record that the guard was abandoned, and which roster its successor should join.
+
+    Raises `DiskError` on failure.
+    """
     disk.make_dir(files.joins_file.parent)
     disk.create(files.joins_file, json.format(json.encode(_JoinsNote(roster=roster))) + b"\n")
 
 
 def roster_to_join(files: GuardFiles) -> Roster | None:
-    """Return the roster that was in force when the guard was given up; None if none was recorded."""
+    """Return the roster that was current when the guard was abandoned, or None if none was recorded."""
     try:
         roster = read_json_as(read_bounded(files.joins_file, _MAX_NOTE_BYTES), _JoinsNote).roster
     except (FileNotFoundError, CmkmsError, ValueError):
@@ -121,7 +126,7 @@ def roster_to_join(files: GuardFiles) -> Roster | None:
 
 
 def load_released(files: GuardFiles) -> SignState | None:
-    """Read the last released signature; None without a usable file."""
+    """Read the last issued signature, or return None if there is no usable file."""
     path = files.home.released_file(files.key_id)
     try:
         state = parse_state(read_bounded(path, MAX_STATE_FILE_BYTES), str(path), files.key_id, files.verify, ours=True)
@@ -131,30 +136,30 @@ def load_released(files: GuardFiles) -> SignState | None:
 
 
 def store_released(files: GuardFiles, disk: Disk, state: SignState) -> None:
-    """Write the last released signature, with the number of its roster for `is_forgotten`. Raises DiskError."""
+    """Write the last issued signature with its roster number (see `is_forgotten`). Raises `DiskError` on failure."""
     disk.create(files.home.released_file(files.key_id), render_state(state, ours=True))
 
 
 def is_forgotten(released: SignState, roster_number: int) -> bool:
-    """Return whether this signature does not bind a guard of that roster: the guards of an earlier roster accepted it.
+    """Return True if this signature was issued under an earlier roster, and so does not constrain a guard of this one.
 
-    The later roster begins above it, or lower by its operator's order.
+    The later roster starts above the signature, unless its operators reset the watermark.
     """
     return 0 < released.roster_number < roster_number
 
 
 def home_state(files: GuardFiles, path: Path | None = None) -> SignState | None:
-    """Read the state file in the home, or another; None if there is none. Raises StateFileError, OperatorError."""
+    """Read the home's state file, or the one at `path`, as `state_at` does."""
     return state_at(path or files.state_file, files.key_id, files.verify)
 
 
 def missing_state(files: GuardFiles) -> Problem | None:
-    """Return a problem if the configuration names a state file that does not exist. Raises as `home_state`."""
+    """Return a problem if the configuration names a state file that does not exist. Raises what `state_at` raises."""
     return StateFileMissing(files.state_file) if files.needs_state and home_state(files) is None else None
 
 
 def state_at(path: Path, key_id: KeyId, verify: Callable[[bytes, bytes], bool]) -> SignState | None:
-    """Read a state file; None if there is none. Raises StateFileError, OperatorError."""
+    """Read a state file, or return None if it does not exist. Raises `StateFileError` or `OperatorError`."""
     try:
         data = read_bounded(path, MAX_STATE_FILE_BYTES)
     except FileNotFoundError:
@@ -163,14 +168,14 @@ def state_at(path: Path, key_id: KeyId, verify: Callable[[bytes, bytes], bool]) 
 
 
 class UnknownSignature(Enum):
-    """Where a state file may have a signature that a guard lacks."""
+    """The ways in which a state file can hold a signature that a guard does not have."""
 
     ABOVE = "above the guard's {}"
     OTHER_SIGN_BYTES = "where the guard holds other sign-bytes"
 
 
 def knows_more(state: SignState, record: GuardRecord) -> Defect | None:
-    """Return how a state file may contain a signature that the guard does not know, or None if it cannot."""
+    """Return how a state file may hold a signature that is unknown to the guard, or None if it cannot."""
     if state.hrs > record.hrs:
         return Defect(UnknownSignature.ABOVE, (record.hrs,))
     if state.hrs == record.hrs and record.sign_bytes is not None and state.sign_bytes != record.sign_bytes:
@@ -179,9 +184,10 @@ def knows_more(state: SignState, record: GuardRecord) -> Defect | None:
 
 
 def last_known_signature(files: GuardFiles, record: GuardRecord) -> InitialWatermark:
-    """Return what this home knows about signatures that the guard in `record` does not know.
+    """Return the latest signature that this home has on record but the guard in `record` does not.
 
-    Sources are the state file and, until the guard is armed, the last released signature. Raises as `home_state`.
+    The sources are the state file and, until the guard is active, the last issued signature. Raises what `state_at`
+    raises.
     """
     found = [home_state(files)]
     if not record.armed and (kept := load_released(files)) and not is_forgotten(kept, record.roster_id.number):
@@ -190,7 +196,7 @@ def last_known_signature(files: GuardFiles, record: GuardRecord) -> InitialWater
 
 
 class ImportedState(Struct, frozen=True):
-    """A state file whose content the guard has. It is at `renamed_to` now, unless there was an `error`."""
+    """A state file that was imported into the guard. It has been moved to `renamed_to` unless `error` is set."""
 
     renamed_to: Path
     error: DiskError | None = None
@@ -202,9 +208,9 @@ class ImportedState(Struct, frozen=True):
 
 
 def set_state_file_aside(files: GuardFiles, disk: Disk, record: GuardRecord) -> ImportedState | None:
-    """Rename a state file whose content the armed guard in `record` has. Returns None if there is no such file.
+    """Rename a state file that the active guard in `record` already covers. Return None if there is no such file.
 
-    A file with a later signature stays until the guard is raised. Raises as `home_state`.
+    A file with a later signature stays in place until the guard has been raised. Raises what `state_at` raises.
     """
     state = home_state(files)
     if state is None or knows_more(state, record):
@@ -213,12 +219,13 @@ def set_state_file_aside(files: GuardFiles, disk: Disk, record: GuardRecord) -> 
     released = load_released(files)
     try:
         if state.signature is not None and state.hrs == record.hrs and (not released or released.hrs < state.hrs):
-            # It answers repeated requests of a node.
+            # Keep the signature so that we can answer a node's repeated request.
             store_released(files, disk, replace(state, roster_number=record.roster_id.number))
         if home_state(files) != state:
-            return None  # The file was replaced meanwhile, so it must be read again.
+            return None  # the file was replaced in the meantime and must be read again
         disk.rename(files.state_file, aside)
     except DiskError as error:
-        # For example on a read-only mount. The guard has the state; a leftover file can only refuse a start.
+        # This happens on a read-only mount, for example. The guard has the state, so at worst a leftover file prevents
+        # a start.
         return ImportedState(aside, error)
     return ImportedState(aside)

@@ -1,7 +1,7 @@
-"""The connection identity, which authenticates a replica to nodes and other replicas, in the form of node_key.json.
+"""The identity key, which authenticates a replica to nodes and peers. It uses the format of `node_key.json`.
 
-It signs no vote. But a guard is activated with it (docs/adr/0008), so it belongs in the backup. It must never be the
-consensus key.
+It never signs votes, and must never be the consensus key. Because a guard is activated with this identity
+(docs/adr/0008), it should be included in backups.
 """
 
 from __future__ import annotations
@@ -30,7 +30,10 @@ _KEY_TYPE: Final = "tendermint/PrivKeyEd25519"
 
 @dataclass(frozen=True, slots=True)
 class Identity(Unpicklable):
-    """An Ed25519 key pair that authenticates connections. `node_id`: 40 lower-case hex digits (CometBFT p2p/key.go)."""
+    """An Ed25519 key pair that authenticates connections.
+
+    `node_id` is 40 lowercase hex digits, as in CometBFT's `p2p/key.go`.
+    """
 
     seed: bytes = field(repr=False)
     public_key: bytes
@@ -38,7 +41,7 @@ class Identity(Unpicklable):
 
     @classmethod
     def generate(cls) -> Identity:
-        """Make a new identity from the kernel's random source."""
+        """Generate an identity from the kernel's random number generator."""
         return cls.from_seed(random_bytes(SEED_BYTES))
 
     @classmethod
@@ -48,7 +51,7 @@ class Identity(Unpicklable):
 
 
 def load_identity(path: Path) -> Identity:
-    """Load the connection identity. Raises SecretFileError."""
+    """Load the identity key. Raises `SecretFileError` on failure."""
     if is_missing(path):
         raise SecretFileError(
             f"{path}: no such file; `cmkms init --home {quote(str(path.parent.parent))}` makes one, and touches "
@@ -59,14 +62,14 @@ def load_identity(path: Path) -> Identity:
 
 
 def create_identity(path: Path) -> Identity:
-    """Make a new connection identity and write it, mode 0600. Raises AlreadyThereError."""
+    """Generate an identity and write it with mode 0600. Raises `AlreadyThereError` if the file exists."""
     identity = Identity.generate()
     write_identity(path, identity)
     return identity
 
 
 def write_identity(path: Path, identity: Identity) -> None:
-    """Write an identity, mode 0600. Raises AlreadyThereError."""
+    """Write an identity with mode 0600. Raises `AlreadyThereError` if the file exists."""
     secret = base64.b64encode(identity.seed + identity.public_key).decode("ascii")
     document = {"priv_key": {"type": _KEY_TYPE, "value": secret}}
     create_durably(path, json.dumps(document, separators=(",", ":")).encode("ascii"))

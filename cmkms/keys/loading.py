@@ -1,7 +1,7 @@
-"""Reads consensus keys from all stores, and writes them for `cmkms key move`.
+"""Load consensus keys from any key store, with retries and an optional fallback, and write them for `cmkms key move`.
 
-A store's module is imported only if a reference names it. Must never overwrite a key, nor return one with another
-public key than the reference has.
+A store's module is imported only when a key reference names it. We never overwrite a key, or return one whose public
+key differs from the reference's.
 """
 
 from __future__ import annotations
@@ -45,26 +45,29 @@ if TYPE_CHECKING:
     from cmkms.keys.sealed import OwnSealer
 
 _RETRY_SECONDS: Final = 0.5
-"""Between two attempts to read a key at the start."""
+"""The delay between attempts to read a key at startup."""
 _STORE_RESTART_SECONDS: Final = 2.0
-"""Before the fallback is used: restarting a store seldom takes longer."""
+"""How long to retry before using the fallback copy. A key store rarely takes longer to restart."""
 _REPLICATION_SECONDS: Final = 3.0
-"""Time in which a store's standbys learn of a change. OpenBao's need up to one second."""
+"""How long a write may take to replicate to a store's standbys. OpenBao needs up to one second."""
 _PASSPHRASE_BYTES: Final = 32
-"""Of a new passphrase: as strong as the derived key."""
+"""The entropy of a generated passphrase, which makes it as strong as the derived key."""
 _START_TIMEOUT_SECONDS: Final = 15.0
-"""For a key without a known public key. Then the supervisor restarts cmkms; systemd waits for 30 s."""
+"""How long to retry at startup if the public key is unknown. Then cmkms exits, within systemd's 30 s timeout."""
 
 
 class Owner(Struct, frozen=True):
-    """The replica that holds a key, and the id of that key."""
+    """The replica that holds a key, and that key's ID."""
 
     replica: str
     key_id: KeyId
 
 
 class KeyStores:
-    """Reads and writes keys. `tables`: the stores' tables in config.toml; relative paths start at `home`."""
+    """Reads and writes keys in any store.
+
+    `tables` holds the stores' tables from `config.toml`. Relative paths are resolved against `home`.
+    """
 
     def __init__(self, home: Path, tables: Mapping[str, Mapping[str, str]], log: KeyLog = SILENT) -> None:
         self._home = home
@@ -74,7 +77,7 @@ class KeyStores:
         self._opened: dict[tuple[str, Owner], TextStore | SigningStore] = {}
 
     def load(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
-        """Read a key, and compare it with its reference. Raises OperatorError, UnavailableError."""
+        """Read a key and check it against its reference. Raises `OperatorError` or `UnavailableError`."""
         began = time.monotonic()
         key = self._read(reference, owner)
         if reference.pub_key not in {"", key.pub_key.hex()}:
@@ -89,12 +92,11 @@ class KeyStores:
         return key
 
     def load_for_service(self, reference: KeyReference, owner: Owner, *, waits: bool) -> tuple[ConsensusKey, str]:
-        """Read a key for a running replica. Returns it with a notice for the operator.
+        """Read a key for a running replica, and return it with a notice for the operator.
 
-        Without `waits`, an unreachable store is asked once, because the caller tries again.
-
-        If the store is unreachable, the fallback is used, if it is configured; else the replica runs without the key
-        until then, if the public key is known. Raises OperatorError, UnavailableError.
+        If the store is unreachable, the fallback copy is used if there is one. Otherwise, provided that the public key
+        is known, the replica runs without the key until the store is back. Unless `waits` is set, the store is tried
+        only once, because the caller retries. Raises `OperatorError` or `UnavailableError`.
         """
         copy, cached = self.fallback(reference, owner), self._with_cached_pub_key(reference, owner)
         has_copy = copy is not None and copy.path is not None and not is_missing(copy.path)
@@ -102,7 +104,7 @@ class KeyStores:
         try:
             key = self._retry_while_unavailable(reference, owner, timeout if waits else 0.0)
         except UnavailableError as error:
-            # If the store refuses access, the key may have been revoked.
+            # Do not fall back if the store denied access, because the key may have been revoked.
             if copy is not None and has_copy and not isinstance(error, RefusedError):
                 notice = (
                     f"FALL-BACK: {reference.place} was not reached at the start, and the key is from {copy.place}. "
@@ -125,7 +127,7 @@ class KeyStores:
         return key, ""
 
     def _with_cached_pub_key(self, reference: KeyReference, owner: Owner) -> KeyReference:
-        """Add the public key to a reference, if it was read from there before."""
+        """Add the cached public key to a reference, if a key was previously read from the same location."""
         with suppress(ValueError):
             cached = parse_key_reference(self._read_cache().get(owner.key_id, ""), self._home)
             if not reference.pub_key and replace(cached, pub_key="") == reference:
@@ -133,14 +135,14 @@ class KeyStores:
         return reference
 
     def _read_cache(self) -> dict[str, str]:
-        """Return the cached key references by chain. A missing or damaged cache counts as empty."""
+        """Return the cached key references by key ID. A missing or corrupt cache is treated as empty."""
         try:
             return read_json_as(self._public_keys_file.read_bytes(), dict[str, str])
         except (OSError, ValueError):
             return {}
 
     def _cache_pub_key(self, reference: KeyReference, owner: Owner) -> None:
-        """Store the public key, for a start without the store."""
+        """Cache the public key, so that the replica can start while the store is unreachable."""
         cached = self._read_cache()
         if cached.get(owner.key_id) != (written := reference.written(self._home)):
             try:
@@ -150,20 +152,20 @@ class KeyStores:
                 self._log.warning("the public key cannot be noted", chain=owner.key_id, reason=str(error))
 
     def _retry_while_unavailable(self, reference: KeyReference, owner: Owner, seconds: float) -> ConsensusKey:
-        """Load a key; retry for `seconds` while its store is unreachable. Raises as `load`."""
+        """Load a key as `load` does, retrying for up to `seconds` while its store is unreachable."""
         until = time.monotonic() + seconds
         while True:
             try:
                 return self.load(reference, owner)
             except UnavailableError as error:
                 self._log.warning("the consensus key cannot be read yet", chain=owner.key_id, reason=str(error))
-                # Repeated attempts may lock the account.
+                # Do not retry after a denial, because repeated attempts may lock the account.
                 if isinstance(error, RefusedError) or time.monotonic() >= until:
                     raise
                 time.sleep(_RETRY_SECONDS)
 
     def check(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
-        """Load a key for `cmkms doctor`, and find faults that would only show without its store."""
+        """Load a key for `cmkms doctor`, also checking for faults that would surface only during a store outage."""
         passphrase = self._tables.get("encrypted-file", {}).get("passphrase", "")
         store = passphrase.partition(":")[0]
         if self.fallback(reference, owner) and KEY_STORE_ALIASES.get(store, store) == reference.store:
@@ -172,7 +174,7 @@ class KeyStores:
         return self.load(reference, owner)
 
     def fallback(self, reference: KeyReference, owner: Owner) -> KeyReference | None:
-        """Return the reference of a key's copy in the home; None unless it is configured."""
+        """Return the reference to a key's fallback copy in the home, or None if no fallback is configured."""
         chosen = self._tables.get(reference.store, {}).get("fallback", "none")
         if chosen == "none":
             return None
@@ -183,8 +185,8 @@ class KeyStores:
         return KeyReference("encrypted-file", str(name), reference.pub_key)
 
     def _write_fallback(self, copy: KeyReference, owner: Owner, key: ConsensusKey) -> None:
-        """Write the fallback copy, and replace one of another key."""
-        from cmkms.keys.sealed import MAX_SEALED_BYTES, sealed_for  # noqa: PLC0415 - as below
+        """Write the fallback copy, replacing any copy of a different key."""
+        from cmkms.keys.sealed import MAX_SEALED_BYTES, sealed_for  # noqa: PLC0415 - imported only if used
 
         path = Path(copy.name)
         try:
@@ -199,21 +201,27 @@ class KeyStores:
             self._log.warning("the consensus key has no fall-back", chain=owner.key_id, reason=str(error))
 
     def defer(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
-        """Return a key that is read at its first signature; or read it now if its public key is unknown."""
+        """Return a key that is read on first use.
+
+        A plain file, or a key with no known public key, is read immediately.
+        """
         if reference.store == FILE or not reference.pub_key:
             return self.load(reference, owner)
-        from cmkms.keys.stores.deferred import DeferredKey  # noqa: PLC0415 - as below
+        from cmkms.keys.stores.deferred import DeferredKey  # noqa: PLC0415 - imported only if used
 
         return DeferredKey(bytes.fromhex(reference.pub_key), lambda: self.load(reference, owner).sign, self._log)
 
     def create(self, reference: KeyReference, owner: Owner, key: WholeKey) -> None:
-        """Write a key where there is none, or the same one, and read it back. Raises as `load`."""
+        """Write a key unless a different one is already there, and verify it by reading it back.
+
+        Raises what `load` does.
+        """
         write_error: AlreadyThereError | UnavailableError | None = None
         try:
             self._open(reference.store, owner).create(reference.name, key)
             self._log.info("consensus key written", chain=owner.key_id, to=reference.place, address=key.address)
         except (AlreadyThereError, UnavailableError) as error:
-            # Another replica may have written the same key at the same time, which gives various errors.
+            # Another replica may have written the same key concurrently, which can cause various errors.
             write_error = error
         found = self._read_back(reference, owner, write_error)
         if write_error is not None and found.pub_key != key.pub_key:
@@ -222,7 +230,7 @@ class KeyStores:
             raise OperatorError(f"{reference.place}: contains another key than was written; nothing else was changed")
 
     def _read_back(self, reference: KeyReference, owner: Owner, write_error: CmkmsError | None) -> ConsensusKey:
-        """Read a written key, or the one in its place. A standby may know it a little later."""
+        """Read back the key at `reference` after a write, allowing time for it to replicate to a standby."""
         until = time.monotonic() + (0.0 if reference.path else _REPLICATION_SECONDS)
         while True:
             try:
@@ -231,24 +239,24 @@ class KeyStores:
                 if isinstance(error, CredentialError):
                     raise
                 if time.monotonic() >= until:
-                    # The content in its place may be anything, so its own error would not help.
+                    # Prefer the write error: whatever is stored there could be anything, so its error would not help.
                     raise write_error or error from None
                 time.sleep(_RETRY_SECONDS)
 
     def share_sealer(self, owner: Owner, sealed_by: str = "") -> OwnSealer | None:
-        """Return what encrypts key shares in this home; None without a configured passphrase.
+        """Return the sealer that encrypts this home's key shares, or None if no passphrase is configured.
 
-        The passphrase is read from `sealed_by`, or else it is that of other encrypted files.
+        The passphrase comes from `sealed_by` and defaults to the one used for other encrypted files.
         """
         source = sealed_by or self._tables.get("encrypted-file", {}).get("passphrase", "")
         if not source:
             return None
-        from cmkms.keys.sealed import OwnSealer  # noqa: PLC0415 - as below
+        from cmkms.keys.sealed import OwnSealer  # noqa: PLC0415 - imported only if used
 
         return OwnSealer("share", owner.replica, owner.key_id, partial(self._passphrase, source, owner))
 
     def make_passphrase(self, source: str, owner: Owner) -> bool:
-        """Create a missing passphrase if `source` names a store. Returns whether it did. Raises as `load`."""
+        """Generate a passphrase if `source` names a store that has none yet, and return True if one was created."""
         store, name = self._store_of(source, owner)
         if store is None:
             return False
@@ -265,7 +273,7 @@ class KeyStores:
         return store.load(reference.name, reference.pub_key, self._log)
 
     def _open(self, store: str, owner: Owner) -> TextStore | SigningStore:
-        """Open a store once: it may have logged in, or asked for a passphrase."""
+        """Open a store and cache it, because opening may involve a login or a passphrase prompt."""
         if (store, owner) not in self._opened:
             self._opened[store, owner] = self._make(store, owner)
         return self._opened[store, owner]
@@ -277,7 +285,7 @@ class KeyStores:
         table = StoreTable(name, self._home, self._tables.get(name, {}))
         match store:
             case "vault":
-                from cmkms.keys.stores.vault import Vault  # noqa: PLC0415 - imported only if it is used
+                from cmkms.keys.stores.vault import Vault  # noqa: PLC0415 - imported only if used
 
                 return Vault(table)
             case "vault-transit":
@@ -299,7 +307,7 @@ class KeyStores:
                 return SealedFile(OwnSealer("consensus key", owner.replica, owner.key_id, passphrase))
 
     def _passphrase(self, source: str, owner: Owner, *, again: bool) -> bytes:
-        """Read the passphrase of encrypted files, which another store may have. config.toml never contains it."""
+        """Read the passphrase for encrypted files, possibly from another store. It is never stored in `config.toml`."""
         store, name = self._store_of(source, owner)
         if store is not None:
             return store.read(name).strip()
@@ -309,7 +317,7 @@ class KeyStores:
         return passphrase
 
     def _store_of(self, source: str, owner: Owner) -> tuple[TextStore | None, str]:
-        """Return the store in which a passphrase is, and its name there; None for any other source."""
+        """Return the store that holds a passphrase and its name there, or `(None, "")` for any other source."""
         store, _, name = source.partition(":")
         store = KEY_STORE_ALIASES.get(store, store)
         if store in KEY_STORES and name and isinstance(found := self._open(store, owner), TextStore):
@@ -318,7 +326,7 @@ class KeyStores:
 
 
 class _PlainFile(TextStore):
-    """CometBFT's own file. Names are paths."""
+    """A plain CometBFT key file. Names are paths."""
 
     def create_secret(self, name: str, secret: str) -> None:
         create_durably(Path(name), secret.encode())

@@ -1,8 +1,8 @@
-"""Files encrypted with a passphrase: Argon2id (RFC 9106), then AES-256-GCM.
+"""Passphrase-encrypted (sealed) files, using Argon2id (RFC 9106) and AES-256-GCM.
 
-A file has two lines. The first is JSON with the key derivation and the secret's owner. The second is base64 of nonce,
-ciphertext and tag, and authenticates the first. Must never decrypt a secret for another replica, chain or purpose, nor
-show a passphrase or a secret in an error.
+A file has two lines. The first is a JSON header with the key derivation parameters and the secret's owner. The second
+is the base64 of the nonce, ciphertext and tag, and the tag also authenticates the header. We never decrypt a secret
+that belongs to another replica, chain or purpose, and never show a passphrase or secret in an error.
 """
 
 from __future__ import annotations
@@ -38,17 +38,17 @@ _FORMAT: Final = "cmkms sealed file v1"
 _KDF: Final = "argon2id"
 _PASSES: Final = 3
 _MEMORY_BYTES: Final = 64 * 1024 * 1024
-"""RFC 9106, section 4: the second recommended option, except that libsodium has only one lane."""
+"""The second recommended option in RFC 9106, section 4, except that libsodium supports only one lane."""
 _MAX_PASSES: Final = 64
 _MAX_MEMORY_BYTES: Final = 2**30
-"""A file may ask for more than we do, but not for a start that takes minutes, or all of the machine's memory."""
+"""Upper bounds on a file's parameters, so that it cannot make startup take minutes or exhaust the host's memory."""
 _SALT_BYTES: Final = 16
 _KEY_BYTES: Final = 32
 _NONCE_BYTES: Final = 12
 
 
 class _Derivation(Struct, frozen=True):
-    """How the passphrase is turned into a key; `memory` in bytes."""
+    """The Argon2id parameters that turn a passphrase into a key. `memory` is in bytes."""
 
     salt: bytes
     passes: int
@@ -56,10 +56,10 @@ class _Derivation(Struct, frozen=True):
 
 
 class Sealer(Unpicklable):
-    """Encrypts and decrypts with one passphrase.
+    """Encrypts and decrypts files with one passphrase.
 
-    The first use takes a tenth of a second and 64 MiB; later ones reuse the salt. Nonces are random, good for 2^32
-    files (NIST SP 800-38D, 8.3).
+    The first use takes about 0.1 s and 64 MiB, and later ones reuse the salt and the derived key. Nonces are random,
+    which is safe for 2^32 files (NIST SP 800-38D, 8.3).
     """
 
     def __init__(self, passphrase: bytes) -> None:
@@ -68,7 +68,7 @@ class Sealer(Unpicklable):
         self._keys: dict[tuple[_Derivation, bytes], bytes] = {}
 
     def seal(self, secret: bytes, bound_to: Mapping[str, str]) -> bytes:
-        """Encrypt a secret as a file. `bound_to`: its owner, which the file contains unencrypted."""
+        """Return the contents of a file that encrypts `secret`. Its owner, `bound_to`, is stored in plaintext."""
         how = self._derivation
         kdf = {"kdf": _KDF, "passes": how.passes, "memory": how.memory, "salt": b64encode(how.salt).decode()}
         header = json.dumps({"form": _FORMAT, **kdf, "for": dict(bound_to)}).encode()
@@ -77,7 +77,7 @@ class Sealer(Unpicklable):
         return header + b"\n" + b64encode(nonce + sealed) + b"\n"
 
     def open(self, content: bytes, path: Path, bound_to: Mapping[str, str]) -> bytes:
-        """Decrypt a file. `path` is for the error. Raises SecretFileError."""
+        """Decrypt a file's contents, or raise a `SecretFileError` that mentions `path`."""
         header, derivation, owner, sealed = _parse(content, path)
         for name in sorted(bound_to.keys() | owner.keys()):
             if (found := owner.get(name)) != (wanted := bound_to.get(name)):
@@ -87,7 +87,7 @@ class Sealer(Unpicklable):
             with suppress(InvalidTag, ValueError):
                 key = self._key(derivation, passphrase)
                 secret = AESGCM(key).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], header)
-                # Later files use the same derivation, which saves time.
+                # Reuse this derivation for later files to save time.
                 self._derivation = derivation
                 return secret
         message = f"{path}: does not open: another passphrase, or the file is damaged"
@@ -106,9 +106,9 @@ class Sealer(Unpicklable):
 
 
 def _legacy_forms(passphrase: bytes) -> Iterator[bytes]:
-    """Yield how releases before 0.1.0 read this passphrase from a file that Windows wrote.
+    """Yield the forms in which releases before 0.1.0 read this passphrase from a file written on Windows.
 
-    They used the byte order mark, the encoding and, in UTF-16, the line end as a part of it.
+    They kept the byte order mark, the encoding and, for UTF-16, the line ending as part of the passphrase.
     """
     yield codecs.BOM_UTF8 + passphrase
     with suppress(UnicodeDecodeError):
@@ -117,30 +117,30 @@ def _legacy_forms(passphrase: bytes) -> Iterator[bytes]:
 
 
 class OwnSealer:
-    """Encrypts the secrets of one replica and chain. `passphrase` is called when it is needed."""
+    """Encrypts the secrets of one replica and chain. `passphrase` is called lazily, on first use."""
 
     def __init__(self, holds: str, replica: str, chain: str, passphrase: Callable[..., bytes]) -> None:
-        """`holds`: the kind of secret, so that one kind cannot replace another."""
+        """Bind the sealer to the kind of secret in `holds`, so that one kind cannot be substituted for another."""
         self._bound_to = {"holds": holds, "replica": replica, "chain": chain}
         self._passphrase = passphrase
         self._sealer: Sealer | None = None
 
     def prepare(self) -> None:
-        """Derive the key now, because that takes a while."""
+        """Derive the key ahead of time, because that is slow."""
         self.seal(b"", b"")
 
     def seal(self, secret: bytes, pub_key: bytes) -> bytes:
-        """Encrypt a secret as a file. `pub_key`: the validator's, which identifies the cluster."""
+        """Return the contents of a file that encrypts `secret`. The validator's `pub_key` identifies the cluster."""
         if self._sealer is None:
             self._sealer = Sealer(self._passphrase(again=True))
         return self._sealer.seal(secret, self._bound_to | {"cluster": pub_key.hex()})
 
     def open(self, content: bytes, path: Path) -> bytes:
-        """Decrypt a file. The caller compares the key in it with the expected one. Raises OperatorError."""
+        """Decrypt a file, or raise `OperatorError`. The caller must check that it holds the expected key."""
         owner = sealed_for(content, path)
         bound_to = self._bound_to | {"cluster": owner.get("cluster", "")}
         if chain_named(owner.get("chain", "")) == chain_named(bound_to["chain"]):
-            # A new machine may have encrypted its key before it learned the key's id. The guard checks which key it is.
+            # A new host may have encrypted its key before it learned the key ID. The guard checks which key it is.
             bound_to["chain"] = owner.get("chain", "")
         if self._sealer is None:
             self._sealer = Sealer(self._passphrase(again=False))
@@ -148,10 +148,10 @@ class OwnSealer:
 
 
 class EitherSealer:
-    """Decrypts with one of two passphrases, and encrypts with the second, for a change of the passphrase."""
+    """Supports a passphrase change by decrypting with either passphrase and encrypting with the new one."""
 
     def __init__(self, before: OwnSealer | None, after: OwnSealer) -> None:
-        """`before`: None if the files were not encrypted."""
+        """Pass None for `before` if the files were not encrypted."""
         self._before = before
         self._after = after
         self.seal = after.seal
@@ -164,7 +164,7 @@ class EitherSealer:
 
 
 class SealedFile(TextStore):
-    """Encrypted key files. Names are paths."""
+    """A store of encrypted key files. Names are paths."""
 
     def __init__(self, sealer: OwnSealer) -> None:
         self._sealer = sealer
@@ -182,13 +182,13 @@ class SealedFile(TextStore):
 
 
 def sealed_for(content: bytes, path: Path) -> dict[str, str]:
-    """Return the owner in a file's header, which is only authenticated by decryption. Raises SecretFileError."""
+    """Return the owner in a file's header, which is unauthenticated until decryption. Raises `SecretFileError`."""
     _, _, owner, _ = _parse(content, path)
     return owner
 
 
 def _parse(content: bytes, path: Path) -> tuple[bytes, _Derivation, dict[str, str], bytes]:
-    """Return the header, the derivation, the owner, and nonce, ciphertext and tag."""
+    """Return the header, the derivation parameters, the owner and the payload (nonce, ciphertext and tag)."""
     header, _, rest = content.partition(b"\n")
     with suppress(ValueError):
         sealed = b64decode(rest.strip(), validate=True)

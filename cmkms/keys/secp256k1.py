@@ -1,6 +1,6 @@
-"""A secp256k1 consensus key in memory: ECDSA over SHA-256, as in CometBFT (crypto/secp256k1/secp256k1.go).
+"""An in-memory secp256k1 consensus key: ECDSA over SHA-256, as in CometBFT's `crypto/secp256k1/secp256k1.go`.
 
-Must never show its private part, nor make a signature with a high S, which nodes refuse.
+The private key must never leak, and signatures must always have a low S, because nodes reject a high one.
 """
 
 from __future__ import annotations
@@ -19,24 +19,24 @@ from cmkms.common.unpicklable import Unpicklable
 from cmkms.core.errors import OperatorError
 
 PUB_KEY_BYTES: Final = 33
-"""Compressed (SEC 1, section 2.3.3)."""
+"""The size of a compressed public key (SEC 1, section 2.3.3)."""
 _SCALAR_BYTES: Final = 32
 
 _ORDER: Final = 0xFFFFFFFF_FFFFFFFF_FFFFFFFF_FFFFFFFE_BAAEDCE6_AF48A03B_BFD25E8C_D0364141
-"""SEC 2, section 2.4.1: n, the order of the base point."""
+"""n, the order of the base point (SEC 2, section 2.4.1)."""
 
 _SIGN: Final = ec.ECDSA(SHA256(), deterministic_signing=True)
-"""RFC 6979: the same bytes always give the same signature."""
+"""Deterministic ECDSA (RFC 6979), so that the same bytes always produce the same signature."""
 _VERIFY: Final = ec.ECDSA(SHA256())
 
 
 class Secp256k1Key(Unpicklable):
-    """Signs with one secp256k1 private key."""
+    """A secp256k1 private key."""
 
     __slots__ = ("_key", "_secret", "address", "pub_key", "type_name")
 
     def __init__(self, secret: bytes) -> None:
-        """`secret`: the secret scalar, 32 bytes, big-endian. Raises ValueError if it is no valid scalar."""
+        """Load a 32-byte big-endian scalar. Raises `ValueError` if it is not a valid private key."""
         if len(secret) != _SCALAR_BYTES or not 0 < int.from_bytes(secret) < _ORDER:
             raise ValueError("is no private key of secp256k1, which is a number of 32 bytes; restore the file")
         self.type_name: Final = "secp256k1"
@@ -46,17 +46,17 @@ class Secp256k1Key(Unpicklable):
         self.address: Final = address_of(self.pub_key)
 
     def sign(self, sign_bytes: bytes) -> bytes:
-        """Sign `sign_bytes`: 64 bytes, R and S. Takes about 0.4 ms."""
+        """Return the 64-byte signature (R and S) of `sign_bytes`. This takes about 0.4 ms."""
         r, s = decode_dss_signature(self._key.sign(sign_bytes, _SIGN))
-        # -S is valid, too, but nodes only accept the lower one.
+        # Both S and -S are valid, but nodes accept only the lower one.
         return r.to_bytes(_SCALAR_BYTES) + min(s, _ORDER - s).to_bytes(_SCALAR_BYTES)
 
     def scalar(self) -> bytes:
-        """Return the secret scalar (32 bytes). Only to derive other secrets."""
+        """Return the 32-byte secret scalar. Use this only to derive other secrets."""
         return self._secret
 
     def expose_secret(self) -> bytes:
-        """Return the private key. Only to write a key file."""
+        """Return the private key. Use this only to write a key file."""
         return self._secret
 
     def __repr__(self) -> str:
@@ -64,9 +64,9 @@ class Secp256k1Key(Unpicklable):
 
 
 def address_of(pub_key: bytes) -> str:
-    """Return a validator's address: 40 upper-case hex digits, the RIPEMD-160 of the SHA-256 of its public key.
+    """Return a validator's address: the RIPEMD-160 of its public key's SHA-256, as 40 uppercase hex digits.
 
-    Raises OperatorError where this machine's OpenSSL has no RIPEMD-160.
+    Raises `OperatorError` if this host's OpenSSL does not provide RIPEMD-160.
     """
     try:
         ripemd160 = hashlib.new("ripemd160", usedforsecurity=False)
@@ -80,7 +80,7 @@ def address_of(pub_key: bytes) -> str:
 
 
 def verify(pub_key: bytes, sign_bytes: bytes, signature: bytes) -> bool:
-    """Return whether this key made `signature`, and a node would accept it."""
+    """Return True if `signature` is a valid signature by this key that a node would accept."""
     r, s = int.from_bytes(signature[:_SCALAR_BYTES]), int.from_bytes(signature[_SCALAR_BYTES:])
     if len(signature) != 2 * _SCALAR_BYTES or s > _ORDER // 2:
         return False
@@ -93,5 +93,5 @@ def verify(pub_key: bytes, sign_bytes: bytes, signature: bytes) -> bool:
 
 @lru_cache(maxsize=16)
 def _point(pub_key: bytes) -> ec.EllipticCurvePublicKey:
-    """Decode a public key. Cached, because that is slow."""
+    """Decode a public key. This is slow, so the result is cached."""
     return ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256K1(), pub_key)

@@ -1,8 +1,8 @@
-"""State files: the last signature of a key, as written by CometBFT, tmkms and Horcrux. Pure.
+"""Parse and write sign state files (`priv_validator_state.json`) in the formats of CometBFT, tmkms and Horcrux.
 
-The form is recognised by content. The result must never be below what was signed, because that leads to a double
-signature. Sources: CometBFT `privval/file.go`, FilePVLastSignState; tendermint-rs `consensus/state.rs`; Horcrux
-`signer/sign_state.go`.
+The format is detected from the contents. The result must never be lower than what was actually signed, because that
+could cause a double-sign. The formats are defined by `FilePVLastSignState` in CometBFT's `privval/file.go`, by
+`consensus/state.rs` in tendermint-rs and by `signer/sign_state.go` in Horcrux.
 """
 
 from __future__ import annotations
@@ -24,27 +24,28 @@ from cmkms.core.votes.names import KeyId, signs_for
 from cmkms.core.votes.signbytes import parse_sign_bytes
 
 MAX_STATE_FILE_BYTES: Final = 64 * 1024
-"""A real one has less than 1 KiB; an ML-DSA signature would add 4.5 KiB."""
+"""Upper bound on a state file. A real one is under 1 KiB, and an ML-DSA signature would add 4.5 KiB."""
 
 _MAX_SHOWN: Final = 60
 _MAX_DIGITS: Final = 19
-"""Of an int64. Python refuses to convert much longer numbers."""
+"""The number of digits in an int64. Python refuses to convert much longer numbers."""
 
 _COPY_AGAIN: Final = "copy it again from the signer that wrote it"
 _ROSTER_FIELD: Final = "generation"
 _TMKMS_FIELD: Final = "block_id"
 _TMKMS_MAX_STEP: Final = 8
-"""Before 0.8, tmkms wrote step numbers of Tendermint's consensus, up to 8."""
+"""Before version 0.8, tmkms wrote Tendermint's consensus step numbers, which go up to 8."""
 
 
 class StateFileError(OperatorError):
-    """An unusable state file: which one, why, and what to do."""
+    """A state file is unusable. The message names the file, the reason and the fix."""
 
 
 class SignState(Struct, frozen=True):
-    """The highest signature of a key. `sign_bytes` and `signature` are both there, or both None.
+    """A key's highest signature.
 
-    Without them, nothing is signed at `hrs`. `roster_number`: the roster whose guards accepted it; 0 if unknown.
+    `sign_bytes` and `signature` are either both set or both None, in which case `hrs` is blocked. `roster_number` is
+    the roster whose guards accepted the signature, or 0 if unknown.
     """
 
     hrs: HRS
@@ -54,25 +55,29 @@ class SignState(Struct, frozen=True):
 
     @property
     def order(self) -> tuple[int, HRS]:
-        """The later of two is greater: a new roster starts above all signatures, or where an operator lowered it to."""
+        """The sort key. The roster comes first, because a watermark reset can start a new roster at a lower HRS."""
         return self.roster_number, self.hrs
 
     @property
     def timestamp_seconds(self) -> int | None:
-        """The vote's time in Unix seconds, or None without sign-bytes."""
+        """The vote's timestamp in Unix time, or None if there are no sign-bytes."""
         return None if self.sign_bytes is None else parse_sign_bytes(self.sign_bytes).timestamp.seconds
 
 
 def parse_state(
     data: bytes, source: str, key_id: KeyId, verify: Callable[[bytes, bytes], bool], *, ours: bool = False
 ) -> SignState:
-    """Read any signer's state file, and check its chain and key. Raises StateFileError.
+    """Parse any signer's state file and check its chain and key. Raises `StateFileError` if it is unusable.
 
-    `source` names the file in errors. `verify(sign_bytes, signature)` checks a signature by the key. `ours`: a file of
-    cmkms, which may contain a roster.
+    A file at height 0 yields `NEVER`, although the key may have signed elsewhere. If there are no sign-bytes, a tmkms
+    step is taken as exact, and any other format is rounded up to the end of its round.
 
-    With height 0, `hrs` is NEVER, although the key may have signed elsewhere. Without sign-bytes, tmkms' step is exact,
-    and any other form counts as the end of its round.
+    Args:
+        data: The file's contents.
+        source: The file's name, for error messages.
+        key_id: The key that the file should belong to.
+        verify: Checks a signature by that key, given the sign-bytes and the signature.
+        ours: Whether cmkms wrote the file, in which case it may contain a roster number.
     """
     fields = _load(data, source)
     roster_number = _number(fields.get(_ROSTER_FIELD, 0), _ROSTER_FIELD, source) if ours else 0
@@ -97,9 +102,12 @@ def parse_state(
 
 
 def initial_watermark(state: SignState) -> InitialWatermark:
-    """Return the lowest safe start for a guard. Raises RecordTooLargeError if the sign-bytes do not fit."""
+    """Return the lowest safe initial watermark.
+
+    Raises `RecordTooLargeError` if the sign-bytes do not fit in a guard.
+    """
     if state.hrs == NEVER:
-        # A node with a remote signer writes such a file, and so does a replica that never led.
+        # This proves nothing: a node with a remote signer writes such a file, as does a replica that never led.
         return UNKNOWN
     if state.sign_bytes is not None and len(state.sign_bytes) > MAX_SIGN_BYTES:
         size = len(state.sign_bytes)
@@ -108,9 +116,9 @@ def initial_watermark(state: SignState) -> InitialWatermark:
 
 
 def render_state(state: SignState, *, ours: bool = False) -> bytes:
-    """Encode a state as CometBFT does: height as text, signature in base64, sign-bytes in upper-case hex.
+    """Encode a state as CometBFT does: the height as a string, a base64 signature and uppercase hex sign-bytes.
 
-    `ours`: for cmkms, with the roster.
+    If `ours` is set, the roster number is included for cmkms to read back.
     """
     hrs = state.hrs
     fields: dict[str, str | int] = {"height": str(hrs.height), "round": hrs.round, "step": int(hrs.step)}
@@ -126,7 +134,7 @@ def _load(data: bytes, source: str) -> dict[str, Any]:
     if len(data) > MAX_STATE_FILE_BYTES:
         _refuse(source, f"it has {len(data)} bytes, more than any state file")
     try:
-        # Bytes, so that byte order marks and UTF-16 are read, too.
+        # Pass bytes so that byte order marks and UTF-16 are handled too.
         loaded: object = read_json(data, object_pairs_hook=_refuse_repeated_fields)
     except ValueError:
         _refuse(source, f"it is empty, torn or no state file, and does not say what was signed; {_COPY_AGAIN}")
@@ -142,7 +150,7 @@ def _load(data: bytes, source: str) -> dict[str, Any]:
 def _hrs(fields: dict[str, Any], source: str) -> HRS:
     height, round_, step = (_number(fields[name], name, source) for name in ("height", "round", "step"))
     if _TMKMS_FIELD in fields and step <= _TMKMS_MAX_STEP:
-        # tmkms counts proposal, prevote and precommit from 0.
+        # tmkms numbers the proposal, prevote and precommit steps from 0.
         step = min(step + 1, Step.PRECOMMIT)
     try:
         return HRS(height, round_, Step(step))
@@ -151,7 +159,7 @@ def _hrs(fields: dict[str, Any], source: str) -> HRS:
 
 
 def _number(value: object, name: str, source: str) -> int:
-    """Read a number, which some signers write as text."""
+    """Parse a non-negative integer, which some signers write as a string."""
     if isinstance(value, str) and value.isascii() and value.isdigit() and len(value) <= _MAX_DIGITS:
         return int(value)
     if not isinstance(value, int) or isinstance(value, bool) or value < 0:
@@ -186,7 +194,7 @@ def _base64(text: str) -> bytes:
 
 
 def _hex_or_base64(text: str) -> bytes:
-    """Decode sign-bytes: hex, or base64 as from Horcrux with a whole key. Real ones are never valid in both."""
+    """Decode sign-bytes from hex, or from the base64 that Horcrux writes for a whole key. Real ones are never both."""
     try:
         return bytes.fromhex(text)
     except ValueError:
@@ -201,7 +209,7 @@ def _refuse_repeated_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _shown(value: object) -> str:
-    """Shorten a value, which may be as long as the file."""
+    """Return a truncated `repr` of a value, which could be as long as the whole file."""
     return repr(value)[:_MAX_SHOWN]
 
 

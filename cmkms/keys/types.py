@@ -1,4 +1,4 @@
-"""The types of consensus keys, each with one description."""
+"""The supported consensus key types: Ed25519 and secp256k1."""
 
 from __future__ import annotations
 
@@ -13,34 +13,34 @@ from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.secp256k1 import Secp256k1Key
 
 WholeKey = Ed25519Key | Ed25519ScalarKey | Secp256k1Key
-"""A consensus key that this process has as a whole."""
+"""A consensus key that this process holds in its entirety."""
 
 SECRET_BYTES: Final = 32
 
 
 class KeyType(Struct, frozen=True):
-    """The properties of a key type."""
+    """The names, sizes and operations of one key type."""
 
     name: str
-    """CometBFT's name (crypto.PubKey.Type)."""
+    """CometBFT's name for the type (`crypto.PubKey.Type`)."""
     pub_key_name: str
-    """Its public keys' type name in genesis and key files."""
+    """The type name of a public key in genesis and key files."""
     priv_key_name: str
-    """Its private keys' type name in key files."""
+    """The type name of a private key in key files."""
     pub_key_bytes: int
     address: Callable[[bytes], str]
-    """Returns the validator's address of a public key: 40 upper-case hex digits."""
+    """Returns the validator address for a public key, as 40 uppercase hex digits."""
     verify: Callable[[bytes, bytes, bytes], bool]
-    """Returns whether a signature is valid, by public key and sign-bytes."""
+    """Given a public key, sign-bytes and a signature, returns whether the signature is valid."""
     make: Callable[[bytes], WholeKey]
-    """Makes a key from `SECRET_BYTES` random bytes."""
+    """Creates a key from `SECRET_BYTES` random bytes."""
     load: Callable[[bytes], WholeKey]
-    """Makes a key from the `value` in a key file. Raises ValueError with a reason that does not show the value."""
+    """Loads the `value` field of a key file, or raises `ValueError` with a message that does not reveal the value."""
     why_not_in_shares: str = ""
-    """Why it cannot have key shares; empty if it can."""
+    """The reason keys of this type cannot be split into shares, or empty if they can."""
 
     def check_pub_key(self, pub_key: bytes) -> bytes:
-        """Return a public key that may be of this type. Raises ValueError."""
+        """Return `pub_key` if it has the right length for this type, and raise `ValueError` otherwise."""
         if len(pub_key) != self.pub_key_bytes:
             reason = f"has {len(pub_key)} bytes, expected {self.pub_key_bytes}"
             raise ValueError(f"{reason}; restore the file from its backup")
@@ -74,7 +74,7 @@ KEY_TYPES: Final = {kind.name: kind for kind in (ED25519, SECP256K1)}
 
 
 def type_of(pub_key: bytes) -> KeyType:
-    """Return the type of a public key by its size. Raises ValueError."""
+    """Return a public key's type, based on its length. Raises `ValueError` if no type matches."""
     for kind in KEY_TYPES.values():
         if kind.pub_key_bytes == len(pub_key):
             return kind
@@ -82,7 +82,7 @@ def type_of(pub_key: bytes) -> KeyType:
 
 
 def address_of(pub_key: bytes) -> str:
-    """Return a validator's address: 40 upper-case hex digits."""
+    """Return a validator's address as 40 uppercase hex digits."""
     return type_of(pub_key).address(pub_key)
 
 

@@ -1,1 +1,1 @@
-"""Stores of consensus keys other than files."""
+"""Key stores other than local files: Vault KV, Vault Transit, Infisical and PKCS#11 HSMs."""

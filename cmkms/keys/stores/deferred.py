@@ -1,8 +1,8 @@
-"""A consensus key that is slow or temporarily unreachable: in a device, or in a store that did not answer.
+"""Asynchronous signing with a key that is slow or temporarily unreachable, such as one in an HSM or a remote store.
 
-A running replica signs with it in a thread, so the event loop never waits for it. The thread retries a message for as
-long as the store is failing. If the store fails on one message but signs others, that message is rejected instead, so
-that later votes do not queue behind it.
+A running replica signs with it on a worker thread, so the event loop never blocks. The thread retries a message with
+exponential backoff for as long as the store is failing. If the store fails on one message but signs others, that
+message is rejected instead, so that later votes do not queue up behind it.
 """
 
 from __future__ import annotations
@@ -23,51 +23,49 @@ from cmkms.problems import Problem, Verbatim
 from cmkms.problems.keys import KeyNotRead, KeyStoreFails, KeyTimesOut
 
 Sign = Callable[[bytes], bytes]
-"""Signs. Raises UnavailableError for a temporary error, and OperatorError."""
+"""A signing function. It raises `UnavailableError` for a temporary failure and `OperatorError` for a permanent one."""
 
 SIGN_SECONDS: Final = 1.0
-"""After this time a signature is late, and the leadership moves to another replica. A YubiHSM needs a tenth of a
-second.
-"""
+"""The time after which a signature is late and the leadership moves to another replica. A YubiHSM takes about 0.1 s."""
 _OFFLINE_PAUSE_SECONDS: Final = 2.0
-"""The longest pause between two attempts while the store or device is unreachable."""
+"""The maximum backoff while the store or device is unreachable."""
 _REFUSED_SECONDS: Final = 600.0
-"""The longest pause after a refusal, because frequent attempts may lock the account."""
+"""The maximum backoff after access was denied, because frequent attempts may lock the account."""
 _FIRST_PAUSE: Final = 1 / 20
-"""The first pause, as a fraction of the longest. Each is twice as long as the previous one."""
+"""The initial backoff, as a fraction of the maximum. It doubles after each attempt."""
 _END: Final = b""
-"""The job that ends the thread."""
+"""The sentinel job that stops the thread."""
 PROBE_SECONDS: Final = 30.0
-"""A key without a signature for so long is tested, because otherwise only the leader would notice a dead device."""
+"""How long a key may be idle before it is probed. Without probes, only the leader would notice a dead device."""
 _ORDINARY_BYTES: Final = 512
-"""Votes and proposals are shorter than this, and every store accepts them. Only extensions and raw bytes exceed it."""
+"""A size that every store accepts. Votes and proposals are smaller; only extensions and raw bytes exceed it."""
 _UNEXPLAINED_FAILURES: Final = 3
-"""How often a large message must fail, with a successful probe after each failure, if the store gives no reason."""
+"""How many unexplained failures, each followed by a successful probe, it takes to reject a large message."""
 _REJECTION_SECONDS: Final = 3600.0
 """How long the status shows a rejection: long enough for an alert to fire and for an operator to read the size."""
 
 
 class DeferredKey:
-    """A `AsyncKey`. `connect` returns a function that signs; it is called again after each error."""
+    """An `AsyncKey` backed by `connect`, which returns a signing function and is called again after every error."""
 
     def __init__(self, pub_key: bytes, connect: Callable[[], Sign], log: KeyLog, sign: Sign | None = None) -> None:
-        """`sign`: a result of `connect`."""
+        """Pass `sign` if `connect` has already been called, to reuse its result."""
         self.type_name: Final = type_of(pub_key).name
         self.pub_key: Final = pub_key
         self.address: Final = address_of(pub_key)
         self.trouble: Problem | None = None if sign is not None else KeyNotRead()
-        """Why the key cannot sign now; None if no reason is known."""
+        """The problem that currently keeps the key from signing, if one is known."""
         self.trouble_since = time.time()
-        """Unix time when trouble began or ended."""
+        """When `trouble` last started or ended (Unix time)."""
         self._connect = connect
         self._connected = sign
         self._log = log
         self._loop: asyncio.AbstractEventLoop | None = None
         self._pending: dict[bytes, list[OnSignature]] = {}
-        """Callbacks of pending signatures, by sign-bytes."""
+        """The callbacks waiting for a signature, keyed by sign-bytes."""
         self._jobs: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self._has_signed = False
-        """Since the last test."""
+        """Whether the key has signed since the last probe interval."""
         self._rejection: Problem | None = None
         self._rejected_at = 0.0
 
@@ -78,7 +76,7 @@ class DeferredKey:
     def begin(self) -> None:
         if self._loop is (loop := asyncio.get_running_loop()):
             return
-        # After a restart within the process, nobody waits for the requests of the former loop.
+        # After an in-process restart, nothing is waiting for the previous loop's requests.
         self.end()
         self._loop, self._pending, self._jobs = loop, {}, queue.SimpleQueue()
         if self._connected is None:
@@ -95,12 +93,12 @@ class DeferredKey:
         waiting = self._pending.setdefault(sign_bytes, [])
         waiting.append(done)
         if len(waiting) == 1:
-            # A node repeats a request that was not answered.
+            # Queue each message only once, because a node repeats a request that goes unanswered.
             self._jobs.put(sign_bytes)
             asyncio.get_running_loop().call_later(SIGN_SECONDS, self._check_timeout, sign_bytes)
 
     def sign(self, sign_bytes: bytes) -> bytes:
-        """Sign and wait, for a command. Raises as `Sign`."""
+        """Sign synchronously, for use by commands and the worker thread. Raises the same errors as `Sign`."""
         sign = self._connected or self._connect()
         self._connected = None
         signature = sign(sign_bytes)
@@ -110,8 +108,8 @@ class DeferredKey:
         return signature
 
     def _work(self, jobs: queue.SimpleQueue[bytes | None]) -> None:
-        """Run the jobs in order, in a thread."""
-        with contextlib.suppress(RuntimeError):  # the loop is closed: the replica has stopped
+        """Run jobs in order on the worker thread."""
+        with contextlib.suppress(RuntimeError):  # the replica has stopped and closed its loop
             while (job := jobs.get()) != _END:
                 pause = 0.0
                 while jobs is self._jobs and (longest := self._attempt(job)):
@@ -119,7 +117,7 @@ class DeferredKey:
                     time.sleep(pause)
 
     def _attempt(self, job: bytes | None) -> float:
-        """Try a job. Returns 0 after success, else the maximum pause before the next attempt."""
+        """Attempt a job. Return 0 on success, or the maximum backoff before the next attempt."""
         try:
             if job is None:
                 self._connected = self._connect()
@@ -129,7 +127,7 @@ class DeferredKey:
         except CredentialError as error:
             self._in_loop(self._set_trouble, KeyStoreFails(f"{error}. Restart this replica then"))
             threading.Event().wait()
-        except Exception as error:  # noqa: BLE001 - without this thread nothing would be signed here, or reported
+        except Exception as error:  # noqa: BLE001 - if this thread died, nothing would be signed or reported
             is_offline = isinstance(error, UnavailableError) and not isinstance(error, RefusedError)
             hint = "" if is_offline else ". It is asked again ever more slowly, and at a restart of this replica"
             self._in_loop(self._set_trouble, KeyStoreFails(f"{_describe(error)}{hint}"))
@@ -137,10 +135,11 @@ class DeferredKey:
         return 0
 
     def _sign_or_reject(self, message: bytes) -> bytes | Unsignable:
-        """Sign a message, or establish that the message is at fault. Raises as `Sign` if the store is.
+        """Sign a message, or establish that the message is at fault. If the store is at fault, raise its error.
 
-        An error alone does not tell the two apart: Vault answers 400 for a missing key version too, and proxies and
-        devices report an oversized message in many ways. So the store has to sign the probe right after the failure.
+        The error alone does not distinguish the two: Vault also returns 400 for a missing key version, and proxies and
+        devices report an oversized message in many ways. We therefore blame the message only if the store signs a probe
+        right after the failure.
         """
         failures = 0
         while True:
@@ -193,5 +192,5 @@ class DeferredKey:
 
 
 def _describe(error: Exception) -> str:
-    """Describe an error without quoting a library, whose text might contain a secret."""
+    """Describe an error without quoting a library's message, which could contain a secret."""
     return str(error) if isinstance(error, CmkmsError) else f"the consensus key's store failed: {type(error).__name__}"

@@ -1,6 +1,6 @@
-"""Keys in a PKCS#11 device: an HSM, or SoftHSM. It signs (CKM_EDDSA, PKCS#11 3.0), and never returns the key.
+"""Keys in a PKCS#11 device, such as an HSM or SoftHSM, which signs (`CKM_EDDSA`, PKCS#11 3.0) but never reveals them.
 
-Needs the optional part `cmkms[pkcs11]`. Must never ask a second time with a PIN that was refused.
+Requires the `cmkms[pkcs11]` extra. We never retry a PIN that was rejected.
 """
 
 from __future__ import annotations
@@ -27,21 +27,24 @@ except ImportError:
     raise OperatorError("a key in a device needs an optional part of cmkms: pip install 'cmkms[pkcs11]'") from None
 
 _ED25519: Final = (bytes.fromhex("06032b6570"), b"\x13\x0cedwards25519")
-"""CKA_EC_PARAMS, in DER: the object identifier 1.3.101.112 (RFC 8410), or the curve's name for a YubiHSM 2."""
+"""The DER values of `CKA_EC_PARAMS` for Ed25519: OID 1.3.101.112 (RFC 8410), or the curve name for a YubiHSM 2."""
 _POINT_FORMS: Final = (b"\x04\x20", b"", b"\x03\x21\x00")
-"""The prefix of a public key's 32 bytes in CKA_EC_POINT: the DER header of an OCTET STRING (PKCS#11 2.40,
-SoftHSM, OpenSC to 0.26), nothing (3.1, section 6.3.5), or the DER header of a BIT STRING (3.0, section 2.3.5)."""
+"""The prefixes that may precede the 32-byte public key in `CKA_EC_POINT`.
+
+They are a DER OCTET STRING header (PKCS#11 2.40, SoftHSM, OpenSC up to 0.26), nothing (PKCS#11 3.1, section 6.3.5) and
+a DER BIT STRING header (PKCS#11 3.0, section 2.3.5).
+"""
 _BY_ID: Final = "id="
-"""The prefix of a name that is an id, not a label."""
+"""The prefix that marks a key name as an ID rather than a label."""
 _MODULE_LOCK: Final = threading.Lock()
-"""A module is opened without locks of its own (C_Initialize), and the keys of several chains may be in one."""
+"""Serializes calls, because modules are initialized without locking (`C_Initialize`) and may serve several chains."""
 _restarts: Final[dict[str, int]] = {}
-"""How often each module was initialised again, which a reconnected device needs, but which ends all sessions."""
+"""How many times each module has been reinitialized. A reconnected device needs that, but it closes all sessions."""
 _PIN_REFUSED: Final = (pkcs11.PinIncorrect, pkcs11.PinLocked, pkcs11.PinExpired, pkcs11.PinInvalid, pkcs11.PinLenRange)
 
 
 class Device(SigningStore):
-    """One token of a device, with the settings in `[pkcs11]`. Names are the labels of keys."""
+    """One PKCS#11 token, configured by the `[pkcs11]` table. Names are key labels."""
 
     def __init__(self, table: StoreTable) -> None:
         self._module = table.needed("module")
@@ -49,12 +52,12 @@ class Device(SigningStore):
             raise ConfigError(f"[pkcs11] module: {self._module} is no file; expected the library of the device's maker")
         self._token = table.needed("token")
         self._serial = table.get("serial").encode() or None
-        # An empty PIN would count as a wrong one.
+        # Require a PIN, because an empty one would count as a failed attempt.
         table.needed("pin")
         self._pin = table.secret("pin")
         self._session: Any = None
         self._restarts = 0
-        """The module's value in `_restarts` when the last session was opened."""
+        """The module's count in `_restarts` when the last session was opened."""
         self._has_failed = False
 
     def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
@@ -62,7 +65,7 @@ class Device(SigningStore):
             privates, publics = _find_key_objects(session, name)
             found = {_public_key(bytes(half[Attribute.EC_POINT])): _id_of(half) for half in publics}
             if not found and pub_key:
-                # Some tokens have only the private half. Each signature shows whether the two match.
+                # Some tokens store only the private key. Every signature is verified against the given public key.
                 found = {bytes.fromhex(pub_key): _id_of(privates[0])}
         if not found:
             raise OperatorError(
@@ -83,7 +86,7 @@ class Device(SigningStore):
     def _connect(self, name: str, key_id: bytes) -> Sign:
         with self._use_session(name) as session:
             keys, _ = _find_key_objects(session, name)
-            # Both halves of a pair should have the same id; of one pair alone it does not matter.
+            # Both halves of a pair should have the same ID, but if there is only one pair it does not matter.
             private = next((half for half in keys if _id_of(half) == key_id), keys[0])
 
         def sign(sign_bytes: bytes) -> bytes:
@@ -111,7 +114,7 @@ class Device(SigningStore):
                 raise AlreadyThereError(f"pkcs11:{name}")
             curve, written = _create(session, common | private, Attribute.EC_PARAMS, _ED25519)
             try:
-                # Some devices have made it themselves.
+                # Some devices create the public key object automatically.
                 if not list(session.get_objects({Attribute.LABEL: name, Attribute.CLASS: ObjectClass.PUBLIC_KEY})):
                     _create(session, common | public | {Attribute.EC_PARAMS: curve}, Attribute.EC_POINT, points)
             except pkcs11.PKCS11Error:
@@ -120,7 +123,7 @@ class Device(SigningStore):
 
     @contextmanager
     def _use_session(self, name: str, *, writes: bool = False) -> Generator[Any]:
-        """Yield a session, and turn the device's errors into ours."""
+        """Yield a session, translating the device's errors into ours."""
         where = f"pkcs11:{name}: token {self._token!r} of {self._module}"
         try:
             with _MODULE_LOCK:
@@ -135,7 +138,7 @@ class Device(SigningStore):
                 f"{where}: several have this label; choose one by serial = {self._list_tokens('serial')}"
             ) from None
         except (pkcs11.DataLenRange, pkcs11.DataInvalid) as error:
-            # The session is intact. Reinitializing the module would end the sessions of other chains too.
+            # The session is still intact, and reinitializing the module would also close other chains' sessions.
             raise InputRejectedError(f"{where}: {type(error).__name__}") from None
         except pkcs11.PKCS11Error as error:
             self._session, self._has_failed = None, True
@@ -143,7 +146,7 @@ class Device(SigningStore):
             raise UnavailableError(f"{where}: cannot be used now: {why}{self._hint(error)}") from None
 
     def _hint(self, error: pkcs11.PKCS11Error) -> str:
-        """Return the most likely reason for an error without a text."""
+        """Return the most likely cause of an error that comes without a message."""
         match error:
             case pkcs11.NoSuchToken():
                 tokens = self._list_tokens("label")
@@ -154,7 +157,7 @@ class Device(SigningStore):
                 return ""
 
     def _list_tokens(self, attribute: str) -> str:
-        """List the tokens that the module shows, by label or serial number."""
+        """List the labels or serial numbers of the module's tokens."""
         tokens = pkcs11.lib(self._module).get_tokens()
         names = [getattr(token, attribute) for token in tokens if attribute == "label" or token.label == self._token]
         shown = [repr(name.decode(errors="replace") if isinstance(name, bytes) else name) for name in names if name]
@@ -172,16 +175,16 @@ class Device(SigningStore):
         try:
             self._session = token.open(rw=writes, user_pin=self._pin)
         except pkcs11.UserAlreadyLoggedIn:
-            # A login is valid for all sessions of a process.
+            # A login applies to all of a process's sessions.
             self._session = token.open(rw=writes)
         return self._session
 
 
 def _find_key_objects(session: Any, name: str) -> tuple[list[Any], list[Any]]:
-    """Return the private and the public halves of the keys with this name; the latter may be missing.
+    """Return the private and public key objects with this name. There may be no public ones.
 
-    The name is a label, or `id=%00%01`, as in the URI of a key (RFC 7512). A half with another label is found by the id
-    of its pair. There may be two of each, where two replicas have written the same key at the same time.
+    The name is a label, or an ID written as in a PKCS#11 URI (`id=%00%01`, RFC 7512). A half that has a different label
+    is found through its counterpart's ID. There may be two of each if two replicas wrote the same key concurrently.
     """
     by_id = name.startswith(_BY_ID)
     wanted = {Attribute.ID: unquote_to_bytes(name.removeprefix(_BY_ID))} if by_id else {Attribute.LABEL: name}
@@ -205,7 +208,7 @@ def _with_ids_of(halves: list[Any], session: Any, kind: ObjectClass) -> list[Any
 
 
 def _id_of(key: Any) -> bytes:
-    """Return what both halves of a pair have in common; empty where a token has none."""
+    """Return the `CKA_ID` that links the two halves of a key pair, or empty bytes if the token has none."""
     try:
         return bytes(key[Attribute.ID])
     except (KeyError, pkcs11.PKCS11Error):
@@ -213,12 +216,15 @@ def _id_of(key: Any) -> bytes:
 
 
 def _public_key(point: bytes) -> bytes:
-    """Return the public key in a CKA_EC_POINT. A form is known by the length too, because a key may begin like one."""
+    """Extract the public key from a `CKA_EC_POINT`. The length matters, because a key may start like a DER header."""
     return point[-SEED_BYTES:] if point[:-SEED_BYTES] in _POINT_FORMS else point
 
 
 def _create(session: Any, given: dict[Attribute, Any], name: Attribute, forms: Sequence[bytes]) -> tuple[bytes, Any]:
-    """Write an object whose attribute `name` has the first of these forms that the device takes. Returns both."""
+    """Create an object, setting `name` to the first of `forms` that the device accepts.
+
+    Return that form and the object.
+    """
     for form in forms[:-1]:
         with suppress(pkcs11.PKCS11Error):
             return form, session.create_object(given | {name: form})

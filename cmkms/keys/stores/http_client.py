@@ -1,7 +1,7 @@
-"""A client for stores with JSON over HTTP. Imported only if one is used.
+"""A JSON-over-HTTP client for key stores, with failover between addresses. Imported only if such a store is used.
 
-Must never send a secret unencrypted over a network, or to an address that is not configured. Errors contain neither
-requests nor answers.
+We never send a secret to an unconfigured address, or over the network in plaintext unless `plain_http` allows it.
+Errors never include a request or response.
 """
 
 from __future__ import annotations
@@ -30,17 +30,19 @@ from cmkms.core.json_text import read_json
 from cmkms.keys.stores.store import StoreTable
 
 _TIMEOUT_SECONDS: Final = 5.0
-"""Timeout for a connection, and for each pause in an answer."""
+"""The timeout for connecting and for each read of a response."""
 _ANSWER_SECONDS: Final = 15.0
-"""Timeout for a whole answer."""
+"""The timeout for a complete response."""
 _MAX_ANSWER_BYTES: Final = 1024 * 1024
 _TEMPORARY: Final = frozenset({408, 412, 429, 472, 473})
-"""Temporary errors: timeout, a standby of Vault that does not know a login yet, rate limit, and Vault's standbys; as
-all 5xx. (Vault's HTTP API, "HTTP status codes", and system/health)
+"""The statuses, besides 5xx, that indicate a temporary failure.
+
+They are a timeout (408), a Vault standby that has not seen a login yet (412), rate limiting (429) and Vault's standby
+statuses (472, 473). See "HTTP status codes" and system/health in Vault's API documentation.
 """
 _DENIED: Final = frozenset({HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN})
 _SOCKET: Final = "unix://"
-"""The prefix of an agent's address on this machine that is a Unix socket."""
+"""The address prefix for a local agent that listens on a Unix socket."""
 _TLS_REMEDIES: Final = http.TlsRemedies(
     untrusted="name the authority that issued it in ca_file",
     client_certificate="name one in client_cert, and its key in client_key",
@@ -48,12 +50,16 @@ _TLS_REMEDIES: Final = http.TlsRemedies(
 
 
 class StoreClient:
-    """Sends requests to the addresses in a store's table: setting `addr`, with `ca_file` and `plain_http`."""
+    """Sends requests to the addresses in a store's `addr` setting, honoring `ca_file` and `plain_http`."""
 
     def __init__(
         self, table: StoreTable, addr: str, root: str, log_in: Callable[[StoreClient], Mapping[str, str]]
     ) -> None:
-        """`root`: the prefix of all paths, which an address may contain. `log_in` returns the login's headers."""
+        """Create a client.
+
+        `root` is the prefix of all API paths, which an address may already include. `log_in` returns the authentication
+        headers.
+        """
         self._table = table
         self._root = root
         self._log_in = log_in
@@ -61,15 +67,15 @@ class StoreClient:
         self._addr = f"[{table.store}] {addr}"
         urls = [url.strip().rstrip("/").removesuffix(root) for url in table.needed(addr).split(",")]
         self._urls = {url: self._check_url(url) for url in urls}
-        """The addresses, the last successful one first, and whether each is on this machine."""
+        """Maps each address to whether it is on this host. The last one that worked comes first."""
         self._pools: dict[str, urllib3.PoolManager | urllib3.HTTPConnectionPool] = {}
         self.refusal_hint = "the token has expired"
-        """The most likely reason for a refusal after the login."""
+        """The most likely reason for a request to be denied after a login."""
         self.timeout: float = _TIMEOUT_SECONDS
 
     @property
     def name(self) -> str:
-        """The store and its address, for people."""
+        """A human-readable name for the store and its address."""
         return f"{self._table.store} at {next(iter(self._urls))}"
 
     def ask(
@@ -82,13 +88,16 @@ class StoreClient:
         query: Mapping[str, str] | None = None,
         body: Any = None,
     ) -> tuple[int, dict[str, Any]]:
-        """Log in and `call`. Raises RefusedError, with the reason `denied`, if access to `what` is refused."""
+        """Log in if necessary and `call`.
+
+        If access to `what` is denied, raise `RefusedError` with the hint `denied`.
+        """
         is_new = not self._auth_headers
         if is_new:
             self._auth_headers = self._log_in(self)
         status, answer = self.call(method, path, headers=self._auth_headers, query=query, body=body)
         if status in _DENIED and not is_new:
-            # The token has expired, or was renewed at its source.
+            # The token may have expired or been rotated at its source, so log in again.
             self._auth_headers = self._log_in(self)
             status, answer = self.call(method, path, headers=self._auth_headers, query=query, body=body)
         if status in _DENIED:
@@ -105,12 +114,12 @@ class StoreClient:
         query: Mapping[str, str] | None = None,
         body: Any = None,
     ) -> tuple[int, dict[str, Any]]:
-        """Return the status, which is below 500, and the JSON object of the first address that answers.
+        """Return the status, which is below 500, and the JSON object from the first address that responds.
 
-        Raises UnavailableError for a temporary error, and ConfigError for headers that cannot be sent.
+        Raises `UnavailableError` for a temporary failure, or `ConfigError` if a header is invalid.
         """
         if not all(value.isascii() and value.isprintable() for value in headers.values()):
-            # The library's error would show the token.
+            # Check this ourselves, because the library's error would include the token.
             raise ConfigError(f"[{self._table.store}]: its token is not one line of ASCII; write it again")
         target = f"{self._root}{path}" + (f"?{urlencode(query)}" if query else "")
         data = None if body is None else json.dumps(body).encode()
@@ -119,7 +128,7 @@ class StoreClient:
             url = untried.pop(0)
             try:
                 status, location, content = self._send(url, method, target, headers, data)
-                # A standby may redirect to the active server. It is tried next if it is configured.
+                # A standby may redirect to the active server. Try that one next, provided that it is configured.
                 untried.sort(key=lambda url: not location.startswith(f"{url}/"))
                 answer = self._parse(status, location, content)
             except UnavailableError as error:
@@ -132,7 +141,7 @@ class StoreClient:
     def _send(
         self, url: str, method: str, target: str, headers: Mapping[str, str], data: bytes | None
     ) -> tuple[int, str, bytes]:
-        """Return the status, the redirect and the body."""
+        """Send a request and return the status, the `Location` header and the body."""
         try:
             if url not in self._pools:
                 self._pools[url] = self._pool(url)
@@ -151,12 +160,12 @@ class StoreClient:
                 response.close()
                 raise
         except (HTTPError, OSError) as error:
-            # The next attempt reads the certificate files again.
+            # Drop the pool so that the next attempt reloads the certificate files.
             self._pools.pop(url, None)
             raise UnavailableError(_explain(error)) from None
 
     def _check_url(self, url: str) -> bool:
-        """Return whether an address is on this machine. Raises ConfigError for an invalid one."""
+        """Return True if an address is on this host. Raises `ConfigError` if it is invalid."""
         if url.startswith(f"{_SOCKET}/"):
             return True
         try:
@@ -175,7 +184,7 @@ class StoreClient:
         return is_local
 
     def _pool(self, url: str) -> urllib3.PoolManager | urllib3.HTTPConnectionPool:
-        """Open a connection pool, through the proxy of the environment, if there is one."""
+        """Open a connection pool, using the proxy from the environment if there is one."""
         if url.startswith(_SOCKET):
             return _SocketPool("localhost", retries=False, socket_path=url.removeprefix(_SOCKET))
         context = self._tls() if url.startswith("https:") else None
@@ -187,13 +196,13 @@ class StoreClient:
         return urllib3.ProxyManager(proxy, proxy_headers=proxy_headers, ssl_context=context, retries=False)
 
     def _tls(self) -> ssl.SSLContext:
-        """Return the TLS settings. The files are read again for each connection."""
+        """Create a TLS context, reading the certificate files again on every call."""
         name = "ca_file"
         try:
             context = ssl.create_default_context(cafile=self._table.path(name))
             if certificate := self._table.path("client_cert"):
                 name = "client_cert"
-                # Without a password, OpenSSL would ask for one at the terminal.
+                # Pass an empty password, or OpenSSL would prompt for one on the terminal.
                 context.load_cert_chain(certificate, self._table.path("client_key"), password="")
         except (OSError, ssl.SSLError) as error:
             why = error.strerror or error
@@ -228,7 +237,7 @@ def _explain(error: Exception) -> str:
 
 
 class _SocketConnection(HTTPConnection):
-    """HTTP over a Unix socket."""
+    """An HTTP connection over a Unix socket."""
 
     def __init__(self, *, socket_path: str, **options: Any) -> None:
         super().__init__(**options)
@@ -246,7 +255,7 @@ class _SocketConnection(HTTPConnection):
 
 
 class _SocketPool(urllib3.HTTPConnectionPool):
-    """A pool of connections to the Unix socket named by the keyword argument `socket_path`."""
+    """A pool of connections to the Unix socket given by the `socket_path` keyword argument."""
 
     ConnectionCls = _SocketConnection
 
@@ -258,14 +267,14 @@ def _read(response: urllib3.BaseHTTPResponse) -> bytes:
         raise UnavailableError(f"{error}; check the address") from None
 
 
-# ------------------------------------------------------------------------------------------------------------- proxies
+# -------------------------------------------------------------------------------------------------------------- proxies
 
 _PORTS: Final = {"http": 80, "https": 443}
 _WITH_PORT: Final = re.compile(r"(\[.+\]|[^:]+):(\d+)")
 
 
 def proxy_for(url: str) -> str | None:
-    """Return the proxy of the environment for this address; None if there is none, or `no_proxy` excludes it."""
+    """Return the proxy that the environment sets for this URL, or None if there is none or `no_proxy` excludes it."""
     proxies, parts = getproxies(), urlsplit(url)
     host, port = parts.hostname or "", parts.port or _PORTS[parts.scheme]
     excepted = re.split(r"[\s,]+", proxies.get("no", ""))
@@ -276,9 +285,10 @@ def proxy_for(url: str) -> str | None:
 
 
 def _matches_no_proxy(entry: str, host: str, port: int) -> bool:
-    """Return whether an entry of `no_proxy` matches this host, in any form that curl, Go or Python accept.
+    """Return True if a `no_proxy` entry matches this host, in any form that curl, Go or Python accepts.
 
-    A name includes its subdomains, with or without `*.` or a leading dot. Networks include IP addresses.
+    A domain name also matches its subdomains, with or without a leading `*.` or dot. A network matches the IP addresses
+    in it.
     """
     if with_port := _WITH_PORT.fullmatch(entry):
         entry = with_port[1]

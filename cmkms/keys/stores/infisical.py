@@ -1,7 +1,7 @@
-"""Infisical (and Lux KMS, which was a copy of it): a key is a secret of a project, its value a key file on one line.
+"""Keys in Infisical, or in the Lux KMS versions that were forked from it. Each secret holds a key file on one line.
 
-Uses the interface of its SDKs: `/api/v3/secrets/raw`, and universal auth for the login. Its server marks the first as
-deprecated (backend/src/server/routes/v3/deprecated-secret-router.ts).
+We use the same API as Infisical's SDKs: `/api/v3/secrets/raw`, with Universal Auth for the login. The server marks that
+endpoint as deprecated (`backend/src/server/routes/v3/deprecated-secret-router.ts`).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from cmkms.keys.stores.store import StoreTable, TextStore
 
 
 class Infisical(TextStore):
-    """Reads and writes secrets with the settings in `[infisical]`."""
+    """Reads and writes secrets, configured by the `[infisical]` table."""
 
     def __init__(self, table: StoreTable) -> None:
         self._table = table
@@ -28,7 +28,7 @@ class Infisical(TextStore):
         }
 
     def read(self, name: str) -> bytes:
-        # A value that looks like a reference must not be expanded.
+        # Disable expansion, in case the value looks like a secret reference.
         options = {"type": "shared", "expandSecretReferences": "false", "include_imports": "false"}
         status, answer = self._call("GET", name, query=self._location | options)
         match answer:
@@ -75,8 +75,8 @@ class Infisical(TextStore):
             raise OperatorError(f"{client.name}: is no Infisical; a Lux KMS that was written in Go is none, either")
         token = answer.get("accessToken")
         if status != HTTPStatus.OK or not isinstance(token, str):
-            # An identity that is locked after three wrong secrets gets the same status. (Infisical's
-            # backend/src/services/identity-ua/identity-ua-service.ts, login)
+            # An identity that is locked out after three wrong secrets gets the same status (see `login` in Infisical's
+            # `backend/src/services/identity-ua/identity-ua-service.ts`).
             message = f"{client.name}: no access: the identity is refused (status {status})"
             raise RefusedError(f"{message}; check client_id and client_secret, and whether it is locked")
         return {"Authorization": f"Bearer {token}"}

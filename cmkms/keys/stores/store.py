@@ -1,4 +1,4 @@
-"""The interfaces of key stores, and their settings in config.toml."""
+"""The key store interfaces, and access to a store's settings in `config.toml`."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from cmkms.keys.file import encode_key
 from cmkms.keys.types import WholeKey
 
 PROBE: Final = b"cmkms: does this key sign?"
-"""It cannot be a vote or proposal: these begin with their length, and this is shorter than its first byte means."""
+"""A test message. It cannot be a vote or proposal, because it is shorter than the length in its first byte."""
 
 
 class InputRejectedError(UnavailableError):
-    """A store blames the request for its failure to sign. That is final only if the store signs other messages."""
+    """A store blamed the request for its failure to sign. This is final only if the store signs other messages."""
 
 
 class KeyLog(Protocol):
-    """Logs reads and writes of keys, and errors."""
+    """The logger for key reads, key writes and errors."""
 
     def info(self, event: str, /, **fields: object) -> None: ...
 
@@ -32,7 +32,7 @@ class KeyLog(Protocol):
 
 
 class _Silent:
-    """For commands, which print their own messages."""
+    """A logger that discards everything, for commands that print their own messages."""
 
     def info(self, event: str, /, **fields: object) -> None:
         """Ignore the event."""
@@ -44,50 +44,50 @@ SILENT: Final = _Silent()
 
 
 class KeyStore(ABC):
-    """Stores keys by name. All methods raise UnavailableError for a temporary error, and OperatorError."""
+    """Stores keys by name. Methods raise `UnavailableError` for a temporary failure and `OperatorError` otherwise."""
 
     @abstractmethod
     def create(self, name: str, key: WholeKey) -> None:
-        """Write a key where there is none. Raises AlreadyThereError if there is anything."""
+        """Write a new key. Raises `AlreadyThereError` if anything already exists under that name."""
 
 
 class TextStore(KeyStore):
-    """Stores keys as key files, and returns them."""
+    """A store that holds key files and returns their contents."""
 
     def create(self, name: str, key: WholeKey) -> None:
         self.create_secret(name, encode_key(key).decode())
 
     @abstractmethod
     def create_secret(self, name: str, secret: str) -> None:
-        """Store another secret, one line of text, where there is none. Raises as `create`."""
+        """Write a new secret that consists of one line of text. Raises the same errors as `create`."""
 
     @abstractmethod
     def read(self, name: str) -> bytes:
-        """Return the content."""
+        """Return the contents of the named secret."""
 
 
 class SigningStore(KeyStore):
-    """Signs with its keys, and never returns them."""
+    """A store that signs with its keys and never reveals them."""
 
     @abstractmethod
     def load(self, name: str, pub_key: str, log: KeyLog) -> ConsensusKey:
-        """Open a key. `pub_key`: the expected public key in hex, if it is known."""
+        """Open a key. `pub_key` is the expected public key in hex, or empty if it is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
 class StoreTable:
-    """One store's table in config.toml; relative paths start at `home`."""
+    """One store's table in `config.toml`. Relative paths are resolved against `home`."""
 
     store: str
     home: Path
     values: Mapping[str, str] = field(repr=False)
 
     def get(self, key: str) -> str:
-        """Return a setting or its default; empty without either."""
+        """Return a setting or its default, or an empty string if it has neither."""
         return self.values.get(key) or self._setting(key).default or ""
 
     def needed(self, key: str) -> str:
-        """Return a required setting. Raises ConfigError if it is missing."""
+        """Return a required setting. Raises `ConfigError` if it is missing."""
         if value := self.get(key):
             return value
         setting = self._setting(key)
@@ -104,7 +104,7 @@ class StoreTable:
         return self.home / value if (value := self.get(key)) else None
 
     def secret(self, key: str) -> str:
-        """Return the setting itself, or the content of its source; empty if it is missing. Raises OperatorError."""
+        """Return a secret setting, reading it from its source if it names one, or an empty string if it is unset."""
         value = self.get(key)
         found = read_source(value, self.home, f"{key} of {self.store}") if value else b""
         return value if found is None else found.decode(errors="replace")

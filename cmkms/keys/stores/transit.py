@@ -1,7 +1,7 @@
-"""A key in the transit engine of Vault or OpenBao, which signs there and never leaves.
+"""Keys in Vault Transit (HashiCorp Vault or OpenBao), which signs remotely so that the key never leaves the server.
 
-https://developer.hashicorp.com/vault/api-docs/secret/transit. Names are `KEY`, or `MOUNT/KEY` if the engine is not
-mounted at `transit`.
+Names are `KEY`, or `MOUNT/KEY` if the engine is not mounted at `transit`. The API is documented at
+https://developer.hashicorp.com/vault/api-docs/secret/transit.
 """
 
 from __future__ import annotations
@@ -28,23 +28,23 @@ from cmkms.keys.stores.vault import vault_client
 from cmkms.keys.types import WholeKey
 
 _RSA_KEYGEN_SECONDS: Final = 60.0
-"""Seldom more than a few, on a machine with nothing else to do."""
+"""The timeout for generating the wrapping key, which rarely takes more than a few seconds on an idle host."""
 _BAD_INPUT: Final = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.REQUEST_ENTITY_TOO_LARGE})
 
 
 class Transit(SigningStore):
-    """Signs with keys in Vault, with the settings in `[vault]`."""
+    """Signs with keys in Vault Transit, configured by the `[vault]` table."""
 
     def __init__(self, table: StoreTable) -> None:
         self._client = vault_client(table)
 
     def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
-        """Of a rotated key, the version with this public key is used."""
+        """Open a key. If it has been rotated in Vault, use the version that has this public key."""
         found, sign = self._find(name, pub_key)
         return DeferredKey(bytes.fromhex(found), lambda: self._find(name, found)[1], log, sign)
 
     def _find(self, name: str, pub_key: str) -> tuple[str, Sign]:
-        """Return the expected public key, or else the newest, and a function that signs with its version."""
+        """Return the expected public key, or else the newest, and a function that signs with that version."""
         status, answer = self._call("GET", name, "keys/*")
         mount, _, key = name.rpartition("/")
         path = f"{mount or 'transit'}/keys/{key}"
@@ -61,8 +61,8 @@ class Transit(SigningStore):
                 )
             case _:
                 raise OperatorError(f"vault-transit:{name}: no such key (status {status}); `vault list transit/keys`")
-        # Versions below the first are not listed, and those below the second do not sign, with status 500 (Vault's
-        # sdk/helper/keysutil/policy.go, SignWithOptions).
+        # Versions below the first limit are not listed, and those below the second fail to sign with status 500 (see
+        # `SignWithOptions` in Vault's `sdk/helper/keysutil/policy.go`).
         least = max(details.get("min_decryption_version", 0), details.get("min_encryption_version", 0))
         lowest = max(1, details.get("min_available_version", 0))
         if pub_key and known.get(pub_key, 0) < least > lowest:
@@ -85,7 +85,7 @@ class Transit(SigningStore):
         try:
             status, answer = self._call("POST", name, "sign/*", body)
         except UnavailableError:
-            # A version that was disabled meanwhile gives the status of a server error.
+            # A version that has since been disabled looks like a server error, so check for that first.
             self._find(name, pub_key)
             raise
         match answer:
@@ -101,7 +101,7 @@ class Transit(SigningStore):
             raise OperatorError(f"vault-transit:{name}: takes an Ed25519 key with its seed, which this one is not")
         if self._call("GET", name, "keys/*")[0] == HTTPStatus.OK:
             raise AlreadyThereError(f"vault-transit:{name}")
-        # The first call creates one with 4096 bits.
+        # The first call generates a 4096-bit RSA wrapping key.
         self._client.timeout = _RSA_KEYGEN_SECONDS
         _, answer = self._call("GET", name, "wrapping_key")
         wrapping_key = None
@@ -118,7 +118,7 @@ class Transit(SigningStore):
             raise OperatorError(f"vault-transit:{name}: cannot be written (status {status})")
 
     def _call(self, method: str, name: str, what: str, body: Any = None) -> tuple[int, dict[str, Any]]:
-        """Call the engine; `*` in `what` is the key."""
+        """Call the Transit endpoint `what`, in which `*` stands for the key name."""
         mount, _, key = name.rpartition("/")
         path = f"{mount or 'transit'}/{what.replace('*', key)}"
         verb = "read" if method == "GET" else "update"
@@ -126,7 +126,7 @@ class Transit(SigningStore):
 
 
 def _wrapped(key: Ed25519Key, wrapping_key: RSAPublicKey) -> str:
-    """Encrypt a key for Vault's import: with a new AES key, which is encrypted with Vault's RSA key."""
+    """Wrap a key for import into Vault, using a new AES key that is itself encrypted with Vault's RSA key."""
     aes_key = os.urandom(32)
     seed = Ed25519PrivateKey.from_private_bytes(key.expose_secret()[:SEED_BYTES])
     inner = seed.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())

@@ -1,6 +1,7 @@
-"""HashiCorp Vault and OpenBao: a key is a secret in a KV engine, version 2, as `vault kv put` creates it from a file.
+"""Keys in the KV version 2 engine of HashiCorp Vault or OpenBao, stored as `vault kv put` would store a key file.
 
-https://developer.hashicorp.com/vault/api-docs: secret/kv/kv-v2; auth/approle, auth/jwt and auth/kubernetes for logins.
+See secret/kv/kv-v2 at https://developer.hashicorp.com/vault/api-docs, and auth/approle, auth/jwt and auth/kubernetes
+for the login methods.
 """
 
 from __future__ import annotations
@@ -28,24 +29,24 @@ from cmkms.keys.stores.store import StoreTable, TextStore
 from cmkms.keys.types import WholeKey
 
 _REPLICATION_SECONDS: Final = 1.0
-"""Time in which a standby learns of a new secret id."""
+"""How long a new secret ID may take to replicate to a standby."""
 _MAX_JWT_BYTES: Final = 16 * 1024
 
 
 def vault_client(table: StoreTable) -> StoreClient:
-    """Return the client for Vault, which logs in by the settings in `[vault]`."""
+    """Return a Vault client that logs in as configured in the `[vault]` table."""
     return StoreClient(table, "addr", "/v1", partial(_log_in, table))
 
 
 class Vault(TextStore):
-    """Reads and writes secrets with the settings in `[vault]`. Names are `MOUNT/PATH`."""
+    """Reads and writes secrets, configured by the `[vault]` table. Names are `MOUNT/PATH`."""
 
     def __init__(self, table: StoreTable) -> None:
         self._mount = table.get("mount").strip("/")
         self._client = vault_client(table)
 
     def read(self, name: str) -> bytes:
-        """If a secret has one field, that field is the text."""
+        """Return the secret as a key file or, if it has a single text field, that field's value."""
         status, answer = self._call("GET", name)
         match answer:
             case {"data": {"data": {"priv_key": _} as found}}:
@@ -71,13 +72,13 @@ class Vault(TextStore):
         self._create(name, {"passphrase": secret})
 
     def _create(self, name: str, fields: dict[str, Any]) -> None:
-        # A policy that allows `create` may forbid `update`, and then hides why a write fails.
+        # Check first, because a policy that allows `create` but not `update` would hide why the write failed.
         status, found = self._call("GET", name)
         if status == HTTPStatus.OK:
             raise AlreadyThereError(f"vault:{name}")
         _refuse_deleted(name, found)
         self._check_engine(name)
-        # Check-and-set: 0 means that there was never a version.
+        # With check-and-set 0, the write succeeds only if no version has ever existed.
         status, _ = self._call("POST", name, {"options": {"cas": 0}, "data": fields})
         if status == HTTPStatus.BAD_REQUEST:
             raise AlreadyThereError(f"vault:{name}")
@@ -85,7 +86,7 @@ class Vault(TextStore):
             raise OperatorError(f"vault:{name}: cannot be written (status {status}); is there such a KV engine?")
 
     def _check_engine(self, name: str) -> None:
-        """Check the engine as `vault kv` does: one of version 1 would accept a key, but not return it."""
+        """Check the engine version as `vault kv` does. Version 1 would accept the key but not return it."""
         mount, path = self._split(name)
         denied = f"no policy names {mount}/, or nothing is mounted there"
         _, answer = self._client.ask("GET", f"/sys/internal/ui/mounts/{quote(mount)}/{quote(path)}", name, denied)
@@ -104,9 +105,9 @@ class Vault(TextStore):
         return self._client.ask(method, f"/{quote(mount)}/data/{quote(path)}", name, denied, body=body)
 
     def _hint(self, name: str) -> str:
-        """Return the correct path, if a name was copied from a policy or the API, where `data/` comes before each path.
+        """Suggest the correct name if this one was copied from a policy or the API, where paths start with `data/`.
 
-        A secret's own path may contain it, too, so it is not removed automatically.
+        We do not strip it automatically, because a secret's own path may also start that way.
         """
         mount, path = self._split(name)
         return f"; leave out data/: vault:{mount}/{path[5:]}" if path.startswith("data/") and path[5:] else ""
@@ -121,9 +122,9 @@ class Vault(TextStore):
 
 
 def _refuse_deleted(name: str, answer: Mapping[str, Any]) -> None:
-    """Raise OperatorError for a deleted secret, whose name can neither be read nor written.
+    """Raise `OperatorError` for a deleted secret, whose name can be neither read nor reused.
 
-    `undelete` restores what `delete` removed, but nothing that `destroy` removed (Vault's API, secret/kv/kv-v2).
+    `undelete` reverses `delete`, but nothing reverses `destroy` (see secret/kv/kv-v2 in Vault's API documentation).
     """
     match answer:
         case {"data": {"metadata": {"version": version, "destroyed": True}}}:
@@ -141,14 +142,14 @@ def _log_in(table: StoreTable, client: StoreClient) -> dict[str, str]:
         headers["X-Vault-Namespace"] = namespace
     if token := _find_token(table, client, headers):
         return headers | {"X-Vault-Token": token}
-    # Vault Agent and Vault Proxy can add their own token to a request without one.
-    # (https://developer.hashicorp.com/vault/docs/agent-and-proxy/proxy/apiproxy: use_auto_auth_token)
+    # Vault Agent and Vault Proxy can add their own token to a request that has none. See `use_auto_auth_token` at
+    # https://developer.hashicorp.com/vault/docs/agent-and-proxy/proxy/apiproxy.
     client.refusal_hint = "[vault] has no token, role or role_id, and no agent at that address logs in by itself"
     return headers
 
 
 def _find_token(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> str | None:
-    """Return the configured token, or log in by the first configured method; None if there is none."""
+    """Return the configured token, or log in with the first configured method. Return None if there is neither."""
     try:
         if token := table.secret("token"):
             return token
@@ -166,8 +167,8 @@ def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[
     body = {"role_id": table.needed("role_id"), "secret_id": table.secret("secret_id")}
     status, answer = client.call("POST", path, headers=headers, body=body)
     if status == HTTPStatus.BAD_REQUEST:
-        # Retry only once: after five failures the role is locked for 15 minutes, for all its users.
-        # (https://developer.hashicorp.com/vault/docs/concepts/user-lockout)
+        # Retry only once, because five failures lock the role for all of its users for 15 minutes. See
+        # https://developer.hashicorp.com/vault/docs/concepts/user-lockout.
         time.sleep(_REPLICATION_SECONDS)
         status, answer = client.call("POST", path, headers=headers, body=body)
     if status == HTTPStatus.BAD_REQUEST:
@@ -177,7 +178,7 @@ def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[
 
 
 def _log_in_by_certificate(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> str | None:
-    """Log in by the client certificate; None if Vault does not know it, or has no such login."""
+    """Log in with the client certificate. Return None if Vault does not recognize it or has no such auth method."""
     _, answer = client.call("POST", f"/auth/{_mount(table, 'cert')}/login", headers=headers, body={})
     match answer:
         case {"auth": {"client_token": str(token)}}:
@@ -187,7 +188,7 @@ def _log_in_by_certificate(table: StoreTable, client: StoreClient, headers: Mapp
 
 
 def _log_in_by_jwt(table: StoreTable, client: StoreClient, headers: Mapping[str, str], role: str) -> str:
-    """Log in by a token of another service, such as Kubernetes, which keeps it in a file."""
+    """Log in with a JWT that another service, such as Kubernetes, keeps in a file."""
     file, path = table.path("jwt_file"), f"/auth/{_mount(table, 'kubernetes')}/login"
     try:
         jwt = read_bounded(file, _MAX_JWT_BYTES).decode(errors="replace").strip() if file else ""
