@@ -1,1 +1,1 @@
-"""Connections to the validators' nodes, and their RPC."""
+"""Connections to validator nodes: the privval connection, the relay and the CometBFT RPC client."""

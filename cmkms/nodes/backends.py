@@ -1,9 +1,9 @@
-"""Find out which nodes answer at an RPC address, which may be a load balancer.
+"""Detect which nodes are behind an RPC endpoint, which may be a load balancer.
 
-A guard waits for every sentry in `rpc`, but not for the validator's own node, which cannot show votes while it waits
-for a signature. Mistaking a sentry for the validator's node can therefore cause a double-sign, whereas the opposite
-mistake only delays a vote. So an address counts as the validator's node only after many replies in a row say so, and as
-a sentry as soon as any of its backends is one.
+A guard waits for every sentry in `rpc`, but not for the validator's own node, which cannot show votes while it is
+blocked on a signature. Mistaking a sentry for the validator's node can therefore cause a double-sign, whereas the
+opposite mistake only delays a vote. An endpoint thus counts as the validator's node only after many consecutive replies
+from that node, and as a sentry as soon as any of its backends is one.
 """
 
 from __future__ import annotations
@@ -15,10 +15,13 @@ from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.replies import Status
 
 SAMPLES: Final = 16
-"""Consecutive replies that classify an address as the validator's node. Round robin over up to this many backends
-reaches all of them, and a random choice between two misses one of them once in 65,000 times."""
+"""How many consecutive replies it takes to classify an endpoint as the validator's node.
+
+Round-robin balancing over up to this many backends reaches all of them, and random balancing between two misses a given
+one about once in 65,000 times.
+"""
 _MAX_BACKENDS: Final = 64
-"""Bounds the memory that an endpoint can take by inventing node ids."""
+"""Bounds the memory that an endpoint can consume by inventing node IDs."""
 
 
 class _Backend(NamedTuple):
@@ -27,9 +30,9 @@ class _Backend(NamedTuple):
 
 
 class Backends:
-    """The nodes seen so far at one RPC address.
+    """The nodes seen so far at one RPC endpoint.
 
-    `addresses` are those of the validator's keys. The collection may grow, as it does during a key rotation.
+    `addresses` holds the addresses of the validator's keys. It may grow, as it does during a key rotation.
     """
 
     def __init__(self, rpc: NodeRpc, addresses: Collection[str]) -> None:
@@ -37,11 +40,14 @@ class Backends:
         self._addresses = addresses
         self._by_id: dict[str, _Backend] = {}
         self._own_replies = 0
-        """Consecutive replies from the validator's own node."""
+        """The number of consecutive replies from the validator's own node."""
 
     def sample(self) -> Status:
-        """Request `/status` over a fresh connection, record who replied, and return the reply. Raises RpcError."""
-        # An error may come from a sentry that is down, so it restarts an unfinished count. A retry would hide it.
+        """Request `/status` over a new connection, record which node replied and return the reply.
+
+        Raises `RpcError`.
+        """
+        # An error may come from a sentry that is down, so it resets an unfinished count. A retry would hide it.
         replies, self._own_replies = self._own_replies, self._own_replies if self.is_own_node else 0
         status = self._rpc.status(retry=False)
         node_id, address = status.node_info.id, status.validator_info.address if status.validator_info else None
@@ -52,7 +58,7 @@ class Backends:
         return status
 
     def classify(self) -> None:
-        """Sample until a sentry has replied, or until the address counts as the validator's node. Raises RpcError."""
+        """Sample until a sentry replies or the endpoint is classified as the validator's node. Raises `RpcError`."""
         for _ in range(SAMPLES):
             if self.is_own_node or self.has_sentry:
                 return
@@ -68,7 +74,7 @@ class Backends:
 
     @property
     def has_sentry(self) -> bool:
-        """Whether any backend signs with none of the validator's keys. It still counts while it is down."""
+        """Whether any backend uses none of the validator's keys. A backend still counts while it is down."""
         return not all(map(self._is_own, self._by_id.values()))
 
     @property
@@ -77,7 +83,7 @@ class Backends:
 
     @property
     def is_own_node(self) -> bool:
-        """Whether the address leads to the validator's own node and, as far as sampling can tell, to no sentry."""
+        """Whether the endpoint leads to the validator's own node and, as far as sampling can tell, to no sentry."""
         return self._own_replies >= SAMPLES and not self.has_sentry
 
     def _is_own(self, backend: _Backend) -> bool:

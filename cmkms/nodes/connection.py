@@ -1,7 +1,7 @@
-"""One connection to one node: passes bytes to the session, and requests to a subclass that answers them.
+"""The privval connection to one node, which feeds bytes to the session and passes requests to a subclass.
 
 The subclasses are a replica's signer (`signer_endpoint.py`) and the relay (`cmkms/nodes/relay/`). Requests are answered
-one at a time, in order. An error closes this connection and affects no other.
+one at a time, in order. An error closes this connection without affecting any other.
 """
 
 from __future__ import annotations
@@ -32,20 +32,22 @@ from cmkms.privval.session import Event, HandshakeDone, RequestUndecodable, Send
 from cmkms.signing.answers import RejectedBecause
 
 HANDSHAKE_SECONDS: Final = 5.0
-"""From the node's first byte to its proof of identity; CometBFT allows 5 s for each read. There is no deadline before
-the first byte, because a node that serves another signer leaves this connection in its backlog.
+"""The time allowed from the node's first byte to its proof of identity. CometBFT allows 5 s per read.
+
+There is no deadline for the first byte, because a node that is using another signer leaves this connection in its
+listen backlog.
 """
 SILENCE_SECONDS: Final = 15.0
-"""A node pings every 3.3 s while it requests nothing, so after a longer silence the connection is dead."""
+"""The silence after which a connection is considered dead. An idle node pings every 3.3 s."""
 MAX_QUEUED_EVENTS: Final = 8
-"""A node sends one request at a time."""
+"""Upper bound on queued requests. A real node sends only one at a time."""
 
 _OPTIONS: Final = (
-    # Closing sends RST. Set at once, because a killed process must end with RST, too. After a FIN the node keeps the
-    # dead connection, and wastes a retry of 0.1 s on it.
+    # Close with RST, because after a FIN the node keeps the dead connection and wastes a 0.1 s retry on it. Set this up
+    # front so that it also applies if the process is killed.
     (socket.SO_LINGER, struct.pack("ii", 1, 0), socket.SOL_SOCKET),
     (socket.SO_KEEPALIVE, 1, socket.SOL_SOCKET),
-    # Detects dead peers after 5 + 3 * 2 seconds, also in a backlog, where nothing is read.
+    # Detect a dead peer after 5 + 3 * 2 seconds, even in a listen backlog, where nothing is read.
     (socket.TCP_KEEPIDLE, 5, socket.IPPROTO_TCP),
     (socket.TCP_KEEPINTVL, 2, socket.IPPROTO_TCP),
     (socket.TCP_KEEPCNT, 3, socket.IPPROTO_TCP),
@@ -55,31 +57,31 @@ _OPTIONS: Final = (
 
 
 def set_options(stream: asyncio.Transport) -> None:
-    """Make a TCP connection end with RST, and detect silent peers."""
+    """Configure a TCP connection to close with RST and to detect dead peers."""
     connection = stream.get_extra_info("socket")
     for option, value, level in _OPTIONS:
         connection.setsockopt(level, option, value)
 
 
 class ConnectionObserver(Protocol):
-    """Receives the events of connections."""
+    """Receives connection events."""
 
     def connection(self, event: ConnectionEvent) -> None:
-        """Handle an event."""
+        """Handle a connection event."""
 
 
 class Caller(Struct, frozen=True):
-    """Settings of the connections to nodes. `connect` creates one."""
+    """The settings for connections to nodes, and a factory (`connect`) for their protocol objects."""
 
     chain_id: ChainId
-    """Only for events."""
+    """The chain ID, used only to label events."""
     observer: ConnectionObserver
     identity_seed: bytes
-    """The identity at tcp://."""
+    """The seed of the identity used for `tcp://` connections."""
     noise: Identity | None
-    """The identity at noise://; None without such an address."""
+    """The identity used for `noise://` connections, or None if there are none."""
     fatal: Callable[[BaseException], None]
-    """Receives unexpected errors. A relay exits; a replica does so only if the error affects safety."""
+    """Receives unexpected errors. A relay always exits, whereas a replica exits only if the error affects safety."""
 
     def connect(self, address: ValidatorAddress) -> NodeConnection:
         raise NotImplementedError
@@ -89,10 +91,10 @@ class Caller(Struct, frozen=True):
 
 
 class NodeConnection(asyncio.Protocol):
-    """The protocol object of one connection. `ended` gets the reason when it is over.
+    """The asyncio protocol for one node connection. `ended` resolves to the reason when it closes.
 
-    A subclass handles requests (`_serve`), answers them (`_answer_pending`), and drops them when the node is gone
-    (`_drop_pending`).
+    A subclass handles requests in `_serve`, responds through `_answer_pending`, and discards the pending request in
+    `_drop_pending` if the node disconnects.
     """
 
     def __init__(self, address: ValidatorAddress, caller: Caller) -> None:
@@ -104,7 +106,7 @@ class NodeConnection(asyncio.Protocol):
         self._session = _session(address, caller)
         self._queue: deque[Request | RequestUndecodable] = deque()
         self._pending: object = None
-        """The request that waits for an answer, or None."""
+        """The request that is awaiting a response, or None."""
         self._received_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._last_data_at = 0.0
@@ -116,16 +118,16 @@ class NodeConnection(asyncio.Protocol):
         self.requests = 0
         self._last_chain_state = b""
         self.relay = ""
-        """The replica that the relay asks first; empty without a relay."""
+        """The replica that the relay tries first, or empty if there is no relay."""
         self.relay_quorum = 0
         self.complaint = ""
-        """Why this node cannot be served: it requests another chain. Empty if it can."""
+        """The reason this node cannot be served (it is asking for another chain), or empty if it can."""
 
-    # ------------------------------------------------------------------------------------------ called by the loop
+    # ----------------------------------------------------------------------------------------------- called by the loop
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Send the first bytes of the handshake. The node answers when it takes the connection from its backlog."""
-        # uvloop's transports are no subclass of asyncio.Transport.
+        """Start the handshake. The node responds once it accepts the connection from its backlog."""
+        # uvloop's transports do not subclass `asyncio.Transport`.
         self._transport = stream = cast("asyncio.Transport", transport)
         if self._address.scheme != "unix":
             set_options(stream)
@@ -134,7 +136,7 @@ class NodeConnection(asyncio.Protocol):
         self._set_state("waiting")
 
     def data_received(self, data: bytes) -> None:
-        """Handle received bytes. An error of the peer ends this connection, and a bug also goes to `fatal`."""
+        """Handle received bytes. Any error closes this connection, and a bug is also passed to `fatal`."""
         self._received_at = time.perf_counter()
         self._last_data_at = self._loop.time()
         if self.state == "waiting" and self._address.scheme != "unix":
@@ -163,23 +165,23 @@ class NodeConnection(asyncio.Protocol):
         if self._pending is not None:
             run_callback(self._caller.fatal, self._drop_pending)
 
-    # ------------------------------------------------------------------------------------------- called by the owner
+    # ---------------------------------------------------------------------------------------------- called by the owner
 
     def hang_up(self) -> None:
-        """Close with a reset: the node then tries its next signer after 0.1 s, and after 0.2 s with a FIN."""
+        """Reset the connection. The node then tries its next signer after 0.1 s, compared with 0.2 s after a FIN."""
         self._end(Trouble(TroubleKind.CLOSED, "closed by us"))
 
     # --------------------------------------------------------------------------------------------------- for subclasses
 
     def _serve(self, request: Request) -> None:
-        """Handle a request, except pings: answer it now, or set `_pending` until it is answered."""
+        """Handle any request but a ping, by responding now or by setting `_pending` until a response is ready."""
         raise NotImplementedError
 
     def _handle_chain_state(self, packed: bytes) -> None:
-        """Handle the state of the chain that a relay sends."""
+        """Handle the chain state that a relay sends."""
 
     def _drop_pending(self) -> None:
-        """Drop `_pending`, because the node is gone."""
+        """Discard `_pending` because the node has disconnected."""
         raise NotImplementedError
 
     def _answer_pending(self, message: bytes) -> None:
@@ -190,7 +192,7 @@ class NodeConnection(asyncio.Protocol):
         while self._queue and self._pending is None:
             self._handle_request(self._queue.popleft())
 
-    # ----------------------------------------------------------------------------------------------------- requests
+    # --------------------------------------------------------------------------------------------------------- requests
 
     def _handle_event(self, event: Event) -> None:
         match event:
@@ -199,7 +201,7 @@ class NodeConnection(asyncio.Protocol):
             case HandshakeDone(remote_id=remote_id):
                 self._check_remote_id(remote_id)
             case PingRequest(chain_state=state) if state and state != self._last_chain_state:
-                # The pending vote may wait for this information.
+                # Handle this immediately, because the pending vote may be waiting for it.
                 self._last_chain_state = state
                 self._handle_chain_state(state)
                 self._handle_event(event)
@@ -235,7 +237,7 @@ class NodeConnection(asyncio.Protocol):
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(data)
 
-    # -------------------------------------------------------------------------------------------------------- states
+    # ----------------------------------------------------------------------------------------------------------- states
 
     def _start_handshake_timer(self) -> None:
         self._set_state("handshaking")
@@ -250,7 +252,7 @@ class NodeConnection(asyncio.Protocol):
             self._end(_wrong_id(remote_id, self._address))
 
     def _watch_silence(self) -> None:
-        """End a connection that was in use and is silent. A pending request is no silence."""
+        """Close an established connection that has gone silent. A node that is awaiting a response is not silent."""
         quiet = self._loop.time() - self._last_data_at
         if self._pending is None and quiet >= SILENCE_SECONDS:
             self._end(Trouble(TroubleKind.SILENT, f"not even a ping for {quiet:.0f} s"))
@@ -279,7 +281,7 @@ class NodeConnection(asyncio.Protocol):
             self._timer = None
 
     def _end(self, trouble: Trouble) -> None:
-        """Close this connection. The first reason counts."""
+        """Close this connection. Only the first reason is kept."""
         if self._trouble is not None:
             return
         self._trouble = trouble

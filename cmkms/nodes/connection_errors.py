@@ -1,4 +1,4 @@
-"""Errors of the connection to a node: a label for metrics, and a sentence that names what to check. Pure."""
+"""Classify node connection errors, giving each a metric label and a message that says what to check."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from cmkms.core.limits import explain_limit, hint_if_hidden, is_contained, is_se
 
 
 class TroubleKind(Enum):
-    """The label for metrics."""
+    """The kind of connection error, used as a metric label."""
 
     REFUSED = "refused"
     ABSENT = "absent"
@@ -35,7 +35,7 @@ class TroubleKind(Enum):
 
 
 class Trouble(Struct, frozen=True):
-    """Why there is no connection."""
+    """The reason a node is not connected."""
 
     kind: TroubleKind
     detail: str
@@ -46,7 +46,7 @@ _WHAT_TO_CHECK: Final = {
     "relay": "Start the relay on the node's machine: `sudo systemctl start cmkms-relay`",
     "tcp": "Check that the node runs, with priv_validator_laddr set; or its relay, if there is one",
 }
-"""By the expected listener: a relay's address has an id, a node's at tcp:// has none."""
+"""Advice for each kind of listener. A relay's address includes an ID, whereas a node's `tcp://` address does not."""
 
 _NO_ROUTE = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, errno.ENETDOWN, errno.EHOSTDOWN, errno.ENONET})
 
@@ -85,8 +85,8 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> Trouble:
 
 
 def from_lost_connection(error: Exception | None, *, has_sent: bool) -> Trouble:
-    """Return why an established connection ended. `has_sent`: the node had sent something."""
-    # If a peer closes before it has read our first bytes, its kernel sends a reset.
+    """Return the reason an established connection ended. `has_sent` is True if the node had sent anything."""
+    # If a peer closes without having read our first bytes, its kernel sends a reset.
     if error is not None and (has_sent or not isinstance(error, ConnectionError)):
         why = getattr(error, "strerror", None) or str(error) or type(error).__name__
         return Trouble(TroubleKind.RESET, f"the connection broke: {why}")

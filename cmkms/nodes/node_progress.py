@@ -1,4 +1,4 @@
-"""Follows which height a node votes on, by its requests. Pure."""
+"""Track the height that a node is voting on, based on its requests."""
 
 from __future__ import annotations
 
@@ -7,25 +7,25 @@ from typing import Final
 from cmkms.privval.messages import PubKeyRequest, Request, SignProposalRequest, SignVoteRequest
 
 _ASKED_AT_STARTUP: Final = 4
-"""How often a starting node may request its key before its first vote."""
+"""How many times a starting node may request its public key before its first vote."""
 
 
 class NodeProgress:
-    """What one node votes on, as far as its requests show it."""
+    """A node's consensus progress, as far as its requests reveal it."""
 
     height = 0
-    """0 if unknown."""
+    """The node's current height, or 0 if unknown."""
     unvoted = 0
-    """How often the node has requested its key since its last vote: once for each height."""
+    """How many times the node has requested its public key since its last vote. It does so once per height."""
 
     @property
     def skipped(self) -> int:
-        """At how many heights in a row the node has received a key and not voted with it."""
+        """The number of consecutive heights at which the node received a key but did not vote with it."""
         return max(0, self.unvoted - (1 if self.height else _ASKED_AT_STARTUP))
 
     def follow(self, request: Request) -> None:
         match request:
-            case PubKeyRequest(height=height, unvoted=unvoted) if unvoted:  # A relay has seen all requests.
+            case PubKeyRequest(height=height, unvoted=unvoted) if unvoted:  # from a relay, which sees every request
                 self.height, self.unvoted = height, unvoted
             case PubKeyRequest():
                 self.height += self.height > 0

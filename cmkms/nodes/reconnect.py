@@ -1,7 +1,7 @@
-"""Keeps one connection to one validator address, and dials again when it ends.
+"""Maintain a connection to one validator address, reconnecting whenever it ends.
 
-The interval never grows: a starting node requests the public key once, waits 3 s, and exits without a signer (CometBFT
-`node/setup.go`, createAndStartPrivValidatorSocketClient).
+There is no backoff, because a starting node requests the public key once, waits 3 s and exits if no signer has
+connected (see `createAndStartPrivValidatorSocketClient` in CometBFT's `node/setup.go`).
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ from cmkms.nodes.connection import Caller, NodeConnection
 from cmkms.nodes.connection_errors import Trouble, TroubleKind, from_os_error
 
 REDIAL_SECONDS: Final = (0.1, 0.4)
-"""Random, so that replicas that lose a node together do not return together."""
+"""The range of the random redial delay, so that replicas that lose a node together do not all return at once."""
 REDIAL_TICK_SECONDS: Final = 0.05
-"""Redials are aligned to multiples of this, so that one wake-up of the process serves the links of many chains."""
+"""Redials are aligned to multiples of this interval, so that one wake-up serves the links of many chains."""
 DIAL_SECONDS: Final = 3.0
-"""A reachable node answers within one round trip; the kernel repeats a lost SYN after 1 s."""
+"""The connect timeout. A reachable node responds in one round trip, and the kernel resends a lost SYN after 1 s."""
 
 
 _SEEN: Final[Mapping[str, NodeState]] = {"dialling": "away", "refused": "away", "connected": "served"}
 
 
 def redial_delay(now: float, fraction: float) -> float:
-    """Return the time until one of the ticks within `REDIAL_SECONDS`. `fraction`, in [0, 1), selects the tick."""
+    """Return the delay until one of the ticks within `REDIAL_SECONDS`, selected by `fraction` in [0, 1)."""
     shortest, longest = REDIAL_SECONDS
     first = shortest + -(now + shortest) % REDIAL_TICK_SECONDS
     delay = first + fraction * (longest - shortest) // REDIAL_TICK_SECONDS * REDIAL_TICK_SECONDS
@@ -43,7 +43,7 @@ def redial_delay(now: float, fraction: float) -> float:
 
 
 class Link:
-    """The connection to one address of a node."""
+    """The reconnecting link to one node address."""
 
     def __init__(self, address: ValidatorAddress, caller: Caller) -> None:
         self._address, self._name = address, str(address)
@@ -52,14 +52,15 @@ class Link:
         self._connection: NodeConnection | None = None
         self._trouble: Trouble | None = None
         self._dial_error: tuple[type[OSError], int | None] | None = None
-        """The class and number of the error that `_trouble` explains, if it is a failed dial."""
+        """The class and errno of the failed dial that `_trouble` describes, if any."""
         self._complaint = ""
-        """Of the last used connection. A node that cannot get its key exits, and then "nothing listens" does not name
-        the cause.
+        """The complaint from the last connection that carried requests.
+
+        A node that cannot get its key exits, and the resulting "nothing is listening" error would hide the cause.
         """
         self._dialling_since = time.time()
         self._requests = 0
-        # Only spreads redials.
+        # Used only to add jitter to redials.
         self._random = random.Random()  # noqa: S311
 
     async def run(self) -> None:
@@ -85,7 +86,7 @@ class Link:
 
     @property
     def seen(self) -> NodeSeen:
-        """The node's state, for other replicas."""
+        """The node's state, as reported to other replicas."""
         connection = self._connection
         since = self._dialling_since if connection is None else connection.since
         seconds = int(max(0.0, time.time() - since))
@@ -117,14 +118,14 @@ class Link:
             return self._explain(error)
         except UnicodeError:
             self._dial_error = None
-            # Python's IDNA codec fails before any lookup, for example on a label of more than 63 characters.
+            # Python's IDNA codec fails before any lookup, for example on a label longer than 63 characters.
             return Trouble(
                 TroubleKind.UNRESOLVED,
                 f"{self._address.host} is no host name: a part of it is empty or longer than 63 characters; "
                 f"correct validator_addr, or write an IP address",
             )
         self._connection, self._dial_error = connection, None
-        # If this is cancelled, `run` closes `_connection`.
+        # If this is canceled, `run` closes `_connection`.
         trouble = await connection.ended
         self._connection = None
         self._requests += connection.requests
@@ -134,14 +135,14 @@ class Link:
         return trouble
 
     def _explain(self, error: OSError) -> Trouble:
-        """Explain a failed dial. The explanation inspects the machine, so it is reused while the error repeats."""
+        """Explain a failed dial. Doing so inspects the host, so the result is reused while the same error repeats."""
         former, self._dial_error = self._dial_error, (type(error), error.errno)
         if self._trouble is not None and error.errno is not None and former == self._dial_error:
             return self._trouble
         return from_os_error(error, self._address)
 
     async def _dial(self) -> NodeConnection:
-        # A transport and a protocol are created only for a socket that is connected.
+        # Connect the socket first, so that a failed dial does not pay for a transport and a protocol.
         loop, address = asyncio.get_running_loop(), self._address
         if address.scheme is Scheme.UNIX:
             sock = await connect_unix(address.path)

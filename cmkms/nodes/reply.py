@@ -1,4 +1,4 @@
-"""Converts an answer into the node's message and into the event for the log. Pure."""
+"""Convert the signer's answer into a privval response for the node and an event for the log."""
 
 from __future__ import annotations
 
@@ -21,16 +21,19 @@ from cmkms.privval.messages import (
 from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed
 
 ERROR_CODE: Final = 0
-"""Nodes only check whether there is an error; CometBFT's signer sends 0 (`privval/signer_requestHandler.go`)."""
+"""The error code that CometBFT's own signer sends (`privval/signer_requestHandler.go`).
+
+Nodes only check for an error.
+"""
 
 _MAX_SHOWN_CHAIN_ID: Final = 50
-"""CometBFT `types/genesis.go`, MaxChainIDLen; a peer may send a longer one."""
+"""`MaxChainIDLen` in CometBFT's `types/genesis.go`. A peer may send a longer chain ID, which we truncate."""
 
 _STEPS: Final[dict[SignKind, int]] = {"proposal": 1, "prevote": 2, "precommit": 3}
 
 
 def encode_answer(request: SignVoteRequest | SignProposalRequest, sign_bytes: bytes, answer: Answer) -> bytes:
-    """Encode the answer to a request with these sign-bytes, without a length prefix."""
+    """Encode the response to a request with these sign-bytes, without a length prefix."""
     if isinstance(answer, Rejected):
         kind = RequestKind.SIGN_VOTE if isinstance(request, SignVoteRequest) else RequestKind.SIGN_PROPOSAL
         return encode_error_response(kind, ERROR_CODE, answer.description)
@@ -43,7 +46,7 @@ def encode_answer(request: SignVoteRequest | SignProposalRequest, sign_bytes: by
 
 
 def describe_wrong_chain(chain_id: str, served: str) -> str:
-    """Return the error for a node that requests another chain than its address is configured for."""
+    """Return the error message for a node that asks for a different chain than its address is configured for."""
     shown = chain_id[:_MAX_SHOWN_CHAIN_ID]
     return f"the node asks for chain {shown!r}, its address is configured for {served!r}: correct one of them"
 
@@ -51,7 +54,7 @@ def describe_wrong_chain(chain_id: str, served: str) -> str:
 def sign_event(
     request: SignVoteRequest | SignProposalRequest, answer: Answer | None, chain_id: ChainId, who: str, seconds: float
 ) -> SignEvent:
-    """Return the event of an answered request, or of one whose node hung up first (None)."""
+    """Return the event for a finished request. `answer` is None if the node disconnected first."""
     kind: SignKind = "proposal"
     message: Vote | Proposal
     if isinstance(request, SignVoteRequest):

@@ -1,4 +1,4 @@
-"""A connection whose requests this replica's signer answers."""
+"""The node connection of a replica, which passes the node's requests to the local signer."""
 
 from __future__ import annotations
 
@@ -42,42 +42,42 @@ from cmkms.signing.signer import Signer
 
 
 class RequestObserver(Protocol):
-    """Receives events of requests."""
+    """Receives an event for every finished request."""
 
     def signed(self, event: SignEvent) -> None:
-        """A sign request was answered, or its node hung up."""
+        """Record a sign request that was answered, or abandoned by its node."""
 
     def raw_bytes(self, event: RawBytesEvent) -> None:
-        """A request for raw bytes was answered, or its node hung up."""
+        """Record a raw bytes request that was answered, or abandoned by its node."""
 
 
 class SigningContext(Struct, frozen=True):
-    """One key of the validator, and what signs with it."""
+    """One of the validator's keys and the components that sign with it."""
 
     observer: RequestObserver
     key: ConsensusKey
     signer: Signer
     raw_bytes: RawBytes
     on_chain_state: Callable[[str, ChainObservation], None]
-    """Receives the state of the chain from the node behind a relay."""
+    """Receives the chain state from the node behind a relay."""
     standing: Callable[[], KeyStanding]
 
 
 class ChainKeys:
-    """The keys of one validator on one chain, the oldest first."""
+    """A validator's keys on one chain, oldest first."""
 
     def __init__(self, log: Log, *keys: SigningContext) -> None:
         self._log = log
         self._sent: dict[str, str] = {}
-        """The key that each node received last, across reconnects."""
+        """The key that each node was last given, remembered across reconnects."""
         self.use(keys, ())
 
     def use(self, keys: Iterable[SigningContext], rpcs: Sequence[str]) -> None:
-        """Use these keys from now on. `rpcs`: the nodes that show which one votes."""
+        """Switch to these keys. `rpcs` are the endpoints used to find out which one is in the validator set."""
         self.all, self.validators = tuple(keys), ValidatorSets(rpcs)
 
     def log_if_changed(self, chain_id: ChainId, node: str, address: str) -> None:
-        """Log the key that a node receives, unless it is the same as before or there is no choice."""
+        """Log the key that a node is given, unless it is unchanged or the only one."""
         before = self._sent.get(node, "")
         self._sent[node] = address
         if before != address and (before or len(self.all) > 1):
@@ -85,7 +85,7 @@ class ChainKeys:
 
 
 class ConnectionContext(Caller, frozen=True):
-    """Settings of a replica's connections to the nodes of one chain."""
+    """The settings for a replica's connections to one chain's nodes."""
 
     keys: ChainKeys
 
@@ -94,10 +94,10 @@ class ConnectionContext(Caller, frozen=True):
 
 
 class SignerEndpoint(NodeConnection):
-    """A connection whose requests the signer answers.
+    """A node connection that is served by the local signer.
 
-    While the chain replaces the validator's key, there are two. A vote names its key. Other requests use the key
-    that the node received last.
+    During a key rotation the validator has two keys. A vote specifies which key to use, and other requests use the key
+    that the node was last given.
     """
 
     def __init__(self, address: ValidatorAddress, context: ConnectionContext) -> None:
@@ -125,13 +125,13 @@ class SignerEndpoint(NodeConnection):
                 if self._choice.address or validator:
                     self._signing = self._key_of(validator.hex().upper() or self._choice.address)
                     self._submit(request)
-                else:  # The node got its key from another replica.
+                else:  # the node got its key from another replica
                     self._choose_key(request, lambda: self._submit(request))
             case SignRawBytesRequest():
                 self._sign_raw_bytes(request)
 
     def _key_of(self, address: str) -> SigningContext:
-        """Return the key with this address; the oldest if there is none."""
+        """Return the key with this address, or the oldest key if none matches."""
         keys = self._keys.all
         if len(keys) == 1:
             return keys[0]
@@ -181,7 +181,7 @@ class SignerEndpoint(NodeConnection):
         self._end(Trouble(TroubleKind.CUT_OFF, "cut off from the other replicas: one of them may serve the node"))
 
     def _check_chain(self, chain_id: str) -> None:
-        """Set `complaint`. Votes are checked, too, because a node that has the key already may not request it."""
+        """Update `complaint`. Votes are checked too, because a node that already has the key may not request it."""
         is_ours = chain_id in self._signing.signer.chain_ids
         self.complaint = "" if is_ours else describe_wrong_chain(chain_id, self._chain_id)
 
@@ -199,7 +199,7 @@ class SignerEndpoint(NodeConnection):
         if self._pending is not pending:
             raise BrokenInvariantError("an answer to a request that is not the one in hand")
         self._answer_pending(encode_answer(pending.request, pending.sign_bytes, answer))
-        # The loop sends the answer before it runs the callback, so the node does not wait for the log.
+        # The loop sends the response before it runs this callback, so the node never waits for logging.
         self._loop.call_soon(self._signing.observer.signed, self._sign_event(pending, answer))
         self._handle_queued()
 
@@ -210,7 +210,7 @@ class SignerEndpoint(NodeConnection):
 
         def send(signature: bytes | Unsignable) -> None:
             if self._pending is not request:
-                return  # The node hung up.
+                return  # the node has disconnected
             if isinstance(signature, Unsignable):
                 refuse(UNSIGNABLE.description)
             else:

@@ -1,7 +1,7 @@
-"""Choose which of a validator's keys a node receives, while the chain replaces one key with another.
+"""Choose which of a validator's keys to give a node during a key rotation.
 
-A node asks for the public key after each block, and votes only if that key is in the validator set. A wrong answer
-costs the votes of that height and nothing more: each key has its own guards, so it cannot cause a double-sign.
+A node asks for the public key after every block, and votes only if that key is in the validator set. A wrong choice
+costs only that height's votes. It cannot cause a double-sign, because each key has its own guards.
 """
 
 from __future__ import annotations
@@ -17,12 +17,15 @@ from cmkms.nodes.rpc.client import NodeRpc
 from cmkms.nodes.rpc.endpoint import RpcError
 
 PATIENCE_SECONDS: Final = 0.5
-"""For each of the two lookups. CometBFT waits 5 s for its signer, and starts the next height after `timeout_commit`."""
+"""The timeout for each of the two lookups.
+
+CometBFT waits 5 s for its signer, and starts the next height after `timeout_commit`.
+"""
 _PER_NODE_SECONDS: Final = 0.4
 _RETRY_SECONDS: Final = 0.03
-"""Another node may have the newest block a moment later."""
+"""The delay between lookups, since a node may have the latest block a moment later."""
 _UNUSED_HEIGHTS: Final = 3
-"""After this many heights without a vote, an RPC that lists the node's key is wrong. A slow node misses one."""
+"""How many heights without a vote show that the RPC endpoint is wrong about the key. A slow node misses only one."""
 
 
 class KeyStanding(NamedTuple):
@@ -30,8 +33,8 @@ class KeyStanding(NamedTuple):
 
     Attributes:
         height: The height of its last vote, or 0.
-        is_replaced: Its successor is in a block, so a node never receives it again.
-        is_foreign: Someone else signs with it, so finding it in the validator set proves nothing.
+        is_replaced: Whether its successor has appeared in a block, after which no node is given this key again.
+        is_foreign: Whether someone else signs with it, so that finding it in the validator set proves nothing.
     """
 
     address: str
@@ -46,17 +49,17 @@ class _ValidatorSet(NamedTuple):
 
 
 class ValidatorSets:
-    """Look up the validator set at the RPC nodes of one chain."""
+    """Looks up the validator set from one chain's RPC endpoints."""
 
     def __init__(self, rpcs: Sequence[str]) -> None:
         self._nodes = [NodeRpc(rpc, patience=0) for rpc in rpcs]
-        """The node that answered last comes first."""
+        """The endpoints to query. One that fails is moved to the end."""
 
     async def find(self, height: int, not_before: int) -> Collection[str]:
-        """Return the validators' addresses at a height, or nothing if they are unknown.
+        """Return the validators' addresses at a height, or an empty collection if they are unknown.
 
-        If `height` is 0, or no node has it because it was miscounted, the node with the newest block decides, provided
-        that it has reached `not_before`.
+        If `height` is 0, or no node has it because we miscounted, the node with the latest block is used, provided that
+        it has reached `not_before`.
         """
         if not self._nodes:
             return ()
@@ -88,19 +91,19 @@ def _current_set(node: NodeRpc) -> _ValidatorSet | None:
 
 
 class KeyChoice:
-    """The key of one node's connection. The RPC may be silent or wrong, so the node's own votes count as well."""
+    """The key selection for one node connection. The RPC may be down or wrong, so the node's own votes count too."""
 
     def __init__(self) -> None:
         self.address = ""
-        """The key that the node received last, if the validator has several."""
+        """The address of the key that the node was last given, if the validator has several."""
         self._rpc_is_wrong = False
 
     def choose(self, keys: Sequence[KeyStanding], validators: Collection[str], progress: NodeProgress) -> None:
-        """Set `address` to one of `keys`, which are ordered from the oldest. `validators` is empty if unknown."""
+        """Set `address` to one of `keys`, which are sorted oldest first. `validators` is empty if it is unknown."""
         offered = [key for key in keys if not key.is_replaced] or keys
         addresses = [key.address for key in offered]
         current = self.address if self.address in addresses else max(offered, key=lambda key: key.height).address
-        # A validator has one key in the set at a time. If there are two, the later one belongs to someone else.
+        # A validator has one key in the set at a time, so if two are listed, the newer one belongs to someone else.
         listed = next((key.address for key in offered if key.address in validators and not key.is_foreign), "")
         if listed == current and not progress.skipped:
             self._rpc_is_wrong = False

@@ -1,7 +1,7 @@
-"""Asks a node's RPC whether the key has signed at a height, for a guard in doubt. Blocks, and decides nothing.
+"""The RPC observer, which asks a node whether the key has signed at a height so that a guard can be verified.
 
-A node that waits for a signature answers `/status` and `/commit`, but not `/dump_consensus_state` (measured with
-CometBFT 0.37 to 0.40). So the result comes in stages, the quick one first.
+Calls block, and nothing is decided here. A node that is waiting for a signature responds to `/status` and `/commit` but
+not to `/dump_consensus_state` (measured with CometBFT 0.37 to 0.40), so results are yielded in stages, fastest first.
 """
 
 from __future__ import annotations
@@ -29,25 +29,31 @@ from cmkms.nodes.rpc.replies import Commit, RoundState
 from cmkms.problems import Problem, Verbatim
 
 _SETTLED_SECONDS: Final = 0.3
-"""A node that reaches a height gets older votes from its peers within 0.1 s."""
+"""How long a node must be at a round before we trust its votes. Peers send it earlier votes within 0.1 s."""
 _BALANCED_SECONDS: Final = 0.5
-"""The timeout for votes from a load balancer that may pick the validator's node, which will not reply. It leaves time
-to try another backend while the guard is still waiting (`PATIENCE_SECONDS`)."""
+"""The timeout for votes from a load balancer that may route to the validator's node, which will not respond.
+
+It leaves time to try another backend while the guard is still waiting (see `PATIENCE_SECONDS`).
+"""
 _VOTE: Final = rb'"(?:nil-Vote|Vote\{(?:index=)?\d+:(?:[0-9A-F]{12}|[0-9A-F]{40}) [^"]*+)"'
 _KNOWN_VOTES: Final = re.compile(rb"\[(?:\s*+" + _VOTE + rb"\s*+,?)*+\s*\]")
-"""A JSON array of votes as CometBFT prints them, `Vote{3:` and 12 digits of the address, or as Sei does, with `index=`
-and the whole address (types/vote.go, String). Any other text could be a vote of this key that goes unnoticed."""
+"""Matches a JSON array of votes in a known format. Any other text could conceal a vote by this key.
+
+CometBFT prints `Vote{3:` and the first 12 digits of the address, and Sei prints `index=` and the full address (see
+`String` in `types/vote.go`).
+"""
 _ADDRESS: Final = re.compile(rb'"([0-9A-F]{40})"')
 _SHORT_ADDRESS: Final = 12
 _HANGING: Final = {"0.34.28", "0.37.1"}
-"""Releases of CometBFT that stop sending to a peer after this call (PeerState.MarshalJSON)."""
+"""CometBFT releases that stop sending to a peer after a consensus state dump (see `PeerState.MarshalJSON`)."""
 _REPORT: Final = Decoder(ChainObservation)
 
 
 class Witness:
-    """One RPC address, queried about one chain and one validator address. An empty `key_id` accepts any chain.
+    """Queries one RPC endpoint about one chain and validator address. An empty `key_id` accepts any chain.
 
-    `addresses`: those of all the validator's keys, if it has had several. A node reports the key that it started with.
+    If the validator has had several keys, `addresses` lists them all, because a node reports the key that it started
+    with.
     """
 
     def __init__(self, node: NodeRpc, key_id: KeyId, address: str, addresses: Collection[str] = ()) -> None:
@@ -59,15 +65,15 @@ class Witness:
         self._position: tuple[int, int] = (0, 0)
         self._since = 0.0
         self._voted = NEVER
-        """The last vote that any backend has shown. Another backend's reply must not retract it."""
+        """The latest vote seen on any backend. A response from another backend must not retract it."""
         self.problem: Problem | None = None
-        """Why the last `show` did not get as far as the votes; None if it did, or had no need to."""
+        """The reason the last `show` could not fetch the votes, or None if it did or had no need to."""
 
     def show(self, height: int) -> Iterator[ChainObservation]:
-        """Yield what the address knows about a vote at this height. Each result supersedes the previous one.
+        """Yield observations about a vote at `height`, each superseding the previous one.
 
-        The first has only the blocks. It is followed by the votes if the address is a sentry, or by a correction if
-        the address turns out to be the validator's own node.
+        The first covers only the blocks. It is followed by the votes if the endpoint is a sentry, or by a correction if
+        it turns out to be the validator's own node.
         """
         try:
             yield from self._show(height)
@@ -88,29 +94,29 @@ class Witness:
             yield from self._show_votes(observed)
 
     def _show_votes(self, observed: ChainObservation) -> Iterator[ChainObservation]:
-        """Request the votes once for each backend, since each request may reach another. Raises if all fail."""
+        """Request the votes once per backend, as each request may reach a different one. Raise if all fail."""
         if hanging := self.backends.versions & _HANGING:
             raise RpcError(f"{self._node.name}: CometBFT {min(hanging)} hangs when asked for its votes; upgrade it")
-        # Only the texts are kept, because an exception's traceback holds on to the response.
+        # Keep only the messages, because an exception's traceback would keep the response alive.
         backends, problems = self.backends.ids[:SAMPLES], list[str]()
         for _ in backends:
             try:
                 yield self._add_votes(observed)
             except RpcError as error:
                 problems.append(str(error))
-                if self._voted != observed.voted:  # A vote of this key counts even beside an unknown one.
+                if self._voted != observed.voted:  # a vote by this key counts even next to unparseable ones
                     yield replace(observed, voted=self._voted)
         if len(problems) == len(backends):
             raise RpcError(problems[0])
 
     def show_own_node(self, height: int) -> ChainObservation | None:
-        """Return the blocks of a node that is known to be the validator's, such as a relay's; None if it is silent."""
+        """Observe the blocks of a node known to be the validator's, such as a relay's. Return None on failure."""
         with suppress(RpcError):
             return replace(self._observe_blocks(height), is_own=True)
         return None
 
     def survey(self) -> Iterator[None]:
-        """Sample the address to discover all its backends. Yields before each request, so the caller can pace it."""
+        """Sample the endpoint to discover its backends, yielding before each request so the caller can pace them."""
         with suppress(RpcError):
             for _ in range(SAMPLES):
                 yield
@@ -127,14 +133,17 @@ class Witness:
         return ChainObservation(network, height, newest, made, is_own, voted=self._voted, needs_key=self._needs_key())
 
     def _needs_key(self) -> bool:
-        """Whether this validator has a third of the voting power. That changes slowly, so it is asked once."""
+        """Return True if this validator has at least a third of the voting power.
+
+        This rarely changes, so it is cached.
+        """
         if self._address.upper() not in self._powers:
             with suppress(RpcError):
                 self._powers = self._node.powers()
         return 3 * self._powers.get(self._address.upper(), 0) >= sum(self._powers.values()) > 0
 
     def _add_votes(self, observed: ChainObservation) -> ChainObservation:
-        """Add this key's votes at that height, if the node has reached it and has the votes of its peers."""
+        """Add this key's votes at the observed height, if the node has reached it and has its peers' votes."""
         dump = self._node.consensus_state(_BALANCED_SECONDS if self.backends.has_own_node else TIMEOUT_SECONDS)
         state = dump.round_state
         self._voted = max([self._voted, *(vote for vote in self._own_votes(state) if vote.height == observed.height)])
@@ -146,7 +155,7 @@ class Witness:
         position = state.height, max(state.round, 0)
         peers = [peer.peer_state.round_state.height for peer in dump.peers or ()]
         now = time.monotonic()
-        # If most peers are at a higher height, they do not send the old votes.
+        # If most peers are at a greater height, they will not send the old votes.
         if self._position != position or position[0] not in peers or median(peers) > position[0]:
             self._position, self._since = position, now
         is_settled = position[0] == observed.height and now >= self._since + _SETTLED_SECONDS
@@ -154,7 +163,7 @@ class Witness:
         return replace(observed, newest=newest, round=position[1] if is_settled else -1, voted=self._voted)
 
     def _own_votes(self, state: RoundState) -> Iterator[HRS]:
-        """Yield each vote or proposal of this key at the node's height."""
+        """Yield the HRS of each vote or proposal by this key at the node's height."""
         short, rest = self._address[:_SHORT_ADDRESS], self._address[_SHORT_ADDRESS:]
         own_vote = re.compile(f":{short}(?:{rest})? ".encode())
         for votes in state.votes:
@@ -166,16 +175,16 @@ class Witness:
 
 
 def _proposer(state: RoundState) -> str | None:
-    """Return the address of the round's proposer; None if it is missing or has an unknown form."""
+    """Return the address of the round's proposer, or None if it is missing or has an unknown format."""
     proposer = state.validators.proposer if state.validators else None
     found = proposer and _ADDRESS.fullmatch(memoryview(proposer.address))
     return found[1].decode() if found else None
 
 
 def _is_understood(state: RoundState) -> bool:
-    """Return whether the author of every vote and of the proposal can be told.
+    """Return True if the author of every vote and of the proposal can be identified.
 
-    The last commit is checked too, so that an unknown form is noticed even while the current height has no votes.
+    The last commit is checked too, so that an unknown format is noticed even if the current height has no votes yet.
     """
     arrays: list[Raw] = [texts for votes in state.votes for texts in (votes.prevotes, votes.precommits)]
     if state.last_commit is not None and state.last_commit.votes != Raw(b"null"):
@@ -185,21 +194,22 @@ def _is_understood(state: RoundState) -> bool:
 
 
 def _commit_time(commit: Commit) -> float:
-    """Return the median time of a block's signatures, which is when the next height began; 0 if it is unknown."""
+    """Return the median time of a commit's signatures, which is when the next height began, or 0 if unknown."""
     times = [unix(signature.timestamp) or 0.0 for signature in commit.signatures if not signature.is_absent]
     return max(median(times or [0.0]), 0.0)
 
 
 def pack(observed: ChainObservation) -> bytes:
-    """Return the form in which a relay reports what its node shows.
+    """Encode an observation of a relay's node for the replicas.
 
-    Replicas of earlier releases wait for two more fields: this node shows no votes, and the chain may wait for the key.
+    Earlier releases expect two more fields, meaning that this node shows no votes and that the chain may be waiting for
+    the key.
     """
     return encode(asdict(observed) | {"sight": 1, "waits": True})
 
 
 def unpack(data: bytes) -> ChainObservation | None:
-    """Read what a relay reports; None for anything else."""
+    """Decode an observation from a relay, or return None if it is invalid."""
     try:
         return json_text.unpack(_REPORT, data)
     except ValueError:

@@ -1,5 +1,5 @@
-"""A signer without a key on the node's own machine, which forwards the node's requests to all replicas.
+"""The relay: a keyless signer on the node's own host that forwards the node's requests to the replicas for failover.
 
-A node has one signer connection, and waits 5 s for an answer. If that replica's machine loses power, blocks are missed.
-The relay fails only together with the node, and asks another replica after 10 ms.
+A node has a single signer connection and waits 5 s for a response, so it misses blocks if that replica's host loses
+power. The relay fails only together with the node, and tries the other replicas after 10 ms.
 """

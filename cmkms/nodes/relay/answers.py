@@ -1,6 +1,6 @@
-"""Checks a replica's answer against the node's request, and encodes a new answer. Pure.
+"""Validate a replica's response against the node's request, and re-encode it for the node.
 
-A node trusts its signer. So only a signature by the validator's key over exactly what the node requested passes.
+A node trusts its signer, so the relay forwards only a signature by the validator's key over exactly what was requested.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ KINDS: Final = {
 
 
 class ValidatorKey(Struct, frozen=True):
-    """The validator's public key, and `verify(sign_bytes, signature)`."""
+    """The validator's public key and its `verify(sign_bytes, signature)` function."""
 
     type_name: str
     pub_key: bytes
@@ -52,7 +52,7 @@ class ValidatorKey(Struct, frozen=True):
 
     @classmethod
     def of(cls, pub_key: bytes) -> ValidatorKey:
-        """Return the key with this public half. Raises ValueError if there is no such type."""
+        """Create an instance from a raw public key. Raises `ValueError` if its type is unknown."""
         return cls(type_of(pub_key).name, pub_key, partial(signed_by, pub_key))
 
     @property
@@ -61,31 +61,31 @@ class ValidatorKey(Struct, frozen=True):
 
     @property
     def message(self) -> bytes:
-        """The answer to a node that requests the key."""
+        """The encoded response to a node's request for the public key."""
         return encode_pub_key_response(self.type_name, self.pub_key)
 
 
 class FalseAnswerError(PeerError):
-    """A replica's answer has a wrong key or signature."""
+    """A replica's response contains the wrong key or an invalid signature."""
 
 
 class Refusal(Struct, frozen=True):
-    """A replica's error."""
+    """An error response from a replica."""
 
     description: str
 
 
 def read_pub_key(message: bytes) -> ValidatorKey | None:
-    """Return the key that a replica answers to a `PubKeyRequest`; None for anything else."""
+    """Return the key in a replica's response to a `PubKeyRequest`, or None if the response is anything else."""
     with suppress(PeerError, ValueError):
         return ValidatorKey.of(decode_response(RequestKind.PUB_KEY, message).pub_key)
     return None
 
 
 def read_answer(request: Request, message: bytes, key: ValidatorKey) -> bytes | Refusal:
-    """Return the answer for the node; empty for a ping, which the relay sent itself.
+    """Return the response for the node, or empty bytes for a ping, which the relay itself sent.
 
-    Raises FalseAnswerError for a wrong answer, and WireFormatError for an invalid one.
+    Raises `FalseAnswerError` if the response is incorrect, or `WireFormatError` if it is malformed.
     """
     response = decode_response(KINDS[type(request)], message)
     if response.error is not None:
@@ -112,9 +112,7 @@ def encode_refusal(request: Request, refusal: Refusal) -> bytes:
 
 
 def _signed(request: SignVoteRequest | SignProposalRequest, response: Response) -> tuple[bytes, Signed]:
-    """Return the requested sign-bytes, and the signature as the replica describes it: a vote may have an earlier
-    timestamp.
-    """
+    """Return the requested sign-bytes and what the replica claims to have signed. A vote's timestamp may differ."""
     if isinstance(request, SignVoteRequest):
         requested = vote_sign_bytes(request.chain_id, request.vote)
         signed_bytes = vote_sign_bytes(request.chain_id, replace(request.vote, timestamp=response.timestamp))

@@ -1,6 +1,7 @@
-"""The configuration of a relay: flags, environment variables, and the config.toml of its home.
+"""The relay's configuration, read from flags, environment variables and the `config.toml` in its home directory.
 
-The key and the fingerprints have no default: without them, the relay would accept any caller as a replica.
+The public key and the fingerprints have no defaults, because without them the relay would accept any caller as a
+replica.
 """
 
 from __future__ import annotations
@@ -45,11 +46,11 @@ from cmkms.keys.types import type_of
 
 _PIN: Final = re.compile(r"[0-9A-Fa-f]{64}")
 _NAME_DIGITS: Final = 8
-"""Hex digits that name a replica without a name."""
+"""How many hex digits of its fingerprint are used as the name of an unnamed replica."""
 
 
 class RelayConfig(Struct, frozen=True):
-    """The configuration. `replicas`: names by public identity key."""
+    """The relay's settings. `replicas` maps each public identity key to a replica name."""
 
     home: Home
     node: ValidatorAddress
@@ -65,12 +66,12 @@ class RelayConfig(Struct, frozen=True):
 
     @property
     def text(self) -> str:
-        """The same settings as a config.toml."""
+        """The non-default settings, formatted as a `config.toml`."""
         return "".join(f"{value.key} = {value.value}\n" for value in self.values if value.source != "default")
 
 
 def load_relay_config(flags: RelayFlags, environ: Mapping[str, str]) -> RelayConfig:
-    """Read the configuration. Raises ConfigError, which lists all problems."""
+    """Load the configuration, or raise a `ConfigError` that lists every problem."""
     home, _ = find_home(flags, environ, RELAY_HOME)
     reader = Reader(home.config_file, read_config_file(home), flags, environ)
     reader.check_keys([setting.key for setting in RELAY_SETTINGS], {})

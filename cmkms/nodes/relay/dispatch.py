@@ -1,19 +1,19 @@
-"""Distributes a node's requests to the replicas, and chooses the answer: the relay without its sockets. Pure.
+"""The relay's core logic, without I/O: send a node's requests to the replicas, with hedging, and pick a response.
 
-A request goes to the replica that answered last, and HEDGE_SECONDS later to all others, so a machine that loses power
-costs no more than that. The node gets the first valid answer.
+A request goes first to the replica that responded last, and `HEDGE_SECONDS` later to all the others, so a host that
+loses power costs no more than that. The node receives the first valid response.
 
-A node never repeats a refused request. So the relay holds a single refusal for LONE_REFUSAL_SECONDS, in case another
-replica signs, and passes the refusals of a majority immediately. A request without any answer stays open, and the node
-repeats it.
+A node never retries a refused request. The relay therefore holds a single refusal for `LONE_REFUSAL_SECONDS` in case
+another replica signs, but forwards a refusal immediately if a majority agrees. A request with no response stays open
+until the node retries it.
 
-The validator may get a new key (`cmkms key rotate`). The relay changes the node's key only when a majority of the
-replicas agrees, and asks a majority again whenever the node stops voting. It names the key of each proposal, because
-the replicas were not all asked for it.
+The validator's key may be rotated (`cmkms key rotate`). The relay gives the node a new key only when a majority of
+replicas agree on it, and asks a majority again whenever the node stops voting. It adds the key's address to every
+proposal, because not every replica was asked for the key.
 
-A replica answers in order, so one that hangs also delays the next request. If an answer that is not needed any
-more is pending for STUCK_SECONDS, the relay disconnects the replica, and it connects again. For a needed answer the
-limit is HELD_SECONDS, the node's own timeout.
+A replica responds in order, so one that hangs also delays the next request. If a response that is no longer needed has
+been pending for `STUCK_SECONDS`, the relay disconnects the replica, which then reconnects. For a response that is still
+needed, the limit is `HELD_SECONDS`, the node's own timeout.
 """
 
 from __future__ import annotations
@@ -39,55 +39,57 @@ from cmkms.privval.messages import (
 )
 
 HEDGE_SECONDS: Final = 0.01
-"""A signature takes 1 ms within a site. At longer distances all replicas are asked; those that have signed repeat the
-answer.
+"""How long to wait for the first replica before asking all of them.
+
+A signature takes 1 ms within one site. Over longer distances every replica is asked, and those that already have the
+signature simply repeat it.
 """
 LONE_REFUSAL_SECONDS: Final = 3.0
-"""A node waits 5 s for an answer."""
+"""How long to hold a refusal from a minority of replicas. A node waits 5 s for a response."""
 STUCK_SECONDS: Final = 1.0
-"""A replica answers a ping within one round trip, and a request that another has answered within two."""
+"""The limit for a ping, which takes one round trip, or a request already answered elsewhere, which takes two."""
 KEY_SECONDS: Final = 1.0
-"""After this time without an answer, the node gets the same key as before."""
+"""How long to wait for a response to a key request before giving the node the same key as before."""
 HELD_SECONDS: Final = 5.0
-"""CometBFT's timeout for its signer. Replicas rely on it to notice a vote that nobody signs."""
+"""CometBFT's signer timeout. Replicas rely on it to detect a vote that is not being signed."""
 
 _SILENT: Final = "it did not answer in time"
 _PING: Final = PingRequest()
 
 Respond = Callable[[bytes], None]
-"""Receives the node's answer."""
+"""A callback that receives the response for the node."""
 
 
 class ReplicaConnection(Protocol):
-    """The connection of an authenticated replica."""
+    """A connection from an authenticated replica."""
 
     @property
     def name(self) -> str:
         """The replica's unique name."""
 
     def send(self, message: bytes, /) -> None:
-        """Send a request. The answer arrives later, by `Dispatcher.handle_answer`."""
+        """Send a request. The response is delivered later to `Dispatcher.handle_answer`."""
 
     def hang_up(self, why: str, /) -> None:
-        """End the connection."""
+        """Close the connection."""
 
 
 class DispatchObserver(Protocol):
-    """Receives the results of the node's requests."""
+    """Receives the outcomes of the node's requests."""
 
     def answered(self, replica: str, seconds: float) -> None:
-        """The node got this replica's answer."""
+        """Record that the node received this replica's response."""
 
     def refused(self, replica: str, why: str) -> None:
-        """This replica refused a request."""
+        """Record that a replica refused a request."""
 
     def refusal_sent(self, why: str) -> None:
-        """The node got a refusal."""
+        """Record that a refusal was sent to the node."""
 
 
 @dataclass(eq=False, slots=True)
 class _Call:
-    """A request of the node. `respond` is None while the node is disconnected; it may repeat the request."""
+    """A request from the node. `respond` is None while the node is disconnected; it may still retry the request."""
 
     request: Request
     message: bytes
@@ -97,9 +99,9 @@ class _Call:
     asked: set[ReplicaConnection] = field(default_factory=set)
     refusals: dict[str, Refusal] = field(default_factory=dict)
     key: ValidatorKey | None = None
-    """The key that a replica has reported last."""
+    """The key most recently reported by a replica."""
     reporters: dict[bytes, set[str]] = field(default_factory=dict)
-    """Which replicas report a key, by its address."""
+    """The replicas that have reported each key, by key address."""
     timers: list[Handle] = field(default_factory=list)
 
     def cancel_timers(self) -> None:
@@ -109,14 +111,14 @@ class _Call:
 
 @dataclass(eq=False, slots=True)
 class _PendingAnswer:
-    """An answer that the relay waits for: to a request of the node, or to a ping (None)."""
+    """A response that the relay is waiting for. `call` is None for a ping."""
 
     call: _Call | None
     since: float
 
 
 class Dispatcher:
-    """Answers one node with several replicas."""
+    """Serves one node from several replicas."""
 
     def __init__(
         self,
@@ -127,41 +129,39 @@ class Dispatcher:
         observer: DispatchObserver,
         on_slow: Callable[[Request], None],
     ) -> None:
-        """`replicas`: their number, connected or not."""
+        """Create a dispatcher. `replicas` is the number of configured replicas, whether or not they are connected."""
         self._keys = {key.address: key}
-        """The validator's keys: the configured one, and those that a majority has reported."""
+        """The validator's keys by address: the configured one, and any that a majority has reported."""
         self._node_key = b""
-        """The address of the key that the node received last."""
+        """The address of the key that was last given to the node."""
         self._progress = NodeProgress()
         self._majority = replicas // 2 + 1
         self._clock = clock
         self._timer = timer
         self._observer = observer
         self._connections: dict[ReplicaConnection, deque[_PendingAnswer]] = {}
-        """The connections with their pending answers; the replica that answered last comes first."""
+        """The connections and their pending responses. The replica that responded last comes first."""
         self._call: _Call | None = None
         self._chain_state = b""
         self._on_slow = on_slow
-        """Called with a request that the first replica did not answer at once: it may need to know the state of the
-        chain.
-        """
+        """Called with a request that the first replica did not answer promptly, since it may need the chain state."""
 
     @property
     def order(self) -> list[str]:
-        """The connected replicas in the order in which they are asked."""
+        """The connected replicas, in the order in which they are tried."""
         return [connection.name for connection in self._connections]
 
-    # ------------------------------------------------------------------------------------------------------- the node
+    # --------------------------------------------------------------------------------------------------------- the node
 
     def ask(self, request: Request, respond: Respond) -> None:
-        """Handle a request of the node, except pings. `respond` gets the answer, perhaps before this returns."""
+        """Handle any node request but a ping. `respond` receives the response, possibly before this method returns."""
         self._progress.follow(request)
         if isinstance(request, PubKeyRequest):
             request = self._key_request(request.chain_id)
         if isinstance(request, SignProposalRequest):
             request = replace(request, validator=self._node_key)
         if isinstance(request, SignVoteRequest | SignProposalRequest) and request.validator not in {b"", *self._keys}:
-            # The relay was restarted since the validator has this key.
+            # The relay has restarted since the node was given this key, so fetch the key first.
             self._dispatch(self._key_request(request.chain_id), lambda _: self._dispatch(request, respond))
         else:
             self._dispatch(request, respond)
@@ -172,7 +172,7 @@ class Dispatcher:
     def _dispatch(self, request: Request, respond: Respond) -> None:
         call = self._call
         if call is not None and call.request == request:
-            # The node hung up before the answer, and repeats its request.
+            # The node disconnected before the response arrived and is retrying the request.
             call.respond = respond
             if call.answer:
                 respond(call.answer)
@@ -187,21 +187,21 @@ class Dispatcher:
             call.timers.append(self._timer(KEY_SECONDS, lambda: self._repeat_key(call)))
 
     def _repeat_key(self, call: _Call) -> None:
-        """No replica answers: the node needs its key all the same, or it takes no part in this height."""
+        """Give the node its previous key because no replica responded. Without a key, it would sit out this height."""
         if self._is_open(call):
             call.answer = self._keys[self._node_key].message
             self._finish(call, call.answer)
 
     def withdraw(self) -> None:
-        """The node is disconnected, and may come back for its answer."""
+        """Record that the node has disconnected. Its request stays open, because it may come back for the response."""
         self._progress = NodeProgress()
         if self._call is not None:
             self._call.respond = None
 
-    # --------------------------------------------------------------------------------------------------- the replicas
+    # ----------------------------------------------------------------------------------------------------- the replicas
 
     def connected(self, connection: ReplicaConnection) -> None:
-        """A replica connected. Its earlier connection is dead."""
+        """Register a replica's new connection, closing any earlier one."""
         for old in [other for other in self._connections if other.name == connection.name]:
             self._hang_up(old, "the replica has connected again")
         self._connections[connection] = deque()
@@ -239,9 +239,9 @@ class Dispatcher:
             self._answered(call, connection, answer)
 
     def _awaits_majority_for_key(self, call: _Call, connection: ReplicaConnection, message: bytes) -> bool:
-        """Whether a replica's key needs a majority, and has none yet.
+        """Return True if the key in a replica's response needs confirmation by a majority and does not have it yet.
 
-        One replica is enough only for a known key that the node is voting with, or that it receives at startup.
+        One replica is enough only for a known key that the node is already voting with or is receiving at startup.
         """
         key = read_pub_key(message) if isinstance(call.request, PubKeyRequest) else None
         if key is None:
@@ -252,7 +252,7 @@ class Dispatcher:
         reporters = call.reporters.setdefault(key.address, set())
         reporters.add(connection.name)
         if key.address == self._node_key and reporters >= {*self.order}:
-            return False  # Waiting for absent replicas at every height would keep a lagging node from catching up.
+            return False  # waiting for absent replicas at every height would stop a lagging node from catching up
         if len(reporters) >= self._majority:
             self._keys[key.address] = key
             return False
@@ -260,14 +260,14 @@ class Dispatcher:
         return True
 
     def _key_of(self, call: _Call | None) -> ValidatorKey:
-        """Return the key that has to answer a call."""
+        """Return the key that the response to `call` must be verified against."""
         if call is not None and call.key is not None:
             return call.key
         named = getattr(None if call is None else call.request, "validator", b"") or self._node_key
         return self._keys.get(named) or next(reversed(self._keys.values()))
 
     def ping(self) -> None:
-        """Ping idle replicas and disconnect stuck ones; to be called every second."""
+        """Ping idle replicas and disconnect stuck ones. Call this every second."""
         for connection, pending in tuple(self._connections.items()):
             if self._is_stuck(connection):
                 self._hang_up(connection, _SILENT)
@@ -275,7 +275,7 @@ class Dispatcher:
                 self._ping(connection)
 
     def announce(self, packed: bytes) -> None:
-        """Send the state of the chain to all replicas, now and when they connect."""
+        """Send the chain state to all connected replicas, and to any that connect later."""
         self._chain_state = packed
         for connection in tuple(self._connections):
             self._ping(connection)
@@ -284,7 +284,7 @@ class Dispatcher:
         for connection in tuple(self._connections):
             self._hang_up(connection, why)
 
-    # -------------------------------------------------------------------------------------------------------- one call
+    # --------------------------------------------------------------------------------------------------------- one call
 
     def _ask_all(self, call: _Call) -> None:
         if self._is_open(call):
@@ -297,7 +297,7 @@ class Dispatcher:
             self._on_slow(call.request)
 
     def _ask(self, call: _Call, connection: ReplicaConnection) -> bool:
-        """Ask a replica once. Returns whether it was asked."""
+        """Send a call to a replica unless it already has it. Return False if the replica is stuck or disconnected."""
         if connection in call.asked:
             return True
         if self._is_stuck(connection):
@@ -330,7 +330,7 @@ class Dispatcher:
 
     def _refuse(self, call: _Call) -> None:
         if self._is_open(call):
-            # Forget the request: a repeated one may succeed.
+            # Forget the request, because a retry may succeed.
             self._call = None
             refusal = next(iter(call.refusals.values()))
             self._observer.refusal_sent(refusal.description)

@@ -1,4 +1,4 @@
-"""The relay's HTTP server."""
+"""The relay's HTTP server, for health checks, status and Prometheus metrics."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Accepts connections of replicas, to which the relay behaves like the node: it listens while the node does, and starts
-handshakes while the node sends requests.
+"""Accept connections from replicas, presenting the relay to them as if it were the node.
 
-So replicas report the true state of the node: "nothing listens" if it is stopped, and "it uses another signer, or
-hangs" if it is silent. A caller is unknown until it has authenticated itself.
+The relay listens only while the node does, and starts handshakes only while the node is sending requests. Replicas
+therefore report the node's true state: nothing is listening if it is stopped, and it is hung or using another signer if
+it is silent. A caller is untrusted until it has authenticated.
 """
 
 from __future__ import annotations
@@ -21,17 +21,18 @@ from cmkms.privval.framing import MAX_REQUEST_BYTES, MessageReader, delimit
 from cmkms.privval.secret_connection import SecretConnection
 
 MAX_ANSWER_BYTES: Final = 10 * 1024
-"""Maximum answer that a node up to v0.39 reads; ours have 300 bytes."""
+"""The largest response that nodes up to v0.39 will read. Ours are about 300 bytes."""
 MAX_UNKNOWN_CALLERS: Final = 32
-"""Connections without authentication; a new one replaces the oldest. A replica needs a millisecond for it, and connects
-again within half a second.
+"""Upper bound on unauthenticated connections. Beyond it, a new one evicts the oldest.
+
+A real replica authenticates in about a millisecond, and reconnects within half a second if it is evicted.
 """
 UNREAD_BYTES: Final = 4 * MAX_REQUEST_BYTES
-"""A replica that leaves more unread is disconnected. A vote may have an extension of 1 MiB."""
+"""The unread data at which a replica is disconnected. A single vote extension may be 1 MiB."""
 
 
 class ReplicaListener:
-    """Accepts replicas on one listening socket at a time."""
+    """Accepts replica connections on one listening socket at a time."""
 
     def __init__(
         self,
@@ -41,7 +42,7 @@ class ReplicaListener:
         monitor: RelayMonitor,
         fatal: Callable[[BaseException], None],
     ) -> None:
-        """`replicas`: names by public identity key."""
+        """Create the listener. `replicas` maps each public identity key to a replica name."""
         self.identity_seed: Final = identity_seed
         self.replicas: Final = replicas
         self.dispatcher: Final = dispatcher
@@ -60,19 +61,19 @@ class ReplicaListener:
         self._server = await loop.create_server(lambda: ReplicaProtocol(self), sock=listening)
 
     def start_handshakes(self) -> None:
-        """The node sends requests: start handshakes, now and with new callers."""
+        """Start handshakes with waiting and future callers, because the node is sending requests."""
         self.is_serving = True
         for connection in tuple(self._unknown):
             connection.start_handshake()
 
     def disconnect_all(self, why: str) -> None:
-        """The node is silent: disconnect all replicas, and let new callers wait."""
+        """Disconnect all replicas and keep new callers waiting, because the node has gone silent."""
         if self.is_serving:
             self.is_serving = False
             self.dispatcher.hang_up(why)
 
     def close(self) -> None:
-        """The node is gone: stop listening, and disconnect unknown callers."""
+        """Stop listening and disconnect unauthenticated callers, because the node has disconnected."""
         if self._server is not None:
             self._server.close()
             self._server = None
@@ -97,7 +98,7 @@ class ReplicaListener:
 
 
 class ReplicaProtocol(asyncio.Protocol):
-    """The connection of one caller."""
+    """The asyncio protocol for one inbound connection."""
 
     def __init__(self, listener: ReplicaListener) -> None:
         self.name = ""
@@ -106,26 +107,26 @@ class ReplicaProtocol(asyncio.Protocol):
         self._reader = MessageReader(MAX_ANSWER_BYTES)
         self._transport: asyncio.Transport | None = None
         self._timeout: asyncio.TimerHandle | None = None
-        """Set when the handshake starts."""
+        """The handshake timeout, set when the handshake starts."""
 
-    # ------------------------------------------------------------------------------------------ called by the loop
+    # ----------------------------------------------------------------------------------------------- called by the loop
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Wait with the handshake until the node sends requests."""
-        # uvloop's transports are no subclass of asyncio.Transport.
+        """Register the connection. The handshake is deferred until the node sends requests."""
+        # uvloop's transports do not subclass `asyncio.Transport`.
         self._transport = stream = cast("asyncio.Transport", transport)
         set_options(stream)
         stream.set_write_buffer_limits(high=UNREAD_BYTES)
         run_callback(self._listener.fatal, self._listener.accepted, self)
 
     def data_received(self, data: bytes) -> None:
-        """Handle received bytes. An error of the peer ends this connection, a bug ends the process."""
+        """Handle received bytes. A `PeerError` closes this connection, and a bug terminates the process."""
         run_callback(self._listener.fatal, self._receive, data)
 
     def pause_writing(self) -> None:
         self.hang_up("it does not read its requests")
 
-    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - why does not matter: it will call again
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - the replica reconnects in any case
         self._cancel_timeout()
         run_callback(self._listener.fatal, self._listener.disconnected, self)
 
@@ -147,7 +148,7 @@ class ReplicaProtocol(asyncio.Protocol):
             self._transport.abort()
             self._listener.monitor.hung_up(self.name or str(self._transport.get_extra_info("peername", ("?",))[0]), why)
 
-    # ------------------------------------------------------------------------------------------------------- details
+    # -------------------------------------------------------------------------------------------------------- internals
 
     def _receive(self, data: bytes) -> None:
         try:

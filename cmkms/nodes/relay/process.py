@@ -1,4 +1,4 @@
-"""The process of a relay: log, signals and HTTP server."""
+"""The relay process: logging, signal handling, graceful shutdown and the HTTP server."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ if TYPE_CHECKING:
     from cmkms.monitoring.http.server import HttpServer
 
 NODE_FIRST_SECONDS: Final = 2.0
-"""How long HTTP waits for a node and a replica, before it reports what is missing."""
+"""How long to delay the HTTP server while waiting for the node and a replica to connect."""
 
 
 def relay_identity(config: RelayConfig) -> Identity:
-    """Load the relay's own key, or create it. Raises OperatorError, DiskError."""
+    """Load the relay's identity key, creating it if necessary. Raises `OperatorError` or `DiskError`."""
     if not is_missing(config.identity_file):
         return load_identity(config.identity_file)
     make_private_dir(config.identity_file.parent, parents=True)
@@ -41,7 +41,7 @@ def relay_identity(config: RelayConfig) -> Identity:
 
 
 def run_relay(config: RelayConfig) -> int:
-    """Run until SIGTERM, SIGINT or SIGHUP. Returns the exit code: 0 after a signal, 1 after a bug."""
+    """Run until SIGTERM, SIGINT or SIGHUP, and return the exit status: 0 after a signal, or 1 after a bug."""
     harden_process()
     configure_logging(config.log_level, config.log_format)
     log: Log = Log()
@@ -75,9 +75,9 @@ async def _serve(config: RelayConfig, identity: Identity, log: Log) -> int:
 
 
 async def _serve_http(address: HostPort, monitor: RelayMonitor, log: Log) -> None:
-    """Serve health, status and metrics. The node comes first."""
+    """Serve health checks, status and metrics, after giving the node connection a head start."""
     end = time.monotonic() + NODE_FIRST_SECONDS
-    while time.monotonic() < end and monitor.problems():  # noqa: ASYNC110 - looked at a few times, once
+    while time.monotonic() < end and monitor.problems():  # noqa: ASYNC110 - a short poll at startup
         await asyncio.sleep(NODE_FIRST_SECONDS / 20)
 
     def failed(why: str, times: int) -> None:
@@ -94,7 +94,7 @@ async def _serve_http(address: HostPort, monitor: RelayMonitor, log: Log) -> Non
 
 
 def _make_http(address: HostPort, monitor: RelayMonitor) -> HttpServer:
-    """Load and make the server in a thread, because that takes up to a second."""
+    """Import and create the server. This takes up to a second, so it runs in a thread."""
     from cmkms.nodes.relay.http import make_server  # noqa: PLC0415 - see above
 
     return make_server(address, monitor)

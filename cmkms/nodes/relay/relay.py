@@ -1,4 +1,4 @@
-"""Connects the parts of a relay: the node's connection, the listener for replicas, and the dispatcher."""
+"""Wire up the relay from its parts: the node connection, the replica listener and the dispatcher."""
 
 from __future__ import annotations
 
@@ -30,16 +30,16 @@ from cmkms.privval.messages import Request, SignProposalRequest, SignVoteRequest
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 
 SILENT_SECONDS: Final = 4.0
-"""A node sends a request within 3.4 s after it connected, if only a ping."""
+"""How long to keep serving replicas without an active node. A node sends at least a ping within 3.4 s of connecting."""
 PING_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 1.0
-"""Another process may have the address for a while, or it may come up later."""
+"""How often to retry listening. Another process may release the address, or it may come up later."""
 OBSERVE_SECONDS: Final = 30.0
-"""Replicas forget a node's state after two minutes."""
+"""How often to send the chain state to the replicas, which discard it after two minutes."""
 
 
 class Relay:
-    """One node, and the replicas that answer it."""
+    """A relay between one node and the replicas that sign for it."""
 
     def __init__(
         self, config: RelayConfig, identity: Identity, log: Log, fatal: Callable[[BaseException], None]
@@ -48,7 +48,7 @@ class Relay:
         self._listen_at = config.listen
         self._log = log
         self._changed = asyncio.Event()
-        """Set when the node's connection has a new state."""
+        """Set whenever the node connection changes state."""
         self._silence: asyncio.TimerHandle | None = None
         pub_key = config.pub_key
         self.monitor: Final = RelayMonitor(
@@ -66,7 +66,7 @@ class Relay:
         node = NodeRpc(config.node_rpc, patience=0) if config.node_rpc else None
         self._witness = None if node is None else Witness(node, KeyId(""), address_of(pub_key))
         self._height = 0
-        """The height whose state a replica may need before it signs."""
+        """The height for which a replica may need the chain state before it can sign."""
         self._chain_state_wanted = asyncio.Event()
         self._link = Link(config.node, RelayCaller(ChainId(""), self, identity.seed, identity, fatal, self._dispatcher))
 
@@ -100,7 +100,7 @@ class Relay:
         self._changed.set()
 
     async def _keep_listening(self) -> None:
-        """Listen while the node does."""
+        """Listen for replicas for as long as the node is listening."""
 
         def failed(why: str, times: int) -> None:
             self.monitor.trouble = f"listen {why}"
@@ -121,13 +121,13 @@ class Relay:
             await self._changed.wait()
 
     def _request_chain_state(self, request: Request) -> None:
-        """A replica delays its answer: it may be in doubt whether the key has signed there."""
+        """Fetch the chain state for a delayed request, since an unverified guard may be waiting for it."""
         if isinstance(request, SignVoteRequest | SignProposalRequest):
             self._height = hrs_and_sign_bytes(request)[0].height
             self._chain_state_wanted.set()
 
     async def _keep_observing_chain(self) -> None:
-        """Send the state of the chain to the replicas: when a vote needs it, and regularly."""
+        """Send the chain state to the replicas periodically, and whenever a vote needs it."""
         while self._witness is not None:
             if observed := await asyncio.to_thread(self._witness.show_own_node, self._height):
                 self._dispatcher.announce(pack(observed))
@@ -144,7 +144,7 @@ class Relay:
 
 
 class RelayCaller(Caller, frozen=True):
-    """Dials the node for the relay."""
+    """Creates the relay's connections to the node."""
 
     dispatcher: Dispatcher
 
@@ -153,7 +153,7 @@ class RelayCaller(Caller, frozen=True):
 
 
 class RelayedConnection(NodeConnection):
-    """A connection whose requests the replicas answer."""
+    """A node connection whose requests are forwarded to the replicas."""
 
     def __init__(self, address: ValidatorAddress, caller: RelayCaller) -> None:
         super().__init__(address, caller)

@@ -1,4 +1,4 @@
-"""The relay's log lines, metrics and `/status`."""
+"""The relay's logging, Prometheus metrics and `/status` endpoint."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from cmkms.monitoring.metrics import new_registry
 from cmkms.monitoring.rate_limit import RepeatFilter
 
 _BUCKETS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
-"""Seconds: from a signature within one site to the node's timeout."""
+"""Latency histogram buckets in seconds, from a signature within one site up to the node's timeout."""
 LATE_SECONDS: Final = 1.0
-"""A later vote may miss its round: CometBFT waits 1 s for votes by default."""
+"""The latency at which a vote may miss its round. CometBFT waits 1 s for votes by default."""
 _MAX_SHOWN: Final = 300
-"""Characters of a replica's text."""
+"""The most characters of a replica's message that are logged."""
 
 
 class RelayMonitor:
-    """Reports a relay's state. `order` returns the connected replicas, the first one answers."""
+    """Reports the relay's state. `order` returns the connected replicas, starting with the one that is responding."""
 
     def __init__(self, log: Log, node: str, replicas: Iterable[str], order: Callable[[], list[str]]) -> None:
         self._log = log
@@ -35,7 +35,7 @@ class RelayMonitor:
         self._detail = ""
         self._first = ""
         self.trouble = ""
-        """Why no replica can connect to this machine; else empty."""
+        """The reason replicas cannot connect to this host, or empty if there is none."""
         self._repeats = {name: RepeatFilter() for name in ("node", "callers", "refusals", *self._replicas)}
         self._registry = registry = new_registry()
         self._requests = Counter(
@@ -99,7 +99,7 @@ class RelayMonitor:
             self._log.info("replica connected", replica=replica)
 
     def hung_up(self, who: str, why: str) -> None:
-        """Log why a replica, or an unknown caller with this address, was disconnected."""
+        """Log the reason for a disconnection. `who` is a replica name or an unknown caller's address."""
         if times := self._repeats.get(who, self._repeats["callers"]).should_log(why, time.monotonic()):
             self._log.warning("connection closed", to=who, reason=why, times=times)
 

@@ -1,1 +1,1 @@
-"""The client for a CometBFT node's RPC. Every call blocks, and is bounded in time and memory."""
+"""A client for CometBFT's RPC. Every call blocks, and is bounded in both time and memory."""

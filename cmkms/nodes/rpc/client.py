@@ -1,4 +1,4 @@
-"""The RPC calls that cmkms makes, each with its limits and its typed result."""
+"""The CometBFT RPC calls that cmkms makes, each with its own limits and a typed result."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from cmkms.nodes.rpc.endpoint import CHECK_ADDRESS, Endpoint, Limits, RpcError
 
 TIMEOUT_SECONDS: Final = 5.0
 _CONSENSUS_STATE_SECONDS: Final = 20.0
-"""Enough to receive three copies of a 21 MiB block at 40 Mbit/s."""
+"""The timeout for a consensus state dump, enough to receive three copies of a 21 MiB block at 40 Mbit/s."""
 
 _SMALL_BYTES: Final = 256 * 1024
-"""A status, the chain's parameters or an ABCI query: about 2 KiB."""
+"""The size limit for a status, the consensus parameters or an ABCI query, which take about 2 KiB."""
 _LIST_BYTES: Final = 2 * 1024 * 1024
-"""A commit or a page of validators: 250 bytes for each validator, or 5 KiB with post-quantum keys."""
+"""The size limit for a commit or a page of validators. Each validator takes 250 bytes, or 5 KiB if post-quantum."""
 _CONSENSUS_STATE_BYTES: Final = 8 * 1024 * 1024
-"""Without the transactions: 100 rounds of 200 validators."""
+"""The size limit for a consensus state without its transactions, enough for 100 rounds of 200 validators."""
 _MAX_OBJECTS: Final = 65_536
-"""Decoding many tiny objects would take several times the size of the response. A vote's text also counts as one."""
+"""Upper bound on JSON objects, since many tiny ones decode to several times their size. A vote's text counts as one."""
 
 _PER_PAGE: Final = 100
-"""CometBFT's maximum of validators per page (rpc/core/env.go)."""
+"""The largest page of validators that CometBFT returns (`rpc/core/env.go`)."""
 _MAX_PAGES: Final = 10
 _NANOSECONDS: Final = 10**9
 
@@ -36,9 +36,9 @@ _Result = TypeVar("_Result")
 
 
 class _Envelope(Struct):
-    """A JSON-RPC response. Sei answers a GET without one, with the bare result or the bare error.
+    """A JSON-RPC response. Sei omits the envelope for a GET and returns the bare result or error.
 
-    The parts stay undecoded, because a string can take four times its size in the response.
+    The fields are left undecoded, because a decoded string can take four times its size in the response.
     """
 
     result: Raw = Raw()
@@ -54,9 +54,9 @@ class _Error(Struct):
 
 
 class NodeRpc:
-    """The RPC of one node. Every call raises RpcError if it fails, or if the response has another form.
+    """The RPC client for one node. It takes the same arguments as `Endpoint`.
 
-    The arguments are those of `Endpoint`.
+    Every call raises `RpcError` if it fails or the response is malformed.
     """
 
     def __init__(self, url: str, patience: float = TIMEOUT_SECONDS) -> None:
@@ -70,9 +70,9 @@ class NodeRpc:
         return self._call(f"/commit?height={height}", replies.CommitResult, Limits(_LIST_BYTES, TIMEOUT_SECONDS))
 
     def powers(self, seconds: float = TIMEOUT_SECONDS, height: int = 0) -> dict[str, int]:
-        """Return each validator's voting power by address, at `height` or else at the height being voted on.
+        """Return each validator's voting power by address, at `height` or by default at the current height.
 
-        `seconds` applies to each page.
+        The timeout `seconds` applies to each page.
         """
         at = f"&height={height}" if height else ""
         powers: dict[str, int] = {}
@@ -85,7 +85,7 @@ class NodeRpc:
         return powers
 
     def consensus_state(self, idle_seconds: float = TIMEOUT_SECONDS) -> replies.ConsensusState:
-        """Return the votes at the node's height, and its peers' heights, which `/consensus_state` would lack."""
+        """Return the votes at the node's height and its peers' heights. `/consensus_state` would omit the latter."""
         limits = Limits(_CONSENSUS_STATE_BYTES, _CONSENSUS_STATE_SECONDS, idle_seconds, replies.without_transactions)
         return self._call("/dump_consensus_state", replies.ConsensusState, limits)
 
@@ -94,7 +94,7 @@ class NodeRpc:
         return self._call("/consensus_params", replies.ConsensusParamsResult, limits).consensus_params.evidence
 
     def query(self, path: str, data: bytes = b"") -> bytes:
-        """Query the application. The result is empty if it has no such path or key."""
+        """Send an ABCI query to the application. The result is empty if the path or key does not exist."""
         target = f"/abci_query?path=%22{quote(path)}%22" + (f"&data=0x{data.hex()}" if data else "")
         response = self._call(target, replies.QueryResult, Limits(_SMALL_BYTES, TIMEOUT_SECONDS)).response
         return b"" if response.code else response.value or b""
@@ -120,7 +120,7 @@ class NodeRpc:
 
 
 def _error_text(error: Raw) -> str:
-    """Raises ValueError if it has an unknown form."""
+    """Return the message of a JSON-RPC error. Raises `ValueError` if its format is unknown."""
     if len(error) > _SMALL_BYTES:
         raise ValueError("too long for an error")
     decoded: _Error | str = decode(error, type=_Error | str)
@@ -128,7 +128,7 @@ def _error_text(error: Raw) -> str:
 
 
 def evidence_age(rpcs: Iterable[str]) -> tuple[int, float]:
-    """Return for how many blocks, and seconds, two votes of one key count as evidence; zeros if no node answers."""
+    """Return the chain's maximum evidence age in blocks and in seconds, or zeros if no node responds."""
     for node in map(NodeRpc, rpcs):
         with suppress(RpcError):
             evidence = node.evidence_params()

@@ -1,8 +1,7 @@
-"""HTTP requests to one RPC endpoint, which may be slow, rate-limited, misconfigured or hostile.
+"""HTTP requests to one RPC endpoint, which may be slow, rate limited, misconfigured or malicious.
 
-Each request uses a new connection, so that sampling reaches every backend of a load balancer. Proxies from the
-environment and redirects are not followed: the URL often contains a provider's API key, which also never appears in an
-error.
+Every request uses a new connection, so that sampling reaches all backends of a load balancer. The URL often contains a
+provider's API key, so we ignore proxies from the environment, do not follow redirects and keep the key out of errors.
 """
 
 from __future__ import annotations
@@ -32,16 +31,16 @@ from cmkms.problems import Problem
 from cmkms.problems.network import RpcRateLimited
 
 MAX_PAUSE_SECONDS: Final = 60.0
-"""The longest `Retry-After` that is honoured. An endpoint must not be able to silence itself for a day."""
+"""The longest `Retry-After` that we honor, so that an endpoint cannot silence itself for a day."""
 _FIRST_PAUSE_SECONDS: Final = 0.25
-"""The backoff after a 429. It doubles with each further one."""
+"""The initial backoff after a 429 response. It doubles with each consecutive one."""
 _RETRY_PAUSES: Final = (0.1, 0.2)
-"""Seconds before each retry of a request that a proxy could not forward."""
+"""The delays before each retry of a request that a proxy could not forward."""
 _GATEWAY_ERRORS: Final = frozenset({HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT})
 _MAX_ERROR_BYTES: Final = 16 * 1024
 _MAX_QUOTED_CHARS: Final = 120
 _MIN_SECRET_CHARS: Final = 6
-"""Shorter parts of a URL, such as `rpc` or `v1`, are not redacted from a node's text."""
+"""URL components shorter than this, such as `rpc` or `v1`, are not redacted from a node's messages."""
 
 CHECK_ADDRESS: Final = "check that this is the RPC of a running CometBFT node, usually on port 26657"
 _TLS_REMEDIES: Final = http.TlsRemedies(
@@ -51,25 +50,25 @@ _TLS_REMEDIES: Final = http.TlsRemedies(
 
 
 class RpcError(UnavailableError):
-    """A call failed. The message names the endpoint, the cause and the remedy."""
+    """An RPC call failed. The message names the endpoint, the cause and the fix."""
 
 
 class _TransientError(RpcError):
-    """The same request may succeed a moment later."""
+    """A failure after which the same request may succeed a moment later."""
 
 
 class _ThrottledError(RpcError):
-    """The endpoint asked us to pause."""
+    """The endpoint is rate limiting us."""
 
 
 class Limits(NamedTuple):
-    """The bounds of one call.
+    """The limits for one call.
 
     Attributes:
-        max_bytes: How much of the body is kept in memory, after `shrink`.
+        max_bytes: How much of the body may be kept in memory, after `shrink`.
         seconds: The deadline for one attempt, from connecting to the last byte.
-        idle_seconds: How long the endpoint may send nothing, if that is shorter than the deadline.
-        shrink: Drops the parts of a body that are not needed while it arrives.
+        idle_seconds: How long the endpoint may stay silent, if that is shorter than the deadline.
+        shrink: Filters out the unneeded parts of a body as it arrives.
     """
 
     max_bytes: int
@@ -79,19 +78,19 @@ class Limits(NamedTuple):
 
 
 class Response(NamedTuple):
-    """A response that came from the node itself, rather than from a proxy in front of it."""
+    """A response from the node itself, as opposed to a proxy in front of it."""
 
     status: int
     body: bytearray
 
 
 class _Throttle:
-    """The pause that an endpoint has asked for."""
+    """The backoff state for an endpoint that is rate limiting us."""
 
     def __init__(self) -> None:
         self.until = -MAX_PAUSE_SECONDS
         self.reason: Problem | None = None
-        """None once a request has succeeded again."""
+        """The reason for the backoff, or None once a request has succeeded again."""
         self._backoff = _FIRST_PAUSE_SECONDS
 
     def pause(self, reason: Problem, retry_after: float) -> None:
@@ -104,22 +103,22 @@ class _Throttle:
 
 @lru_cache(maxsize=1024)
 def _throttle_of(_url: str) -> _Throttle:
-    """A rate limit applies to the whole process, so all clients of a URL share one pause."""
+    """Return the backoff state for a URL. All clients share it, because a rate limit applies to the whole process."""
     return _Throttle()
 
 
 @cache
 def _tls_context() -> ssl.SSLContext:
-    """Loading the trust store takes about 20 ms, so all endpoints share it."""
+    """Return the TLS context that all endpoints share, because loading the trust store takes about 20 ms."""
     return ssl.create_default_context()
 
 
 class Endpoint:
-    """One URL from the `rpc` setting, as `parse_rpc` returns it.
+    """One URL from the `rpc` setting, as returned by `parse_rpc`.
 
     Args:
-        url: May contain a user, a password, a path and a query.
-        patience: How long one call may wait for a rate limit to pass, in seconds. With 0, no call is retried.
+        url: The URL, which may include a user, a password, a path and a query.
+        patience: How many seconds a call may wait for a rate limit to expire. If 0, calls are never retried.
     """
 
     def __init__(self, url: str, patience: float) -> None:
@@ -137,25 +136,25 @@ class Endpoint:
 
     @property
     def throttled(self) -> Problem | None:
-        """Why requests are being held back, if they are."""
+        """The reason requests are being held back, or None if they are not."""
         return self._throttle.reason
 
     @property
     def was_throttled(self) -> bool:
-        """Whether the endpoint has asked for a pause within the last minute."""
+        """Whether the endpoint has rate limited us within the last minute."""
         return time.monotonic() < self._throttle.until + MAX_PAUSE_SECONDS
 
     def quote(self, text: str) -> str:
-        """Make a text from the node safe to show: short, on one line, in quotes, and without parts of the URL."""
+        """Sanitize text from the node for display: truncated, on one line, quoted and with URL secrets redacted."""
         text = text[: _MAX_QUOTED_CHARS + len(self._url.geturl())]
         for secret in self._secrets:
             text = text.replace(secret, "...")
         return quoted(text if len(text) <= _MAX_QUOTED_CHARS else f"{text[:_MAX_QUOTED_CHARS]}...") or '""'
 
     def get(self, target: str, limits: Limits, *, retry: bool = True) -> Response:
-        """Send a request, and repeat it after a rate limit or a gateway error. Raises RpcError.
+        """Send a request, retrying after a rate limit or a gateway error. Raises `RpcError` on failure.
 
-        Retrying here, rather than in the caller, lets a sequence of calls resume at the one that failed.
+        Retrying here rather than in the caller lets a sequence of calls resume at the one that failed.
         """
         give_up_at = time.monotonic() + self._patience
         pauses = iter(_RETRY_PAUSES if self._patience else ())
@@ -208,7 +207,7 @@ class Endpoint:
 
     def _connection_error(self, call: str, cause: Exception, deadline: float) -> RpcError:
         if reason := http.explain_tls(cause, _TLS_REMEDIES):
-            _tls_context.cache_clear()  # The operator may be about to add the issuer.
+            _tls_context.cache_clear()  # the operator may be about to add the issuer
             return RpcError(f"{self.name}: {reason}")
         if isinstance(cause, TimeoutError) or time.monotonic() >= deadline:
             remedy = "check the node's load, and that a firewall lets this machine reach it"
@@ -217,7 +216,7 @@ class Endpoint:
         return kind(f"{self.name}: no answer: {http.describe(cause)}; {CHECK_ADDRESS}")
 
     def _check_status(self, call: str, response: urllib3.BaseHTTPResponse) -> None:
-        """Raise unless the node itself has answered, with a result or with an error of its own."""
+        """Raise `RpcError` unless the response, whether a result or an error, came from the node itself."""
         status, retry_after = response.status, response.headers.get("Retry-After")
         if status in {HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR}:
             return
@@ -240,13 +239,13 @@ class Endpoint:
                 return "it needs a valid login; write it into the URL, as in https://USER:PASSWORD@HOST"
             case HTTPStatus.FORBIDDEN:
                 return "access is denied; allow this machine and this path in the proxy, or check the provider's key"
-            case HTTPStatus.EXPECTATION_FAILED:  # Sei
+            case HTTPStatus.EXPECTATION_FAILED:  # sent by Sei
                 return "the node is lagging; wait until it has caught up"
         return f"check the URL's scheme and path, that a proxy allows this call, and {CHECK_ADDRESS}"
 
 
 def _seconds_in(retry_after: str | None) -> float:
-    """Parse a `Retry-After` header, which has seconds or a date; 0 if it is missing or malformed."""
+    """Parse a `Retry-After` header, given in seconds or as a date. Return 0 if it is missing or malformed."""
     with suppress(InvalidHeader, ValueError, OverflowError):
         return urllib3.Retry().parse_retry_after(retry_after or "0")
     return 0.0
@@ -254,8 +253,8 @@ def _seconds_in(retry_after: str | None) -> float:
 
 @contextmanager
 def _cut_off_at(deadline: float, connected: socket.socket) -> Generator[None]:
-    """Shut a connection down at a monotonic time. A socket timeout restarts with each byte, even within the headers."""
-    # A duplicate stays ours after the library has closed its descriptor, whose number another thread may then reuse.
+    """Shut down a connection at a monotonic deadline. A socket timeout is not enough, as every byte resets it."""
+    # Use a duplicate, because the library may close its descriptor and another thread may then reuse the number.
     with socket.fromfd(connected.fileno(), connected.family, connected.type) as duplicate:
 
         def shut_down() -> None:

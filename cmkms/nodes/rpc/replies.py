@@ -1,6 +1,6 @@
-"""The results of the RPC calls that cmkms makes. Each type names only the fields that are used; the rest is skipped.
+"""Result types for the RPC calls that cmkms makes. Each declares only the fields that we use; the rest are skipped.
 
-CometBFT writes 64-bit integers as strings, so these types must be decoded with `strict=False`.
+CometBFT encodes 64-bit integers as strings, so these types must be decoded with `strict=False`.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ _Short = Annotated[str, Meta(max_length=256)]
 
 _ABSENT: Final = 1
 _COMMIT: Final = 2
-"""BlockIDFlagAbsent and BlockIDFlagCommit (CometBFT types/block.go)."""
+"""The values of `BlockIDFlagAbsent` and `BlockIDFlagCommit` in CometBFT's `types/block.go`."""
 
 # -------------------------------------------------------------------------------------------------------------- /status
 
 
 class NodeInfo(Struct):
-    """`network` is the chain id."""
+    """A node's identity and version. `network` is the chain ID."""
 
     network: _Short
     id: _Short = ""
@@ -33,7 +33,7 @@ class NodeInfo(Struct):
 
 
 class SyncInfo(Struct):
-    """The node's newest block."""
+    """The node's latest block."""
 
     latest_block_height: _Count
     latest_block_time: _Short = ""
@@ -41,7 +41,7 @@ class SyncInfo(Struct):
 
 
 class ValidatorInfo(Struct):
-    """The key that a node started with."""
+    """The validator key that a node started with."""
 
     address: _Short | None = None
 
@@ -58,21 +58,21 @@ class Status(Struct):
 
 
 class PartSetHeader(Struct):
-    """`hash` is hexadecimal."""
+    """A block's part set header. `hash` is in hex."""
 
     total: _Count
     hash: _Short
 
 
 class BlockId(Struct):
-    """`hash` is hexadecimal."""
+    """A block ID. `hash` is in hex."""
 
     hash: _Short
     parts: PartSetHeader
 
 
 class CommitSignature(Struct):
-    """One validator's precommit. An absent one has no address."""
+    """One validator's precommit. An absent validator has no address."""
 
     block_id_flag: int
     validator_address: _Short | None = None
@@ -98,13 +98,13 @@ class Commit(Struct):
 
 
 class SignedHeader(Struct):
-    """A block's header, which is not needed, and its commit."""
+    """A block's signed header, of which we need only the commit."""
 
     commit: Commit
 
 
 class CommitResult(Struct):
-    """The result of `/commit`. The newest block's commit is not `canonical` yet: the next block may add signatures."""
+    """The result of `/commit`. The latest commit is not `canonical` yet, because the next block may add signatures."""
 
     signed_header: SignedHeader
     canonical: bool = False
@@ -128,14 +128,14 @@ class ValidatorsPage(Struct):
 
 
 class EvidenceParams(Struct):
-    """How long a double-sign can be punished. `max_age_duration` is in nanoseconds."""
+    """How long a double-sign remains punishable. `max_age_duration` is in nanoseconds."""
 
     max_age_num_blocks: _Count
     max_age_duration: _Count
 
 
 class ConsensusParams(Struct):
-    """The parameters of the chain."""
+    """The chain's consensus parameters."""
 
     evidence: EvidenceParams
 
@@ -147,7 +147,7 @@ class ConsensusParamsResult(Struct):
 
 
 class QueryResponse(Struct):
-    """The application's response. A `code` other than 0 is an error."""
+    """The application's response. A nonzero `code` indicates an error."""
 
     code: int = 0
     value: bytes | None = None
@@ -163,7 +163,7 @@ class QueryResult(Struct):
 
 
 class RoundVotes(Struct):
-    """The votes of one round, as JSON arrays of text. They stay undecoded, because there can be thousands."""
+    """The votes of one round as JSON arrays of strings, left undecoded because there can be thousands."""
 
     round: _Round
     prevotes: Raw
@@ -171,25 +171,25 @@ class RoundVotes(Struct):
 
 
 class LastCommit(Struct):
-    """The precommits of the previous height, in the same form."""
+    """The precommits for the previous height, in the same format as `RoundVotes`."""
 
     votes: Raw = Raw(b"[]")
 
 
 class Proposal(Struct):
-    """The proposal that the node has received for its round."""
+    """The proposal that the node has received for its current round."""
 
     round: _Round
 
 
 class Proposer(Struct):
-    """`address` is a JSON string. Like the votes it stays undecoded, so that its size does not matter."""
+    """The round's proposer. `address` is a JSON string, left undecoded so that its size does not matter."""
 
     address: Raw
 
 
 class ValidatorSet(Struct):
-    """The validators of the node's round."""
+    """The validator set for the node's current round."""
 
     proposer: Proposer | None = None
 
@@ -212,7 +212,7 @@ class PeerRoundState(Struct):
 
 
 class PeerState(Struct):
-    """What the node knows about a peer."""
+    """The node's view of a peer."""
 
     round_state: PeerRoundState
 
@@ -232,14 +232,14 @@ class ConsensusState(Struct):
 
 _TRANSACTIONS: Final = re.compile(rb'"txs" ?: ?\[')
 _OVERLAP: Final = len(b'"txs" : ')
-"""How much of that pattern can be at the end of a chunk."""
+"""The longest prefix of that pattern that can be split off at the end of a chunk."""
 
 
 def without_transactions(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Empty every `txs` array in a stream of JSON.
+    """Empty every `txs` array in a JSON stream.
 
-    A consensus state contains the block up to three times, so it has 84 MiB for a block of 21 MiB. The transactions are
-    base64, which has no `]`, and JSON escapes a quote within a string, so the pattern only matches a key.
+    A consensus state contains the block up to three times, so a 21 MiB block yields an 84 MiB response. Transactions
+    are base64, which never contains `]`, and JSON escapes quotes inside strings, so the pattern can only match a key.
     """
     pending, is_skipping = b"", False
     for chunk in chunks:

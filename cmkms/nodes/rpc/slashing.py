@@ -1,7 +1,8 @@
-"""Read a validator's records from the Cosmos SDK's `slashing` and `staking` modules.
+"""Read a validator's missed blocks and jail status from the Cosmos SDK's `slashing` and `staking` modules.
 
-The records are read from the stores, because the gRPC queries need the chain's bech32 prefix. Keys are from
-x/slashing/types/keys.go and x/staking/types/keys.go, and field numbers from slashing.proto and staking.proto.
+We read the stores directly, because the gRPC queries require the chain's bech32 prefix. The store keys come from
+`x/slashing/types/keys.go` and `x/staking/types/keys.go`, and the field numbers from `slashing.proto` and
+`staking.proto`.
 """
 
 from __future__ import annotations
@@ -22,13 +23,16 @@ _WINDOW, _MIN_SIGNED = 1, 2
 _VALIDATOR_PREFIX, _OPERATOR_PREFIX = b"\x21", b"\x22"
 _JAILED: Final = 3
 _DECIMAL_PLACES: Final = 18
-"""The SDK encodes a decimal as the digits of an integer with this scale."""
+"""The SDK encodes a decimal as the digits of an integer scaled by this many places."""
 
 _Fields = Mapping[int, int | bytes]
 
 
 class SigningInfo(NamedTuple):
-    """`jailed_until` is in Unix seconds. It keeps its value after an unjail, and is 0 before the first jail."""
+    """A validator's signing info.
+
+    `jailed_until` is in Unix time; it is 0 if never jailed and persists after an unjail.
+    """
 
     missed: int
     jailed_until: int
@@ -36,18 +40,18 @@ class SigningInfo(NamedTuple):
 
 
 class Params(NamedTuple):
-    """A validator is jailed when it has missed more than `may_miss` of the last `window` blocks."""
+    """The slashing parameters. A validator is jailed if it misses more than `may_miss` of the last `window` blocks."""
 
     window: int
     may_miss: int
 
 
 def read_signing_info(node: NodeRpc, address: bytes) -> SigningInfo | None:
-    """Return None on a chain without slashing, and for a key that has never been in the validator set."""
+    """Return the signing info, or None if the chain has no slashing or the key was never in the validator set."""
     if not (info := _decode(node, node.query("/store/slashing/key", _key(_SIGNING_INFO_PREFIX, address)))):
         return None
     timestamp = _decode(node, _bytes(info, _JAILED_UNTIL))
-    # Rounded up, so that the time shown is never too early. A negative time decodes as a huge number.
+    # Round up so that the displayed time is never too early. A negative time decodes as a huge number.
     until = _number(timestamp, 1) + bool(_number(timestamp, 2))
     return SigningInfo(_number(info, _MISSED), until if until <= MAX_SECONDS else 0, bool(_number(info, _TOMBSTONED)))
 
@@ -57,13 +61,13 @@ def read_params(node: NodeRpc) -> Params:
     window, min_signed = _number(params, _WINDOW), _bytes(params, _MIN_SIGNED) or b"0"
     if not min_signed.isdigit() or len(min_signed) > _DECIMAL_PLACES + 1:
         raise node.malformed("/abci_query")
-    # Like the SDK, `round` takes a half to the even neighbour.
+    # `round` rounds half to even, as the SDK does.
     required = round(Fraction(window * int(min_signed), 10**_DECIMAL_PLACES))
     return Params(window, max(window - required, 0))
 
 
 def is_jailed(node: NodeRpc, address: bytes) -> bool:
-    """Return the staking module's flag, which stays set until the operator sends `unjail`."""
+    """Return the staking module's jailed flag, which stays set until the operator sends `unjail`."""
     operator = node.query("/store/staking/key", _key(_OPERATOR_PREFIX, address))
     if not 0 < len(operator) < 2**8:
         return False

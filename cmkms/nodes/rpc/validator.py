@@ -1,4 +1,4 @@
-"""Read how a validator stands on its chain: its signatures in the last blocks, its missed blocks, and any jail."""
+"""Read a validator's on-chain status: its signatures in recent blocks, its missed blocks and whether it is jailed."""
 
 from __future__ import annotations
 
@@ -23,27 +23,27 @@ from cmkms.problems import Problem
 from cmkms.problems.network import NodeCatchingUp, NodeHasNoRecentBlock
 
 _BEHIND_SECONDS: Final = 120.0
-"""Most chains have a block every few seconds. Behind an older one, newer signatures are unknown."""
+"""The age of its latest block at which a node counts as behind. Most chains produce one every few seconds."""
 _PARAMS_SECONDS: Final = 60.0
-"""How long the slashing parameters are cached. Only a governance proposal changes them."""
+"""How long the slashing parameters are cached. They change only through governance proposals."""
 
 
 class Precommit(NamedTuple):
-    """A precommit from a block, not yet verified."""
+    """A precommit taken from a block, not yet verified."""
 
     sign_bytes: bytes
     signature: bytes
 
 
 class Reading(NamedTuple):
-    """The result of one poll. `precommits` are those of the validator in the last blocks, the newest first."""
+    """The result of one poll. `precommits` holds the validator's precommits from recent blocks, newest first."""
 
     report: OnChain
     precommits: tuple[Precommit, ...] = ()
 
 
 class _Presence(NamedTuple):
-    """The validator's part in one commit. `precommit` is None if it is absent or has an unknown form."""
+    """The validator's entry in one commit. `precommit` is None if it is absent or has an unknown format."""
 
     is_present: bool
     is_final: bool
@@ -51,7 +51,7 @@ class _Presence(NamedTuple):
 
 
 class ValidatorReader:
-    """Polls one node about one key. It caches what cannot change, so a poll for every block stays cheap."""
+    """Polls one node about one key, caching immutable data so that polling on every block stays cheap."""
 
     def __init__(self, node: NodeRpc, key_id: KeyId, address: str) -> None:
         self._node = node
@@ -62,7 +62,7 @@ class ValidatorReader:
         self._params_expire_at = -math.inf
 
     def read(self) -> Reading:
-        """Return what the node shows now. A failure is reported in `OnChain.trouble`, never raised."""
+        """Poll the node. A failure is reported in `OnChain.trouble` rather than raised."""
         try:
             return self._read()
         except RpcError as error:
@@ -81,7 +81,7 @@ class ValidatorReader:
         self._commits = {block: self._presence(network, block) for block in searched}
         signed = next((block for block in searched if self._commits[block].is_present), 0)
         report = OnChain(height, signed, observed_at=observed_at)
-        # A proxy may let only some calls through. The blocks are worth reporting without them.
+        # A proxy may allow only some calls, and the blocks are worth reporting even if these fail.
         try:
             report = replace(report, is_outside=not signed and self._address not in node.powers())
         except RpcError as error:
@@ -109,7 +109,7 @@ class ValidatorReader:
         if info is not None and time.monotonic() >= self._params_expire_at:
             self._params = slashing.read_params(self._node)
             self._params_expire_at = time.monotonic() + _PARAMS_SECONDS
-        # The validator set changes two blocks after the jail, so the signing info shows it first.
+        # The validator set changes two blocks after a jailing, so the signing info shows it first.
         is_serving_time = info is not None and (info.is_tombstoned or info.jailed_until > block_time)
         may_be_outside = report.is_outside or bool(report.incomplete)
         is_jailed = is_serving_time or (may_be_outside and slashing.is_jailed(self._node, address))
@@ -150,7 +150,7 @@ def _precommit(chain_id: str, commit: Commit, signature: CommitSignature) -> Pre
 
 
 def _lag(sync: SyncInfo) -> Problem | None:
-    """Return why a node lacks the newest blocks by this machine's clock, or None if it has them."""
+    """Return the reason a node appears to be behind, judging by this host's clock, or None if it is current."""
     if sync.catching_up:
         return NodeCatchingUp()
     newest = unix(sync.latest_block_time)
