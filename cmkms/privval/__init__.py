@@ -1,1 +1,1 @@
-"""The protocol between a CometBFT node and its remote signer: frames, messages and encryption. No sockets."""
+"""The privval protocol between a CometBFT node and its remote signer: framing, messages and encryption, sans I/O."""

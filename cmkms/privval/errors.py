@@ -1,4 +1,7 @@
-"""Errors in what a node sends. Each ends its connection, or is answered, and affects nothing else."""
+"""Errors in data from a node.
+
+Each either closes that connection or gets an error response, and affects nothing else.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from cmkms.core.errors import PeerError
 
 @unique
 class RequestKind(IntEnum):
-    """The kinds of requests. Each number is the field's tag in privval's `Message`."""
+    """The request types. Each value is the request's field number in the privval `Message`."""
 
     PUB_KEY = 1
     SIGN_VOTE = 3
@@ -19,11 +22,11 @@ class RequestKind(IntEnum):
 
 
 class HandshakeError(PeerError):
-    """The peer does not speak SecretConnection or Noise as CometBFT does, or did not prove its identity."""
+    """The peer does not implement SecretConnection or Noise as CometBFT does, or failed to prove its identity."""
 
 
 class WrongNodeError(HandshakeError):
-    """The peer has proven another identity, `remote_id`, than the expected one."""
+    """The peer authenticated as `remote_id`, which is not the expected identity."""
 
     def __init__(self, remote_id: str) -> None:
         super().__init__(f"the node is {remote_id}")
@@ -31,18 +34,18 @@ class WrongNodeError(HandshakeError):
 
 
 class FramingError(PeerError):
-    """A message has an invalid length; the rest of the stream is unreadable."""
+    """A message has an invalid length, so the rest of the stream cannot be parsed."""
 
 
 class CipherError(PeerError):
-    """An encrypted frame did not open, or has an impossible length."""
+    """An encrypted frame failed to decrypt or has an invalid length."""
 
 
 class UndecodableRequestError(PeerError):
-    """A complete message that is no valid request.
+    """A complete message that is not a valid request.
 
-    `kind`: a RequestKind, or an unknown number. The answer is an error of this kind. Without a kind no answer is
-    possible, and the connection must be closed.
+    `kind` is a `RequestKind` or an unknown field number, and determines the type of the error response. If it is None,
+    no response is possible and the connection must be closed.
     """
 
     def __init__(self, kind: int | None, reason: str) -> None:

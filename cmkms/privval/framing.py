@@ -1,6 +1,6 @@
-"""Splits a byte stream into messages with a length prefix: `uvarint(length) || message`.
+"""Length-delimited message framing, `uvarint(length) || message`, as in CometBFT's `libs/protoio/io.go`.
 
-A message that is too long is refused by its length, before any of it is stored. Source: CometBFT libs/protoio/io.go.
+An oversized message is rejected as soon as its length is read, without waiting for its contents.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from cmkms.core.votes.wire import MAX_UVARINT_BYTES, UINT64_MASK, WireReader, en
 from cmkms.privval.errors import FramingError
 
 MAX_REQUEST_BYTES = 11 * 1024 * 1024 // 10
-"""1.1 MiB: a vote extension of at most 1 MiB (types/vote.go, MaxVoteExtensionSize), and the vote around it."""
+"""1.1 MiB, enough for a vote with the largest possible extension (1 MiB; `MaxVoteExtensionSize` in `types/vote.go`)."""
 
 
 def delimit(message: bytes) -> bytes:
@@ -17,7 +17,7 @@ def delimit(message: bytes) -> bytes:
 
 
 def read_fields(message: bytes) -> dict[int, int | bytes]:
-    """Return the fields of a protobuf message by number; the last one of each counts. Raises WireFormatError."""
+    """Return a protobuf message's fields by number, keeping the last of any duplicates. Raises `WireFormatError`."""
     reader, fields = WireReader(message), dict[int, int | bytes]()
     while not reader.at_end:
         tag = reader.uvarint()
@@ -26,7 +26,7 @@ def read_fields(message: bytes) -> dict[int, int | bytes]:
 
 
 class MessageReader:
-    """Splits a stream into messages. Stores at most one incomplete message besides the last data."""
+    """Splits a stream into messages, buffering at most one incomplete message plus the latest data."""
 
     __slots__ = ("_buffer", "_length", "_limit")
 
@@ -39,8 +39,9 @@ class MessageReader:
         self._buffer += data
 
     def next_message(self) -> bytes | None:
-        """Return the next message without its length, or None while it is incomplete. Raises FramingError for a wrong
-        length.
+        """Return the next message without its prefix, or None if it is incomplete.
+
+        Raises `FramingError` on a bad length.
         """
         if self._length is None:
             self._length = self._read_length()

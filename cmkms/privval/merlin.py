@@ -1,7 +1,8 @@
 """The Merlin transcript that binds SecretConnection's challenge to the exchanged keys.
 
-The part of Merlin 1.0 over STROBE-128 and Keccak-f[1600] that a handshake needs; no maintained library has it. Source:
-merlin.cool ("Transcript protocols", merlin's strobe.rs), strobe.sourceforge.io (v1.0.2), FIPS 202 section 3.
+No maintained library provides it, so this implements the subset of Merlin 1.0, STROBE-128 and Keccak-f[1600] that the
+handshake needs. It follows merlin.cool ("Transcript protocols") and Merlin's `strobe.rs`, strobe.sourceforge.io
+(v1.0.2) and FIPS 202, section 3.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import struct
 from enum import IntFlag
 
 _STATE_BYTES = 200
-_RATE = 166  # bytes absorbed between two permutations: 200 - 128 / 4 - 2
+_RATE = 166  # bytes absorbed per permutation: 200 - 128 / 4 - 2
 _MASK = 0xFFFF_FFFF_FFFF_FFFF
 _LITTLE_ENDIAN_LANES = struct.Struct("<25Q")
 _LITTLE_ENDIAN_LENGTH = struct.Struct("<I")
@@ -19,7 +20,7 @@ _LITTLE_ENDIAN_LENGTH = struct.Struct("<I")
 class _Flag(IntFlag):
     """The flags of a STROBE operation: inbound, application, cipher, metadata."""
 
-    I = 1  # noqa: E741 - the specification's letter
+    I = 1  # noqa: E741 - named as in the specification
     A = 2
     C = 4
     M = 16
@@ -45,7 +46,7 @@ def _round_constants() -> tuple[int, ...]:
 
 
 def _moves() -> tuple[tuple[int, int, int], ...]:
-    """Return the rho and pi steps as (from lane, to lane, bits to rotate left)."""
+    """Return the rho and pi steps as `(source lane, target lane, left rotation in bits)`."""
     moves = [(0, 0, 0)]
     x, y = 1, 0
     for step in range(24):
@@ -60,7 +61,7 @@ _MOVES = _moves()
 
 
 def _permute(state: bytearray) -> None:
-    """Apply Keccak-f[1600] to 200 bytes in place. Lane (x, y) has index x + 5 y."""
+    """Apply Keccak-f[1600] in place to a 200-byte state. Lane (x, y) is at index x + 5y."""
     lanes = list(_LITTLE_ENDIAN_LANES.unpack(state))
     turned = [0] * 25
     for constant in _ROUND_CONSTANTS:
@@ -101,7 +102,7 @@ class _Strobe128:
         self._absorb(data)
 
     def prf(self, length: int) -> bytes:
-        """Return `length` bytes that depend on everything absorbed before."""
+        """Return `length` pseudorandom bytes that depend on everything absorbed so far."""
         self._begin_operation(_PRF)
         out = bytearray()
         for _ in range(length):
@@ -137,7 +138,7 @@ class _Strobe128:
 
 
 class Transcript:
-    """A public-coin transcript: the messages of both sides in order, each with a label."""
+    """A public-coin transcript: both sides' labeled messages, in order."""
 
     __slots__ = ("_strobe",)
 
@@ -146,13 +147,13 @@ class Transcript:
         self.append_message(b"dom-sep", label)
 
     def append_message(self, label: bytes, message: bytes) -> None:
-        """Add a message of less than 4 GiB."""
+        """Append a message, which must be smaller than 4 GiB."""
         self._strobe.meta_ad(label)
         self._strobe.more_meta_ad(_LITTLE_ENDIAN_LENGTH.pack(len(message)))
         self._strobe.ad(message)
 
     def challenge_bytes(self, label: bytes, length: int) -> bytes:
-        """Return `length` bytes that are equal on both sides only if their transcripts are."""
+        """Return `length` bytes that match on both sides only if their transcripts match."""
         self._strobe.meta_ad(label)
         self._strobe.more_meta_ad(_LITTLE_ENDIAN_LENGTH.pack(length))
         return self._strobe.prf(length)

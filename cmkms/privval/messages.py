@@ -1,10 +1,11 @@
-"""The messages of CometBFT's privval protocol: decodes and validates requests, encodes answers.
+"""CometBFT privval messages: decode and validate requests, and encode responses.
 
-Works with every node from v0.34 to v0.40, and with v1. (v2 needs a second signature over extensions:
-`non_rp_extension_signature` in proto/cometbft/types/v2/types.proto.) Whether a request may be signed is decided
-elsewhere.
+This supports nodes from v0.34 to v0.40, and v1. It does not support v2, which needs a second signature for extensions
+(`non_rp_extension_signature` in `proto/cometbft/types/v2/types.proto`). Nothing here decides whether a request may be
+signed.
 
-Source: CometBFT proto/tendermint/privval/types.proto, privval/msgs.go, privval/signer_requestHandler.go.
+The protocol is defined in CometBFT's `proto/tendermint/privval/types.proto`, `privval/msgs.go` and
+`privval/signer_requestHandler.go`.
 """
 
 from __future__ import annotations
@@ -44,41 +45,44 @@ from cmkms.privval.framing import delimit, read_fields
 from cmkms.privval.pb import privval_pb2, types_pb2
 
 MAX_DESCRIPTION_BYTES = 200
-"""Of an error's text, in UTF-8. Nodes up to v0.39 cannot read answers above 10 KiB."""
+"""Upper bound on an error description in UTF-8. Nodes up to v0.39 cannot read responses over 10 KiB."""
 
 MAX_UNIQUE_ID_BYTES = 100
-"""Of an id for raw bytes. Celestia's have at most 21."""
+"""Upper bound on the unique ID of a raw bytes request. Celestia's are at most 21 bytes."""
 
 _MAX_ADDRESS_BYTES = 64
-"""An address has 20 bytes, or 32 on some forks. It is echoed, and a response must stay small."""
+"""Upper bound on a validator address (20 bytes, or 32 on some forks), which we echo in a response of limited size."""
 
 _KINDS = {kind.value: kind for kind in RequestKind}
 _SIGN_VOTE, _SIGN_PROPOSAL = RequestKind.SIGN_VOTE, RequestKind.SIGN_PROPOSAL
 _VOTE_TYPES = {int(kind): kind for kind in (SignedMsgType.PREVOTE, SignedMsgType.PRECOMMIT)}
 
 RAW_BYTES_PREFIX = b"COMET::RAW_BYTES::SIGN"
-"""The prefix of everything that is signed over raw bytes. So it cannot be a vote, proposal or extension, whose second
-byte is a field's tag, which `O` is not (celestia-core, types/priv_validator.go).
+"""The prefix of every signed raw bytes message (see celestia-core's `types/priv_validator.go`).
+
+It keeps them distinct from votes, proposals and extensions, whose second byte is a field tag and never `O`.
 """
 
 _RELAY = 1000
-"""The field of a ping for a relay's data. CometBFT skips it as unknown."""
+"""The ping field that carries `PingRequest.relay`. CometBFT skips unknown fields such as this."""
 _CHAIN_STATE = 1001
-"""The field of a ping for the state of the chain, from the relay's node."""
+"""The ping field that carries the chain state from the relay's node."""
 _VALIDATOR = 1002
-"""The field of a proposal for `SignProposalRequest.validator`."""
+"""The proposal request field that carries `SignProposalRequest.validator`."""
 _FROM_RELAY = 1003
-"""The field of a request for the key: `height`, `unvoted` and `validator`."""
+"""The public key request field that carries `height`, `unvoted` and `validator`."""
 _RELAY_QUORUM = 1004
-"""The field of a ping for `PingRequest.quorum`: two bytes, big-endian."""
+"""The ping field that carries `PingRequest.quorum` as two big-endian bytes."""
 MAX_CHAIN_STATE_BYTES = 1024
-"""A few numbers and a chain id."""
+"""Upper bound on the encoded chain state, which is a few numbers and a chain ID."""
 _REPLICA_ID = re.compile(rb"[A-Za-z0-9._-]{1,32}")
 
 _NODE_INFO_ID = 2 << 3 | WireType.CHUNK
 _NODE_ID = re.compile(rb"[0-9a-f]{40}")
-"""A node's P2P port uses the same handshake, then sends its NodeInfo, with its id in field 2. Other fields of NodeInfo
-look like requests (proto/tendermint/p2p/types.proto, DefaultNodeInfo).
+"""Matches a node ID, which lets us detect that we dialed the node's P2P port by mistake.
+
+That port uses the same handshake and then sends a `DefaultNodeInfo` (`proto/tendermint/p2p/types.proto`) with the node
+ID in field 2. Its other fields would look like requests.
 """
 
 _PUBLIC_KEY_FIELDS = {
@@ -88,47 +92,48 @@ _PUBLIC_KEY_FIELDS = {
     "ml_dsa_65": "mldsa65",
     "secp256k1eth": "secp256k1eth",
 }
-"""The field in the PublicKey message, by type name (crypto.PubKey.Type)."""
+"""Maps each key type name (`crypto.PubKey.Type`) to its field in the `PublicKey` message."""
 
 
 class PubKeyRequest(Struct, frozen=True):
-    """The node requests the public key: at start, and once per block.
+    """A request for the public key, which a node sends at startup and once per block.
 
-    The other fields are from a relay, which distributes a node's requests, so that no replica sees all of them.
+    The fields after `chain_id` are added by a relay. It spreads a node's requests over the replicas, so no replica sees
+    them all.
     """
 
     chain_id: str
     validator: bytes = b""
-    """The address of the key that the node received last."""
+    """The address of the key that the node was last given."""
     height: int = 0
-    """The height that the node votes on; 0 if unknown."""
+    """The height that the node is voting on, or 0 if unknown."""
     unvoted: int = 0
-    """How often the node has requested the key since its last vote: once for each height. 0: not from a relay."""
+    """How many times the node has requested the key since its last vote (once per height), or 0 without a relay."""
 
 
 class SignVoteRequest(Struct, frozen=True):
-    """The node requests a vote's signature. Nodes before v1 never set `skip_extension_signing`."""
+    """A request to sign a vote. Nodes before v1 never set `skip_extension_signing`."""
 
     chain_id: str
     vote: Vote
     skip_extension_signing: bool
     validator: bytes = b""
-    """The address of the key that the node wants it signed with."""
+    """The address of the key that the vote should be signed with."""
     validator_index: int = 0
-    """That key's position in the validator set."""
+    """That key's index in the validator set."""
 
 
 class SignProposalRequest(Struct, frozen=True):
-    """The node requests a proposal's signature."""
+    """A request to sign a proposal."""
 
     chain_id: str
     proposal: Proposal
     validator: bytes = b""
-    """The same, from a relay: a node does not name the key of a proposal."""
+    """The address of the key to sign with. A relay adds this, because a node does not specify it for a proposal."""
 
 
 class SignRawBytesRequest(Struct, frozen=True):
-    """A Celestia node requests a signature over other data. `unique_id`: its purpose, such as `compactBlock`."""
+    """A Celestia node's request to sign other data. `unique_id` names its purpose, such as `compactBlock`."""
 
     chain_id: str
     raw_bytes: bytes
@@ -136,14 +141,14 @@ class SignRawBytesRequest(Struct, frozen=True):
 
 
 class PingRequest(Struct, frozen=True):
-    """The node checks the connection, every 3.3 seconds while it is idle.
+    """A keepalive, which an idle node sends every 3.3 seconds.
 
-    A relay (`cmkms relay`) adds the replica that it asks first in `relay`.
+    A relay (`cmkms relay`) sets `relay` to the replica that it tries first.
     """
 
     relay: str = ""
     chain_state: bytes = b""
-    """The state of the chain from the relay's node, encoded by `nodes/witness.py`."""
+    """The chain state from the relay's node, as encoded by `nodes/witness.py`."""
     quorum: int = 0
     """How many replicas must report a new key before the relay gives it to the node."""
 
@@ -152,9 +157,9 @@ Request = PubKeyRequest | SignVoteRequest | SignProposalRequest | SignRawBytesRe
 
 
 class Response(Struct, frozen=True):
-    """A signer's answer, as far as a node reads it. With an `error`, the other fields are empty.
+    """The parts of a signer's response that a node reads. If `error` is set, the other fields are empty.
 
-    `timestamp`: of a vote, which may be earlier than requested.
+    `timestamp` is the signed vote's timestamp, which may be earlier than the requested one.
     """
 
     error: str | None = None
@@ -164,13 +169,13 @@ class Response(Struct, frozen=True):
     timestamp: Timestamp = GO_ZERO_TIME
 
 
-# ----------------------------------------------------------------------------------------------------------- requests
+# ------------------------------------------------------------------------------------------------------------- requests
 
 
 def decode_request(message: bytes) -> Request:
-    """Decode a node's message without its length prefix.
+    """Decode a node's message, without its length prefix. Raises `UndecodableRequestError` if it is invalid.
 
-    As in Go, unknown fields are skipped, and the last of several requests counts. Raises UndecodableRequestError.
+    As in Go, unknown fields are skipped, and if there are several requests the last one wins.
     """
     kind, body = _find_request(message)
     try:
@@ -204,7 +209,7 @@ def _ping_request(ping: bytes) -> PingRequest:
     try:
         chunks = _chunks(ping)
     except WireFormatError:
-        # Nodes ignore the content of a ping, so errors in it do not matter.
+        # Nodes ignore the contents of a ping, so we can ignore errors in them.
         return PingRequest()
     name, chain_state = chunks.get(_RELAY, b""), chunks.get(_CHAIN_STATE, b"")
     relay = name.decode() if _REPLICA_ID.fullmatch(name) else ""
@@ -212,7 +217,7 @@ def _ping_request(ping: bytes) -> PingRequest:
 
 
 def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
-    """Find the request by hand: protobuf would merge two requests, and not report the kind of an invalid one."""
+    """Extract the request manually. protobuf would merge duplicates and not report the kind of an invalid one."""
     kind: RequestKind | None = None
     unknown: int | None = None
     body = b""
@@ -224,7 +229,7 @@ def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
             if found is not None:
                 kind = found
                 if tag & 7 != WireType.CHUNK:
-                    raise WireFormatError(f"it has wire type {tag & 7}")  # noqa: TRY301 - handled below, as the others
+                    raise WireFormatError(f"it has wire type {tag & 7}")  # noqa: TRY301 - handled below with the rest
                 body = reader.chunk()
                 continue
             value = reader.value(tag & 7)
@@ -235,7 +240,7 @@ def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
             if tag & 7 == WireType.CHUNK and tag >> 3 & 1:
                 unknown = tag >> 3
     except WireFormatError as error:
-        # An answer to a ping cannot contain an error.
+        # A ping response has no error field.
         answerable = None if kind is RequestKind.PING else kind
         raise UndecodableRequestError(answerable, f"the {_describe(kind)} is not valid protobuf: {error}") from error
     if kind is None:
@@ -297,7 +302,7 @@ def _height_and_round(kind: RequestKind, wire: types_pb2.Vote | types_pb2.Propos
 
 
 def _block_id(kind: RequestKind, wire: types_pb2.BlockID) -> BlockID:
-    """Return the block id; a missing one is nil."""
+    """Validate and convert a block ID. A missing one is nil."""
     block_hash, parts = wire.hash, wire.part_set_header
     parts_hash = parts.hash
     for name, found in (("block", block_hash), ("parts", parts_hash)):
@@ -318,13 +323,13 @@ def _timestamp(kind: RequestKind, wire: types_pb2.Vote | types_pb2.Proposal) -> 
     return Timestamp(seconds, nanos)
 
 
-# ------------------------------------------------------------------------------------------------------------ answers
+# ------------------------------------------------------------------------------------------------------------ responses
 
 
 def encode_pub_key_response(key_type: str, pub_key: bytes) -> bytes:
-    """Return an answer for all versions: the key as a message for nodes up to v0.40, as bytes for v1.
+    """Encode a public key response for all node versions: as a message for v0.40 and earlier, and as bytes for v1.
 
-    `key_type`: CometBFT's name, such as "ed25519".
+    `key_type` is CometBFT's name for the type, such as "ed25519".
     """
     field = _PUBLIC_KEY_FIELDS.get(key_type)
     if field is None:
@@ -336,7 +341,7 @@ def encode_pub_key_response(key_type: str, pub_key: bytes) -> bytes:
 
 
 def encode_request(request: Request) -> bytes:
-    """Encode a request as a node does, to forward it. `decode_request` reads it."""
+    """Encode a request as a node would, so that it can be forwarded. This is the inverse of `decode_request`."""
     match request:
         case SignVoteRequest(chain_id=chain_id, vote=vote, skip_extension_signing=skips):
             vote_field = message_field(1, _vote_bytes(vote, _voter_bytes(request) + chunk_field(9, vote.extension)))
@@ -359,9 +364,9 @@ def encode_request(request: Request) -> bytes:
 def encode_signed_vote_response(
     request: SignVoteRequest, vote: Vote, signature: bytes, extension_signature: bytes
 ) -> bytes:
-    """Encode a signed vote without its extension, which may have 1 MiB and which the node does not read.
+    """Encode a signed vote, omitting its extension, which can be 1 MiB and which the node does not read.
 
-    `vote` is the requested one, possibly with an earlier timestamp.
+    `vote` is the requested vote, possibly with an earlier timestamp.
     """
     signed = _vote_bytes(vote, _voter_bytes(request) + chunk_field(8, signature) + chunk_field(10, extension_signature))
     return message_field(_SIGN_VOTE + 1, message_field(1, signed))
@@ -373,7 +378,7 @@ def encode_signed_proposal_response(proposal: Proposal, signature: bytes) -> byt
 
 
 def _voter_bytes(request: SignVoteRequest) -> bytes:
-    """Encode the validator's address and index. CometBFT ignores them in a response, but gno.land compares them."""
+    """Encode the validator's address and index. CometBFT ignores them in a response, but gno.land checks them."""
     return chunk_field(6, request.validator) + varint_field(7, request.validator_index)
 
 
@@ -415,7 +420,7 @@ def encode_signed_raw_bytes_response(signature: bytes) -> bytes:
 
 
 def decode_response(kind: RequestKind, message: bytes) -> Response:
-    """Decode a signer's answer to a request of this kind, without its length prefix. Raises WireFormatError."""
+    """Decode a signer's response to a request of this kind, without its length prefix. Raises `WireFormatError`."""
     found = _chunks(message).get(kind + 1)
     if found is None:
         raise WireFormatError(f"it is no answer to a {_describe(kind)}")
@@ -444,7 +449,7 @@ def decode_response(kind: RequestKind, message: bytes) -> Response:
 
 
 def _chunks(message: bytes) -> dict[int, bytes]:
-    """Return the fields that contain bytes; the last one counts."""
+    """Return the fields that hold bytes, keeping the last of any duplicates."""
     return {number: value for number, value in read_fields(message).items() if isinstance(value, bytes)}
 
 
@@ -453,10 +458,10 @@ def encode_ping_response() -> bytes:
 
 
 def encode_error_response(kind: int, code: int, description: str) -> bytes:
-    """Encode an error as the answer to a request of this kind. The description is cut to MAX_DESCRIPTION_BYTES.
+    """Encode an error response to a request of this kind, truncating the description to `MAX_DESCRIPTION_BYTES`.
 
-    Every kind, known or not, has its answer in the next field of `Message`, and the error in field 2 of that. Nodes
-    only log the code; Go's signer always sends 0, "unknown".
+    For every kind, known or not, the response is the next field of `Message` and the error is field 2 of the response.
+    Nodes only log the code, and Go's signer always sends 0 ("unknown").
     """
     if kind == RequestKind.PING:
         raise BrokenInvariantError("the answer to a ping has no room for an error")

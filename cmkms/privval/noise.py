@@ -1,16 +1,17 @@
-"""Noise, the encryption between a node and its signer on `noise://`: bytes in, plaintext out, no socket.
+"""The Noise protocol, which encrypts `noise://` connections between a node and its signer. Performs no I/O.
 
-Both sides expect a known identity: the signer knows the node's id, the node the signer's. The signer dials, and hangs
-up on a wrong node before it shows its own identity.
+Each side expects a known identity: the signer knows the node's ID, and the node knows the signer's. The signer dials,
+and disconnects from the wrong node before revealing its own identity.
 
-The handshake (Noise_XX_25519_ChaChaPoly_SHA256, as in libp2p):
+The handshake is Noise_XX_25519_ChaChaPoly_SHA256, as in libp2p:
 
 1. The signer sends an ephemeral X25519 key.
-2. The node answers with its own, and, encrypted, a static one, its identity key, and that key's signature over the
-   static one.
-3. The signer sends the same. Both derive one key for each direction.
+2. The node responds with its own ephemeral key and, encrypted, its static key, its identity key and the identity key's
+   signature over the static key.
+3. The signer sends its static key, identity key and signature. Both sides derive one key per direction.
 
-Source: CometBFT privval/noise_listener.go (v0.40); specs of the Noise protocol, and of libp2p's noise and peer ids.
+This follows CometBFT's `privval/noise_listener.go` (v0.40), the Noise specification and libp2p's specifications for
+Noise and peer IDs.
 """
 
 from __future__ import annotations
@@ -32,40 +33,40 @@ from cmkms.privval.framing import read_fields
 from cmkms.privval.secret_connection import EPHEMERAL_PREFIX, CountingCipher, x25519_key
 
 _NAME = b"Noise_XX_25519_ChaChaPoly_SHA256"
-"""As long as a hash, so it is the first hash (Noise, section 5.2)."""
+"""The protocol name. It is exactly as long as a hash, so it serves as the initial hash (Noise, section 5.2)."""
 _KEY_BYTES = 32
 _TAG_BYTES = 16
 _LENGTH = struct.Struct(">H")
 _MAX_PLAINTEXT_BYTES = 0xFFFF - _TAG_BYTES
 
 _STATIC_KEY = b"noise-libp2p-static-key:"
-"""The prefix of the static key in the signed data."""
+"""The prefix that precedes the static key in the signed data."""
 _ED25519 = bytes.fromhex("08011220")
-"""The prefix of the key in libp2p's PublicKey message, of type Ed25519."""
+"""The prefix of an Ed25519 key in libp2p's `PublicKey` message."""
 _IDENTITY_MULTIHASH = bytes([0, len(_ED25519) + _KEY_BYTES])
-"""A peer id contains such a short key itself, not its hash."""
+"""The multihash prefix of a peer ID. A key this short is embedded directly rather than hashed."""
 _NODE_ID_DIGITS = 40
 _BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 
 
 def peer_id(public_key: bytes) -> str:
-    """Return the peer id of an Ed25519 key, as `cometbft show-node-id --libp2p` prints it: `12D3KooW...`."""
+    """Return an Ed25519 key's peer ID (`12D3KooW...`), as printed by `cometbft show-node-id --libp2p`."""
     number, text = int.from_bytes(_IDENTITY_MULTIHASH + _ED25519 + public_key), ""
     while number:
         number, digit = divmod(number, len(_BASE58))
         text = _BASE58[digit] + text
-    # The leading zero byte.
+    # The leading zero byte encodes as the first digit of the alphabet.
     return _BASE58[0] + text
 
 
 def parse_peer_id(text: str) -> str:
-    """Check a peer id or a usual node id, and return it. Raises ValueError."""
+    """Validate and return a libp2p peer ID or a hex node ID. Raises `ValueError` if it is neither."""
     if len(text) == _NODE_ID_DIGITS and text.lower().strip("0123456789abcdef") == "":
         return text.lower()
     number = 0
     for letter in text[:64]:
         number = number * len(_BASE58) + _BASE58.find(letter)
-    # The key is at the end. If it gives the same id again, the text was valid.
+    # The key is at the end, and the text is valid if that key encodes to the same ID.
     if peer_id((number % (1 << 8 * _KEY_BYTES)).to_bytes(_KEY_BYTES)) != text:
         raise ValueError(
             "expected the node's id, as its command `show-node-id` prints it: 40 hex digits, or 12D3KooW..."
@@ -74,7 +75,7 @@ def parse_peer_id(text: str) -> str:
 
 
 class _Handshake:
-    """The state of the handshake: a hash of all messages, and a key derived from all secrets (Noise, 5.2)."""
+    """The symmetric handshake state: a hash of all messages and a key derived from all secrets (Noise, section 5.2)."""
 
     __slots__ = ("_chaining", "_cipher", "_hash")
 
@@ -118,7 +119,7 @@ class _Handshake:
 
 
 class NoiseConnection:
-    """The signer's side of a connection; used like SecretConnection."""
+    """The signer's side of a Noise connection, with the same interface as `SecretConnection`."""
 
     def __init__(
         self,
@@ -128,10 +129,11 @@ class NoiseConnection:
         static_seed: bytes | None = None,
         ephemeral_seed: bytes | None = None,
     ) -> None:
-        """`identity_seed`: the Ed25519 seed (32 bytes) of the key that the node expects.
+        """Prepare a connection.
 
-        `node_id`: the expected peer id, or usual id, which chains with Cosmos SDK 0.55 print. `static_seed`,
-        `ephemeral_seed`: X25519 scalars, only for tests.
+        `identity_seed` is the 32-byte Ed25519 seed of the identity that the node expects. `node_id` is the node's
+        expected peer ID, or the hex node ID that Cosmos SDK 0.55 chains print. `static_seed` and `ephemeral_seed` are
+        X25519 scalars, for tests only.
         """
         self._identity = Ed25519PrivateKey.from_private_bytes(identity_seed)
         self.remote_id = node_id
@@ -151,10 +153,12 @@ class NoiseConnection:
         return _framed(ephemeral)
 
     def receive(self, data: bytes) -> bytes:
-        """Handle received bytes, and return the plaintext after the handshake.
+        """Process received bytes, and return any plaintext that follows the handshake.
 
-        Raises HandshakeError for another protocol or a wrong proof, WrongNodeError for another key, and CipherError for
-        a frame that does not open.
+        Raises:
+            HandshakeError: If the peer speaks another protocol or its proof is invalid.
+            WrongNodeError: If it has an unexpected identity.
+            CipherError: If a frame fails to decrypt.
         """
         self._incoming += data
         plaintext = b""
@@ -180,7 +184,7 @@ class NoiseConnection:
 
     def _next_frame(self) -> bytes | None:
         incoming = self._incoming
-        # No Noise handshake begins with these bytes: as a length they mean 8714.
+        # No Noise handshake starts with these bytes, which would mean a length of 8,714.
         if self._opener is None and incoming.startswith(EPHEMERAL_PREFIX):
             raise HandshakeError(
                 "the node speaks tcp:// there: write tcp:// into validator_addr, or noise:// into priv_validator_laddr"
@@ -195,7 +199,7 @@ class NoiseConnection:
         return frame
 
     def _answer(self, message: bytes) -> CountingCipher:
-        """Read the node's message, and answer it if this is the expected node."""
+        """Process the node's handshake message, and respond if it is the expected node."""
         handshake, ephemeral = self._handshake, message[:_KEY_BYTES]
         payload_at = 2 * _KEY_BYTES + _TAG_BYTES
         if len(message) < payload_at + _TAG_BYTES:
@@ -223,12 +227,12 @@ class NoiseConnection:
     def _proof(self) -> bytes:
         signature = self._identity.sign(_STATIC_KEY + self._static.public_key().public_bytes_raw())
         public_key = _ED25519 + self._identity.public_key().public_bytes_raw()
-        # The last field, for extensions, is empty; Go sends it, too.
+        # The last field, for extensions, is empty, but Go sends it too.
         return message_field(1, public_key) + message_field(2, signature) + message_field(4, b"")
 
 
 def _proven_key(payload: bytes, static: bytes) -> bytes:
-    """Return the node's identity key, if its signature over the static key is valid."""
+    """Verify the node's signature over its static key, and return its identity key."""
     try:
         fields = read_fields(payload)
     except WireFormatError as error:

@@ -1,15 +1,15 @@
-"""SecretConnection, the encryption between a node and its signer on tcp://: bytes in, plaintext out, no socket.
+"""SecretConnection, which encrypts `tcp://` connections between a node and its signer. Performs no I/O.
 
-It authenticates each side's static key. The caller decides whether that key is the expected one, because nodes make a
-new key at every start. Keys never appear in a repr or an error.
+It authenticates each side's static key. The caller decides whether that key is the expected one, because a node
+generates a new key at every start. Keys never appear in a `repr` or an error.
 
-The handshake, the same on both sides:
+The handshake is symmetric:
 
-1. Each side sends its ephemeral X25519 key, without waiting for the other.
-2. Both derive a key for each direction from the shared secret, and a challenge from a transcript of the exchange.
+1. Each side sends its ephemeral X25519 key without waiting for the other.
+2. Both derive one key per direction from the shared secret, and a challenge from a transcript of the exchange.
 3. Each side sends, encrypted, its static Ed25519 key and that key's signature over the challenge.
 
-Source: CometBFT p2p/conn/secret_connection.go, the same protocol in every version.
+This follows CometBFT's `p2p/conn/secret_connection.go`; the protocol is the same in every version.
 """
 
 from __future__ import annotations
@@ -32,26 +32,26 @@ from cmkms.privval.merlin import Transcript
 from cmkms.privval.pb import conn_pb2, types_pb2
 
 DATA_BYTES = 1024
-"""Maximum payload of a frame (dataMaxSize)."""
+"""The maximum payload of a frame (`dataMaxSize` in Go)."""
 
 _LENGTH = struct.Struct("<I")
 _FRAME_BYTES = _LENGTH.size + DATA_BYTES
 _TAG_BYTES = 16
 
 SEALED_FRAME_BYTES = _FRAME_BYTES + _TAG_BYTES
-"""All frames have the same length."""
+"""The size of an encrypted frame, which is always the same."""
 
 MAX_FRAMES = (1 << 64) - 1
-"""A direction ends before its 64-bit nonce could repeat (incrNonce)."""
+"""The most frames per direction, so that the 64-bit nonce never repeats (`incrNonce` in Go)."""
 
 MAX_AUTH_BYTES = 1024 * 1024
-"""Go's limit for the message of step 3, which has 103 bytes."""
+"""Go's size limit for the message in step 3, which is actually 103 bytes."""
 
 _KEY_BYTES = 32
 _NODE_ID_BYTES = 20
 _ALL_ZERO = bytes(_KEY_BYTES)
 EPHEMERAL_PREFIX = bytes([2 + _KEY_BYTES, 0x0A, _KEY_BYTES])
-"""The first bytes of each side: the prefix of a delimited google.protobuf.BytesValue with 32 bytes."""
+"""The first bytes that each side sends: the header of a length-delimited, 32-byte `google.protobuf.BytesValue`."""
 
 _EPHEMERAL_MESSAGE_BYTES = len(EPHEMERAL_PREFIX) + _KEY_BYTES
 _KEY_DERIVATION_INFO = b"TENDERMINT_SECRET_CONNECTION_KEY_AND_CHALLENGE_GEN"
@@ -59,8 +59,8 @@ _TRANSCRIPT_LABEL = b"TENDERMINT_SECRET_CONNECTION_TRANSCRIPT_HASH"
 
 
 def derive_session_keys(shared_secret: bytes, *, local_is_least: bool) -> tuple[bytes, bytes]:
-    """Return the keys to receive and to send (deriveSecrets). `local_is_least`: our ephemeral key is smaller."""
-    # 96 bytes as in Go; the last 32 are unused.
+    """Return the receive and send keys, as `deriveSecrets` does. Set `local_is_least` if our ephemeral key is lower."""
+    # Derive 96 bytes as Go does, although the last 32 are unused.
     derived = HKDF(SHA256(), length=3 * _KEY_BYTES, salt=None, info=_KEY_DERIVATION_INFO).derive(shared_secret)
     first, second = derived[:_KEY_BYTES], derived[_KEY_BYTES : 2 * _KEY_BYTES]
     return (first, second) if local_is_least else (second, first)
@@ -71,7 +71,7 @@ def x25519_key(seed: bytes | None) -> X25519PrivateKey:
 
 
 class CountingCipher:
-    """ChaCha20-Poly1305 for one direction. The nonce is the number of the frame."""
+    """ChaCha20-Poly1305 for one direction, using the frame counter as the nonce."""
 
     __slots__ = ("_cipher", "_frames")
 
@@ -80,11 +80,11 @@ class CountingCipher:
         self._frames = frames_so_far
 
     def encrypt(self, plaintext: bytes, associated_data: bytes | None = None) -> bytes:
-        """Encrypt the next frame. Raises CipherError if the nonces are used up."""
+        """Encrypt the next frame. Raises `CipherError` if the nonces are exhausted."""
         return self._cipher.encrypt(self._nonce(), plaintext, associated_data)
 
     def decrypt(self, frame: bytes, associated_data: bytes | None = None) -> bytes:
-        """Decrypt the next frame. Raises CipherError."""
+        """Decrypt the next frame. Raises `CipherError` on failure."""
         try:
             return self._cipher.decrypt(self._nonce(), frame, associated_data)
         except InvalidTag:
@@ -98,12 +98,12 @@ class CountingCipher:
 
 
 class FrameSealer(CountingCipher):
-    """Encrypts the outgoing direction."""
+    """Encrypts outgoing frames."""
 
     __slots__ = ()
 
     def seal(self, plaintext: bytes) -> bytes:
-        """Return the frames for this plaintext. Raises CipherError if the nonces are used up."""
+        """Return the encrypted frames for `plaintext`. Raises `CipherError` if the nonces are exhausted."""
         if len(plaintext) <= DATA_BYTES:
             return self._seal_frame(plaintext) if plaintext else b""
         return b"".join(
@@ -115,15 +115,15 @@ class FrameSealer(CountingCipher):
 
 
 class FrameOpener(CountingCipher):
-    """Decrypts the incoming direction."""
+    """Decrypts incoming frames."""
 
     __slots__ = ()
 
     def open(self, frame: bytes) -> bytes:
-        """Return the payload of one frame of 1044 bytes.
+        """Return the payload of one 1,044-byte frame.
 
-        The rest of a frame is ignored: Go leaves old data there. Raises CipherError for an altered, reordered or
-        invalid frame.
+        The padding is ignored, because Go leaves stale data in it. Raises `CipherError` if the frame was modified,
+        reordered or is invalid.
         """
         plaintext = self.decrypt(frame)
         length: int = _LENGTH.unpack_from(plaintext)[0]
@@ -133,14 +133,14 @@ class FrameOpener(CountingCipher):
 
 
 class SecretConnection:
-    """One side of a SecretConnection; both sides work the same way.
+    """One side of a SecretConnection. Both sides behave identically.
 
-    Send what `start` returns, pass received bytes to `receive`, and send what `take_outgoing` returns after it. Once
-    `remote_public_key` is set, the peer is authenticated, and `seal` may be used.
+    Send the result of `start`, pass received bytes to `receive`, and after each call send the result of
+    `take_outgoing`. Once `remote_public_key` is set, the peer is authenticated and `seal` may be used.
     """
 
     def __init__(self, identity_seed: bytes, *, ephemeral_seed: bytes | None = None) -> None:
-        """`identity_seed`: 32 bytes. `ephemeral_seed`: an X25519 scalar, only for tests."""
+        """Prepare a connection with a 32-byte `identity_seed`. `ephemeral_seed` is an X25519 scalar, for tests only."""
         self._identity = Ed25519PrivateKey.from_private_bytes(identity_seed)
         self._ephemeral: X25519PrivateKey | None = x25519_key(ephemeral_seed)
         self._ephemeral_public = self._ephemeral.public_key().public_bytes_raw()
@@ -155,7 +155,7 @@ class SecretConnection:
 
     @property
     def remote_id(self) -> str:
-        """The peer's node id: the first 20 bytes of its key's SHA-256 in hex (p2p/key.go)."""
+        """The peer's node ID: the first 20 bytes of its key's SHA-256, in hex (see `p2p/key.go`)."""
         if self.remote_public_key is None:
             raise BrokenInvariantError("the peer's id was asked for before the handshake was done")
         return sha256(self.remote_public_key).digest()[:_NODE_ID_BYTES].hex()
@@ -167,10 +167,12 @@ class SecretConnection:
         return EPHEMERAL_PREFIX + self._ephemeral_public
 
     def receive(self, data: bytes) -> bytes:
-        """Handle received bytes, and return the plaintext after the handshake.
+        """Process received bytes, and return any plaintext that follows the handshake.
 
-        Raises HandshakeError for another protocol or a wrong proof, FramingError for a proof longer than
-        MAX_AUTH_BYTES, and CipherError for a frame that does not open.
+        Raises:
+            HandshakeError: If the peer speaks another protocol or its proof is invalid.
+            FramingError: If its proof is longer than `MAX_AUTH_BYTES`.
+            CipherError: If a frame fails to decrypt.
         """
         opener = self._opener
         if opener is None:
@@ -199,7 +201,7 @@ class SecretConnection:
         return self._sealer.seal(plaintext)
 
     def _open_frames(self, opener: FrameOpener, data: bytes) -> bytes:
-        if len(data) == SEALED_FRAME_BYTES and not self._incoming:  # a request and its answer are one frame each
+        if len(data) == SEALED_FRAME_BYTES and not self._incoming:  # fast path: most messages are a single frame
             return opener.open(data)
         incoming = self._incoming
         incoming += data
@@ -212,7 +214,7 @@ class SecretConnection:
         return plaintext
 
     def _read_ephemeral(self) -> FrameOpener | None:
-        """Derive the keys once the peer's ephemeral key is complete. Raises HandshakeError at the first wrong byte."""
+        """Derive the keys once the peer's ephemeral key is complete. Raises `HandshakeError` on a wrong prefix."""
         prefix = bytes(self._incoming[: len(EPHEMERAL_PREFIX)])
         if not EPHEMERAL_PREFIX.startswith(prefix):
             http = b"HTTP".startswith(prefix)
@@ -256,7 +258,7 @@ class SecretConnection:
         return conn_pb2.AuthSigMessage(pub_key=public_key, sig=self._identity.sign(self._challenge)).SerializeToString()
 
     def _verify(self, message: bytes) -> bytes:
-        """Return the peer's static key, if its signature over the challenge is valid."""
+        """Verify the peer's signature over the challenge, and return its static key."""
         try:
             proof = conn_pb2.AuthSigMessage.FromString(message)
         except DecodeError as error:
@@ -267,7 +269,7 @@ class SecretConnection:
         public_key = proof.pub_key.ed25519
         try:
             Ed25519PublicKey.from_public_bytes(public_key).verify(proof.sig, self._challenge)
-        except (InvalidSignature, ValueError):  # a wrong length of either is one of these too
+        except (InvalidSignature, ValueError):  # also covers a key or signature of the wrong length
             raise HandshakeError(
                 "the peer did not prove its identity: its signature over the challenge is wrong"
             ) from None

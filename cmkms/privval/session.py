@@ -1,8 +1,8 @@
-"""A node's connection from the signer's point of view: bytes in, events out. Pure.
+"""The signer's side of a privval session as a sans-I/O state machine: bytes in, events out.
 
-On tcp:// a session begins with SecretConnection's handshake, on noise:// with that of Noise, on a unix socket without
-any. `start` returns the first bytes to send, `receive` the events of received bytes, in order, and `reply` the bytes of
-an answer. A node sends one request at a time. After an error the session is over.
+A session starts with the SecretConnection handshake over `tcp://`, the Noise handshake over `noise://`, and no
+handshake over a Unix socket. `start` returns the first bytes to send, `receive` turns received bytes into events, and
+`reply` encodes a response. A node sends one request at a time. Any error ends the session.
 """
 
 from __future__ import annotations
@@ -17,34 +17,34 @@ from cmkms.privval.noise import NoiseConnection
 from cmkms.privval.secret_connection import SecretConnection
 
 MAX_REQUESTS_AT_ONCE = 8
-"""Requests in one piece. A node sends one at a time; thousands would block all other connections."""
+"""Upper bound on the requests in one read. A node sends one at a time, and thousands would stall other connections."""
 
 
 class SendBytes(Struct, frozen=True):
-    """Send these bytes of the handshake."""
+    """Handshake bytes that must be sent to the peer."""
 
     data: bytes
 
 
 class HandshakeDone(Struct, frozen=True):
-    """The peer has authenticated itself with this node id."""
+    """The peer has authenticated with this node ID."""
 
     remote_id: str
 
 
 class RequestUndecodable(Struct, frozen=True):
-    """An invalid request, to be answered by an error of its kind."""
+    """An invalid request, which should get an error response of the same kind."""
 
     kind: int
     reason: str
 
 
 Event = SendBytes | HandshakeDone | Request | RequestUndecodable
-"""Each request, also an invalid one, is answered by `reply`."""
+"""An event from `receive`. Every request, even an invalid one, must be answered through `reply`."""
 
 
 class ValidatorSession:
-    """One connection to one node: `encryption` is None for a unix socket."""
+    """A session with one node. `encryption` is None for a Unix socket."""
 
     __slots__ = ("_encryption", "_failure", "_reader")
 
@@ -54,14 +54,14 @@ class ValidatorSession:
         self._failure: PeerError | None = None
 
     def start(self) -> bytes:
-        """Return the first bytes to send; none on a plain connection."""
+        """Return the first bytes to send, which are empty for an unencrypted connection."""
         return b"" if self._encryption is None else self._encryption.start()
 
     def receive(self, data: bytes) -> list[Event]:
-        """Handle received bytes, and return their events in order.
+        """Process received bytes and return the resulting events in order.
 
-        Raises PeerError: HandshakeError, CipherError, FramingError, or an UndecodableRequestError without a kind. Then
-        the connection must be closed; all later calls raise the same error.
+        Raises a `PeerError` (`HandshakeError`, `CipherError`, `FramingError` or an `UndecodableRequestError` without a
+        kind) if the connection must be closed. All later calls then raise the same error.
         """
         if self._failure is not None:
             raise self._failure
@@ -72,7 +72,7 @@ class ValidatorSession:
             raise
 
     def reply(self, message: bytes) -> bytes:
-        """Return the bytes to send for an answer, which has no length prefix."""
+        """Frame and encrypt a response, which must not have a length prefix yet."""
         framed = delimit(message)
         return framed if self._encryption is None else self._encryption.seal(framed)
 
