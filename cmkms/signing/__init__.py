@@ -1,1 +1,1 @@
-"""A signature, from a node's request to its answer."""
+"""The signing path, from a node's request through the guard quorum to the response."""

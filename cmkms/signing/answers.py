@@ -1,4 +1,4 @@
-"""The result of a sign request: a signature, or a reason why there is none. Pure."""
+"""The result of a sign request: either a signature or the reason there is none."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from cmkms.signing.keys import SignRequest, wants_extension
 
 
 class RejectedBecause(Enum):
-    """Why a request gets an error. The values are labels of logs and metrics."""
+    """The reason a request was rejected. The values are used as labels in logs and metrics."""
 
     CONFLICT = "conflict"
     REGRESSION = "regression"
@@ -29,9 +29,10 @@ class RejectedBecause(Enum):
 
 
 class Signed(Struct, frozen=True):
-    """A signature over `sign_bytes`, whose timestamp may be earlier than the requested one. `replayed`: it is not new.
+    """A signature over `sign_bytes`, whose timestamp may be earlier than the requested one.
 
-    Replicas forward it; the receiver verifies it.
+    `replayed` is True if the signature had already been issued. When one is forwarded between replicas, the receiver
+    verifies it.
     """
 
     sign_bytes: bytes
@@ -41,7 +42,7 @@ class Signed(Struct, frozen=True):
 
 
 class Rejected(Struct, frozen=True):
-    """An error. A node never repeats a request after an error, so it is used only if a repetition would fail, too."""
+    """An error response. A node never retries after an error, so this is used only if a retry would also fail."""
 
     because: RejectedBecause
     description: str
@@ -50,13 +51,13 @@ class Rejected(Struct, frozen=True):
 Answer = Signed | Rejected
 
 UNSIGNABLE: Final = Rejected(RejectedBecause.INTERNAL, "the signer's key store rejects this message")
-"""Nodes get no details, because those name the store. The status has them."""
+"""The error for a message that the key store rejects. The details name the store, so only the status shows them."""
 
 
 def is_answer_to(request: SignRequest, asked: bytes, signed: Signed, verify: Callable[[bytes, bytes], bool]) -> bool:
-    """Return whether a signature from another replica is valid, and answers the request with the sign-bytes `asked`.
+    """Return True if a signature from another replica is valid and answers the request whose sign-bytes are `asked`.
 
-    `verify(sign_bytes, signature)` checks a signature by the key.
+    `verify(sign_bytes, signature)` checks a signature against the validator's key.
     """
     is_vote = isinstance(request, SignVoteRequest)
     if signed.sign_bytes != asked and not (is_vote and differ_only_in_timestamp(signed.sign_bytes, asked)):

@@ -1,7 +1,7 @@
-"""Forwards requests to the leader, and relays those of other replicas. Pure; the connections are passed in.
+"""Forward sign requests to the leader, and relay them for replicas that cannot reach it directly.
 
-A received signature is verified before the node gets it. So a request may be sent repeatedly: the same bytes give the
-same signature.
+Every signature that comes back is verified before the node receives it. A request can safely be sent more than once,
+because the same bytes produce the same signature. This module performs no I/O; the connections are passed in.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from cmkms.signing.released_signatures import Signatures
 from cmkms.signing.routing import Routing, ViaPeer
 
 ForwardResult = Literal["signed", "refused", "not_holder", "lost"]
-"""The result of a forwarded request: a signature, an error, "I am not the leader", or no valid answer."""
+"""The outcome of a forwarded request: a signature, an error, "not the leader", or no valid response."""
 
 SERVED_SECONDS: Final = 5.0
-"""CometBFT's timeout for an answer."""
+"""CometBFT's timeout for a signer's response."""
 MAX_SERVED: Final = 64
-"""Concurrent requests of one replica. It has few nodes, and each sends one request at a time."""
+"""Upper bound on concurrent requests from one replica. It has few nodes, and each sends one request at a time."""
 MAX_HOPS: Final = 2
-"""To a third replica, and from there to the leader."""
+"""The longest route: to a third replica, and from there to the leader."""
 
 _FINAL: Final = frozenset(
     {
@@ -40,11 +40,11 @@ _FINAL: Final = frozenset(
         RejectedBecause.CEILING,
     }
 )
-"""Errors that the leader bases on the guards' answers. The node gets them if this replica's own knowledge agrees."""
+"""Rejections that stem from the guards' verdicts. They reach the node only if this replica can corroborate them."""
 
 
 class _RelayedRequest(NamedTuple):
-    """A request `rpc` of `replica`, relayed to `target`."""
+    """The request with ID `rpc` from `replica`, which was relayed to `target`."""
 
     replica: str
     rpc: int
@@ -52,7 +52,7 @@ class _RelayedRequest(NamedTuple):
 
 
 class Forwarder:
-    """Forwards the requests of one chain, and handles the answers."""
+    """Forwards one key's requests and handles the responses."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class Forwarder:
         first_rpc: int,
         on_result: Callable[[ForwardResult], None],
     ) -> None:
-        """`first_rpc` is random, so that answers to an earlier process do not count."""
+        """Create a forwarder. `first_rpc` is random, so that responses meant for an earlier process are ignored."""
         self._key_id = key_id
         self._routing = routing
         self._signatures = signatures
@@ -71,10 +71,10 @@ class Forwarder:
         self._relayed: dict[int, _RelayedRequest] = {}
         self._on_result = on_result
 
-    # ---------------------------------------------------------------------------------------------------- own requests
+    # --------------------------------------------------------------------------------------------------- local requests
 
     def send(self, pending: PendingRequest, route: ViaPeer) -> bool:
-        """Send a request to the leader. Returns False if the first replica of the route is not connected."""
+        """Send a request to the leader. Return False if the first hop is not connected."""
         self._rpc += 1
         hops, request = 1 if route.member == route.leader else MAX_HOPS, encode_request(pending.request)
         budget_ms = round(SERVED_SECONDS * 1000)
@@ -87,32 +87,32 @@ class Forwarder:
         return True
 
     def send_detour(self, pending: PendingRequest) -> None:
-        """Send the request through a third replica, too, because a half-broken connection is detected late."""
+        """Also send the request through a third replica, because a half-open connection takes a while to detect."""
         route = pending.route
         detour = self._routing.routes.detour(route) if route is not None and route.member == route.leader else None
         if detour is not None:
             self.send(pending, detour)
 
     def is_on_current_route(self, pending: PendingRequest) -> bool:
-        """Return whether the request was sent on the route that is current now."""
+        """Return True if the request was sent along the current route to the leader."""
         route, routes = pending.route, self._routing.routes
         return route is not None and routes.route() == route and routes.reaches(route.member)
 
     def forget(self, pending: PendingRequest) -> None:
-        """Stop waiting for answers to this request."""
+        """Stop waiting for responses to this request."""
         for rpc in pending.rpcs:
             self._sent.pop(rpc, None)
         pending.rpcs.clear()
         pending.route = None
 
     def mark_lost(self, pending: PendingRequest) -> None:
-        """There is no valid answer, and the request is sent again."""
+        """Record that a request got no valid response, so that it will be sent again."""
         if pending.route is not None:
             self._on_result("lost")
             self.forget(pending)
 
     def take(self, member: str, forwarded: Forwarded) -> tuple[PendingRequest, Answer] | None:
-        """Handle an answer. Returns the request that it finishes with its answer, or None."""
+        """Handle a response. If it completes a local request, return that request and its answer."""
         relayed = self._relayed.get(forwarded.rpc)
         if relayed is not None and relayed.target == member:
             del self._relayed[forwarded.rpc]
@@ -126,7 +126,7 @@ class Forwarder:
         if answer is not None:
             return pending, answer
         if pending.route is not None and member != pending.route.member:
-            # The detour failed; the direct route may still work.
+            # The detour failed, but the direct route may still work.
             pending.rpcs.remove(forwarded.rpc)
             del self._sent[forwarded.rpc]
         else:
@@ -134,13 +134,13 @@ class Forwarder:
         return None
 
     def _read(self, pending: PendingRequest, answer: Answer | NotLeader) -> tuple[ForwardResult, Answer | None]:
-        """Return the result for metrics, and the answer for the node, if there is one."""
+        """Return the result for metrics and the answer for the node, if any."""
         match answer:
             case NotLeader():
                 return "not_holder", None
             case Rejected(because=because):
-                # A node would take an error as final. So it gets none for trouble between replicas, or that a lying
-                # leader invented.
+                # A node treats an error as final, so do not pass on one that stems from problems between replicas or
+                # that a malicious leader could have fabricated.
                 route, others_would_reject = pending.route, self._routing.others_would_reject
                 is_true = (
                     route and because in _FINAL and others_would_reject(pending.hrs, pending.sign_bytes, route.leader)
@@ -149,25 +149,25 @@ class Forwarder:
             case Signed() as signed:
                 request = pending.request
                 if isinstance(request, SignVoteRequest) and not signed.extension_signature:
-                    # The leader's key store may have rejected the extension. `Signer.answered` handles that.
+                    # The leader's key store may have rejected the extension, which `Signer.answered` handles.
                     request = replace(request, skip_extension_signing=True)
                 if not is_answer_to(request, pending.sign_bytes, signed, self._routing.verify):
                     return "lost", None
                 if not signed.replayed:
-                    # The roster of an old signature is unknown here; the replicated view has it.
+                    # Skip replays, whose roster we do not know here. The replicated view has it.
                     number = self._signatures.roster_number
                     self._signatures.learn(SignState(pending.hrs, signed.sign_bytes, signed.signature, number))
                 return "signed", signed
 
-    # ---------------------------------------------------------------------------------------------- for other replicas
+    # ----------------------------------------------------------------------------------------------- for other replicas
 
     @property
     def relayed_count(self) -> int:
-        """Number of relayed requests without an answer."""
+        """The number of relayed requests that are awaiting a response."""
         return len(self._relayed)
 
     def relay(self, member: str, forward: Forward) -> bool:
-        """Relay a request to the leader for a replica without a connection to it. Returns whether that was possible."""
+        """Relay a request to the leader for a replica that cannot reach it. Return False if that is not possible."""
         if forward.hops <= 1 or not self._routing.routes.reaches(forward.target):
             return False
         self._rpc += 1
@@ -180,7 +180,7 @@ class Forwarder:
         return True
 
     def reply(self, member: str, rpc: int, answer: Answer | NotLeader) -> None:
-        """Answer another replica."""
+        """Send a response to another replica."""
         self._routing.link(member, Forwarded(rpc, self._key_id, answer))
 
     def peer_down(self, member: str) -> None:

@@ -1,7 +1,7 @@
-"""The consensus key, as the signer uses it.
+"""The signer's interface to the consensus key, whether it is whole or split into shares.
 
-An `UnsharedKey` signs by itself, after it has checked that a majority of the guards accepted (`core/key.py`). With key
-shares (`signing/shares/signing.py`), the answers of the replicas together make the signature.
+An `UnsharedKey` signs locally, after checking that a majority of guards has accepted the vote (`core/key.py`). With key
+shares (`signing/shares/signing.py`), the signature is aggregated from the replicas' responses.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ SignRequest = SignVoteRequest | SignProposalRequest
 
 
 def wants_extension(request: SignRequest) -> bool:
-    """Return whether the answer needs an extension signature: for a precommit for a block, unless the node skips it."""
+    """Return True if a request needs an extension signature: it is a non-nil precommit that does not opt out."""
     if not isinstance(request, SignVoteRequest):
         return False
     vote = request.vote
@@ -28,34 +28,34 @@ def wants_extension(request: SignRequest) -> bool:
 
 
 class SigningKey:
-    """Signs for one chain."""
+    """Base class for the key that signs for one chain."""
 
     is_whole: ClassVar[bool] = False
-    """Whether this replica can sign without the others' key shares."""
+    """Whether this replica can sign without other replicas' key shares."""
 
     def sign(self, granted: Granted, on_signature: OnSignature) -> None:
-        """Sign what a majority of the guards has accepted."""
+        """Sign a vote or proposal that a majority of guards has accepted."""
         raise NotImplementedError
 
     def sign_extension(
         self, request: SignVoteRequest, granted: bytes, signature: bytes, on_signature: OnSignature
     ) -> None:
-        """Sign the extension of a precommit for a block, whose sign-bytes are `granted`."""
+        """Sign the extension of a non-nil precommit whose sign-bytes are `granted`."""
         raise NotImplementedError
 
     def sign_raw_bytes(self, request: SignRawBytesRequest, on_signature: OnSignature) -> None:
-        """Sign raw bytes (`raw_sign_bytes`), which the configuration allows."""
+        """Sign raw bytes that the configuration allows (see `raw_sign_bytes`)."""
         raise NotImplementedError
 
     def expect(self, hrs: HRS, request: SignRequest) -> None:
-        """The guards will be asked about this request next."""
+        """Prepare for a request that is about to be sent to the guards."""
 
     def forget(self, hrs: HRS) -> None:
-        """No request at this height, round and step is pending any more."""
+        """Release any state for `hrs`, which no longer has a pending request."""
 
 
 class UnsharedKey(SigningKey):
-    """A key that this replica has as a whole."""
+    """A whole key that this replica holds."""
 
     is_whole = True
 

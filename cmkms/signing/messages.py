@@ -1,4 +1,4 @@
-"""Messages about forwarded sign requests. Pure."""
+"""The peer messages for forwarding sign requests to the leader."""
 
 from __future__ import annotations
 
@@ -9,10 +9,12 @@ from cmkms.signing.answers import Answer
 
 
 class Forward(Struct, frozen=True):
-    """A node's request, sent to the leader `target`.
+    """A node's request, forwarded to the leader `target`.
 
-    `request`: the privval message without its length prefix. A replica that is not the target relays it while `hops`,
-    which starts at 2, allows. `budget_ms`: how long the node waits for the answer.
+    Attributes:
+        hops: The remaining hops, at most 2. A replica other than the target relays the request if any are left.
+        budget_ms: How long the node will wait for the response.
+        request: The privval message, without its length prefix.
     """
 
     rpc: int
@@ -24,14 +26,14 @@ class Forward(Struct, frozen=True):
 
 
 class NotLeader(Struct, frozen=True):
-    """The receiver is not the leader, or cannot reach it."""
+    """The response from a replica that is not the leader or cannot reach it."""
 
     leader: str
     term: int
 
 
 class Forwarded(Struct, frozen=True):
-    """The answer to a `Forward`."""
+    """The response to a `Forward`."""
 
     rpc: int
     chain_id: KeyId

@@ -1,4 +1,4 @@
-"""A vote or proposal while the guards decide about it: the waiting requests, and each guard's answer. Pure."""
+"""The state of a vote or proposal while the guards decide on it: the waiting requests and each guard's response."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ from cmkms.signing.routing import ViaPeer
 
 
 class Split(Struct, frozen=True):
-    """The guards have accepted so many variants of this vote that none can get a majority. `detail` lists them."""
+    """The guards have accepted so many variants of this vote that none can reach a majority. `detail` lists them."""
 
     detail: str
 
 
 Outcome = Granted | Held | Conflict | Sealed | Regression | Refused | Split
-"""The decision about a `PendingVote`: `Granted`, or a final refusal. During passing trouble, the request waits."""
+"""The outcome of a `PendingVote`: `Granted` or a final refusal. During a transient problem, the request is held."""
 
 
 def hrs_and_sign_bytes(request: SignRequest) -> tuple[HRS, bytes]:
-    """Return the height/round/step of a request, and its sign-bytes."""
+    """Return a request's HRS and sign-bytes."""
     if isinstance(request, SignVoteRequest):
         vote = request.vote
         return HRS(vote.height, vote.round, Step.of(vote.type)), vote_sign_bytes(request.chain_id, vote)
@@ -46,11 +46,11 @@ def _no_redirect() -> None:
 
 @dataclass(eq=False, slots=True)
 class PendingRequest:
-    """A sign request until it is answered, from a node here or at the replica `replica`.
+    """A sign request awaiting its answer, from either a local node or the peer named in `replica`.
 
-    `answer` is called at most once. `redirect` makes the node or replica try another replica. The request waits for a
-    `vote` that is decided here, or on a `route` to the leader with the numbers `rpcs`, or for a route. `ticks`: its
-    waiting time.
+    `answer` is called at most once. `redirect` tells the node or peer to try another replica. A request is waiting for
+    one of three things: a `vote` that is decided locally, a response along a `route` to the leader (with the request
+    IDs in `rpcs`), or a route to become available. `ticks` counts how long it has waited.
     """
 
     request: SignRequest
@@ -70,7 +70,7 @@ class PendingRequest:
 
 @dataclass(eq=False, slots=True)
 class PendingVote:
-    """What the guards are asked about one height/round/step. `MajorityQuorum` counts the answers.
+    """The request to the guards for one HRS, and the responses that `MajorityQuorum` has counted.
 
     `decided` is called once with the outcome.
     """
@@ -80,33 +80,33 @@ class PendingVote:
     decided: Callable[[PendingVote, Outcome], None]
     waiting: list[PendingRequest] = field(default_factory=list)
     conflicting_requests: list[PendingRequest] = field(default_factory=list)
-    """Requests for another vote at the same place. They are tried afterwards."""
+    """Requests for a different vote at the same HRS. They are tried after this one."""
     sign_bytes: bytes = field(init=False)
-    """What the guards are asked to accept: `asked`, or a variant that one of them has accepted."""
+    """The bytes that the guards are asked to accept: `asked`, or a variant that one of them has already accepted."""
     question: Accept | None = None
-    """The current question to all guards, or None."""
+    """The request that is currently out to the guards, or None."""
     digest: bytes = b""
     asked_at: float = 0.0
     begun: bool = False
     accepted: dict[str, Answered] = field(default_factory=dict)
     holds: dict[str, bytes] = field(default_factory=dict)
-    """Members that have accepted a variant with another timestamp."""
+    """The members that have accepted a variant with a different timestamp."""
     against: dict[str, Decision] = field(default_factory=dict)
-    """Members that never accept any variant, with their answers."""
+    """The members that will never accept any variant, with their verdicts."""
 
     def __post_init__(self) -> None:
         self.sign_bytes = self.asked
 
     @property
     def may_differ_in_timestamp(self) -> bool:
-        """Whether a variant with another timestamp is a valid answer.
+        """Whether a variant with a different timestamp is a valid answer.
 
-        It is none for a proposal: the node keeps its own timestamp, so the signature would be wrong.
+        It is not for a proposal, because the node keeps its own timestamp and the signature would not match.
         """
         return self.hrs.step is not Step.PROPOSE
 
     def is_answered_by(self, sign_bytes: bytes | None) -> bool:
-        """Return whether a signature over these bytes answers the requests."""
+        """Return True if a signature over these bytes would answer the waiting requests."""
         if sign_bytes == self.asked:
             return True
         return (
@@ -114,23 +114,24 @@ class PendingVote:
         )
 
     def forget(self, member: str) -> None:
-        """Drop this member's answer."""
+        """Discard a member's response."""
         self.accepted.pop(member, None)
         self.holds.pop(member, None)
         self.against.pop(member, None)
 
     def reopen(self) -> None:
-        """Drop all answers; the guards will repeat them."""
+        """Discard all responses. The guards will give them again."""
         self.begun, self.sign_bytes = False, self.asked
         self.accepted.clear()
         self.holds.clear()
         self.against.clear()
 
     def is_blocked(self, reported: Mapping[str, Peeked], missing: Iterable[str], spare: int, quorum: int) -> bool:
-        """Return whether guards that do not answer are needed to outvote those that have accepted something else.
+        """Return True if this vote would need unresponsive guards to outvote those that hold a conflicting one.
 
-        Then this vote must not be written, because it would block the other one, which may win with the guards that
-        answer. But if none of those could accept it, asking them writes nothing, and lets the node have its refusal.
+        In that case it must not be proposed, because it would block the other vote, which could still win among the
+        responsive guards. The exception is if none of those guards could accept it: asking them then writes nothing and
+        gets the node its refusal.
         """
         others = {
             member
@@ -143,7 +144,7 @@ class PendingVote:
         return 0 < len(others) <= spare and len(rest) < quorum
 
     def winnable_variant(self, members: int, quorum: int) -> bytes | None:
-        """Return the accepted variant that can still get a majority, by the order of `preferred`."""
+        """Return the `preferred` variant among the accepted ones that can still reach a majority, if any."""
         if not self.may_differ_in_timestamp:
             return None
         silent = members - len(self.accepted) - len(self.holds) - len(self.against)
@@ -153,21 +154,21 @@ class PendingVote:
 
     @property
     def skipped(self) -> Sealed | None:
-        """The answer of a guard that skips this height, if there is one."""
+        """The verdict of a guard that is skipping this height, if there is one."""
         skips = Sealed(end_of(self.hrs.height))
         return skips if skips in self.against.values() and skips.hrs != self.hrs else None
 
     def change_to(self, sign_bytes: bytes) -> None:
-        """Ask for another variant. Members that accepted the former one have that now."""
+        """Switch to another variant. The members that accepted the previous one are recorded as holding it."""
         former = dict.fromkeys(self.accepted, self.sign_bytes)
         self.holds = {member: held for member, held in (self.holds | former).items() if held != sign_bytes}
         self.accepted = {}
         self.sign_bytes = sign_bytes
 
     def why_impossible(self) -> Outcome:
-        """Return the reason why this can never be granted.
+        """Return the reason this vote can never be granted.
 
-        A skipped height comes first: what other guards accepted there need not be signed.
+        A skipped height takes precedence, because what other guards accepted there was not necessarily signed.
         """
         if (skipped := self.skipped) is not None:
             return skipped
@@ -182,13 +183,13 @@ class PendingVote:
 
 
 def preferred(variants: Iterable[bytes]) -> bytes:
-    """Return the most accepted variant, then the smallest, so that every leader chooses the same."""
+    """Return the most widely accepted variant, breaking ties by byte order so that every leader picks the same one."""
     counted = Counter(variants)
     return min(counted, key=lambda sign_bytes: (-counted[sign_bytes], sign_bytes))
 
 
 def rejection(outcome: Outcome, asked: HRS) -> Rejected:
-    """Return the error for a final outcome, in words for the node's operator."""
+    """Return the error for a final outcome, worded for the node's operator."""
     match outcome:
         case Conflict():
             return Rejected(RejectedBecause.CONFLICT, f"conflicting data: something else was signed at {asked}")

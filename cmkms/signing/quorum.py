@@ -1,15 +1,15 @@
-"""Counts which guards have accepted the same bytes, until there is a majority, or there can be none.
+"""Quorum counting: track which guards have accepted the same bytes until a majority is reached or impossible.
 
-A **pending vote** is one height/round/step. All guards are asked about it, this replica's own included. `answered` gets
-the answers with the authenticated identity, and ignores those that do not repeat the question.
+A **pending vote** covers one HRS. Every guard is asked to accept it, including the local one. `answered` receives their
+responses along with the authenticated identity, and ignores any that do not echo the request.
 
-A new leader first reads the guards' watermarks (**peek**), and waits for a majority of them before the first question.
-If a guard has accepted the same vote with another timestamp, the leader asks for that variant. Later it changes the
-variant only when its own can no longer win, because more than n - q guards have others. So no height/round/step becomes
-unsignable when a leader dies (docs/SAFETY.md).
+A new leader first reads the guards' watermarks (a **peek**), and waits for a majority of them before proposing
+anything. If a guard has already accepted the same vote with a different timestamp, the leader proposes that variant.
+After that, it switches variants only if its own can no longer win, meaning that more than n - q guards hold others
+(with n members and a quorum of q). As a result, no HRS becomes unsignable when a leader crashes (see docs/SAFETY.md).
 
-A guard that refuses temporarily, or does not answer, is asked again. A vote ends with `Granted`, or with a final reason
-that more than n - q guards support. Pure.
+A guard that is silent or refuses temporarily is asked again. A vote ends either as `Granted` or with a final refusal
+backed by more than n - q guards. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ from cmkms.problems.network import GuardUnavailable, TooFewGuards
 from cmkms.signing.pending_votes import PendingVote, preferred
 
 ASK_AGAIN_SECONDS: Final = 0.1
-"""When silent guards and those that refuse temporarily are asked again, well within a node's 5 s."""
+"""The retry interval for guards that are silent or refuse temporarily. It is well within a node's 5 s timeout."""
 
 SKIPPED_SECONDS: Final = 1.0
-"""How long a height that some guards skip waits for disconnected guards. The chain continues meanwhile."""
+"""How long a height that some guards are skipping waits for disconnected guards. The chain advances in the meantime."""
 
 _TEMPORARY: Final = frozenset({RefusedBecause.NOT_READY, RefusedBecause.FUSE, RefusedBecause.ROSTER})
-"""Temporary refusals: the request waits."""
+"""Refusals that are temporary, so the request is held."""
 
 
 class MajorityQuorum:
-    """The quorum of one chain's guards in one roster. It asks them only between `lead` and `step_down`."""
+    """The quorum of one key's guards under one roster. It sends requests only between `lead` and `step_down`."""
 
-    def __init__(  # noqa: PLR0913 - the last three only observe
+    def __init__(  # noqa: PLR0913 - the last three are only for observability
         self,
         me: str,
         guards: Roster,
@@ -53,9 +53,11 @@ class MajorityQuorum:
         on_granted: Callable[[float], None],
         on_blocked: Callable[[HRS], None],
     ) -> None:
-        """`ask` sends to a guard, the own one included; `answered` gets the answer after it has returned.
+        """Create the quorum.
 
-        `first_rpc` is random, so that answers to an earlier process do not count. `clock` only measures.
+        `ask` sends a request to a guard, possibly the local one, and must return before `answered` gets the response.
+        `first_rpc` is random, so that responses meant for an earlier process are ignored. `clock` has no effect on
+        safety.
         """
         self._me = me
         self._roster = guards
@@ -70,7 +72,7 @@ class MajorityQuorum:
         self._timer = timer
         self._rpc = first_rpc
         self.term: int | None = None
-        """The term in which this replica leads, or None."""
+        """The term in which this replica is the leader, or None."""
         self._peeked: dict[str, Peeked] = {}
         self._peeks: dict[int, str] = {}
         self._votes: dict[HRS, PendingVote] = {}
@@ -80,20 +82,20 @@ class MajorityQuorum:
         self._retry_timer: Handle | None = None
         self._clock = clock
         self._on_granted = on_granted
-        """Called with the seconds from the question to the majority."""
+        """Called with the seconds from sending the request to reaching a majority."""
         self._on_blocked = on_blocked
-        """Called repeatedly while a vote waits for a disconnected guard, because others hold another one."""
+        """Called repeatedly while a vote waits for a disconnected guard because others hold a conflicting vote."""
 
     def _in_order(self, members: list[str]) -> list[str]:
-        """Put the own guard after the others that it needs for a majority, so that they write at the same time."""
+        """Put the local guard after the remote ones needed for a majority, so that all of them write in parallel."""
         others = [member for member in members if member != self._me]
         own = [self._me] if self._me in self._members else []
         return [*others[: self._quorum - 1], *own, *others[self._quorum - 1 :]]
 
-    # ------------------------------------------------------------------------------------------------- by the lease
+    # ------------------------------------------------------------------------------------------ called on lease changes
 
     def lead(self, term: int) -> None:
-        """This replica leads: read the watermarks, then ask about the pending votes."""
+        """Start leading: read the guards' watermarks, then propose the pending votes."""
         self.term = term
         for vote in self._votes.values():
             self._reopen(vote)
@@ -101,7 +103,7 @@ class MajorityQuorum:
         self.refresh_watermarks()
 
     def step_down(self) -> None:
-        """This replica leads no more: drop the pending votes, which the new leader will get."""
+        """Stop leading and drop the pending votes, which will be sent to the new leader."""
         self.term = None
         for vote in tuple(self._votes.values()):
             self._close(vote)
@@ -109,12 +111,12 @@ class MajorityQuorum:
             self._retry_timer.cancel()
             self._retry_timer = None
 
-    # ----------------------------------------------------------------------------------------------- by the signer
+    # --------------------------------------------------------------------------------------------- called by the signer
 
     def propose(self, vote: PendingVote) -> None:
-        """Ask the guards about a vote. Its `decided` is called with the outcome, perhaps before this returns.
+        """Ask the guards to accept a vote. Its `decided` callback gets the outcome, possibly before this returns.
 
-        The outcome may name a variant with another timestamp that a guard had accepted.
+        The outcome may be for a variant with a different timestamp that a guard had already accepted.
         """
         former = self._votes.get(vote.hrs)
         if former is not None:
@@ -123,7 +125,7 @@ class MajorityQuorum:
         self._start(vote)
 
     def forget(self, hrs: HRS) -> None:
-        """No request for this vote is pending. Some guards may have accepted it, so read their watermarks."""
+        """Drop a vote that has no waiting requests, and reread the watermarks in case some guards accepted it."""
         vote = self._votes.get(hrs)
         if vote is not None:
             self._close(vote)
@@ -132,12 +134,12 @@ class MajorityQuorum:
 
     @property
     def order(self) -> tuple[str, ...]:
-        """The guards in the order in which they are asked: the quickest first."""
+        """The guards in the order in which they are asked, fastest first."""
         return tuple(self._order)
 
     @property
     def waiting_for(self) -> Problem | None:
-        """Why votes are pending; None while a majority answers."""
+        """The reason votes are being held, or None if a majority is responding."""
         troubles = self.troubles
         if len(troubles) <= self._max_missing:
             return None
@@ -146,13 +148,13 @@ class MajorityQuorum:
 
     @property
     def troubles(self) -> dict[str, str]:
-        """The guards that do not answer, and why."""
+        """The guards that are unavailable, each with the reason."""
         return dict.fromkeys(self._disconnected, "is not connected") | self._refusals
 
-    # ---------------------------------------------------------------------------------------------------- by the link
+    # -------------------------------------------------------------------------------------------- called on peer events
 
     def peer_up(self, member: str) -> None:
-        """A guard is connected: ask it about all pending votes."""
+        """Handle a peer's connection by sending all pending votes to its guard."""
         if member not in self._members:
             return
         self._disconnected.discard(member)
@@ -166,20 +168,20 @@ class MajorityQuorum:
                 self._ask(vote, member)
 
     def peer_down(self, member: str) -> None:
-        """A guard is disconnected. Its answers stay valid."""
+        """Handle a peer's disconnection. Its earlier responses remain valid."""
         if member in self._members:
             self._disconnected.add(member)
             self._refusals.pop(member, None)
 
     def distrust(self, member: str) -> None:
-        """A guard was rolled back: drop its answers."""
+        """Discard the responses of a guard that was rolled back."""
         self._peeked.pop(member, None)
         self._refusals[member] = "went backwards"
         for vote in self._votes.values():
             vote.forget(member)
 
     def answered(self, member: str, identity: bytes, message: Answered | Peeked) -> None:
-        """Count a guard's answer. `member` and `identity` are authenticated by the connection."""
+        """Count a guard's response. `member` and `identity` have been authenticated by the connection."""
         known = self._members.get(member)
         if known is None:
             return
@@ -191,10 +193,10 @@ class MajorityQuorum:
         else:
             self._handle_answer(member, message)
 
-    # ----------------------------------------------------------------------------------------------------------- peek
+    # ------------------------------------------------------------------------------------------------------------- peek
 
     def refresh_watermarks(self) -> None:
-        """Read the watermarks of all guards before anything else is written."""
+        """Reread all guards' watermarks before proposing anything else."""
         self._peeked.clear()
         self._peeks.clear()
         self._peek(self._order)
@@ -221,9 +223,9 @@ class MajorityQuorum:
 
     @property
     def ready(self) -> bool:
-        """Whether a majority has reported its watermark in this term, the own guard included unless it is unusable.
+        """Whether a majority has reported its watermarks in this term, including the local guard if it is usable.
 
-        A replica that is no member of the roster asks only the members.
+        A replica that is not in the roster needs only the members.
         """
         own = self._me in self._peeked or self._me in self._refusals or self._me not in self._members
         return self.term is not None and own and len(self._peeked) >= self._quorum
@@ -238,7 +240,7 @@ class MajorityQuorum:
 
     def _start(self, vote: PendingVote) -> None:
         if not self.ready or len(self._disconnected) > self._max_missing:
-            # A vote that only our own guard accepts would block this place for the next leader.
+            # A vote that only the local guard accepted could block this HRS for the next leader.
             return
         if vote.may_differ_in_timestamp:
             variants = (
@@ -261,7 +263,7 @@ class MajorityQuorum:
             self._ask_again_later()
 
     def _ask_all(self, vote: PendingVote) -> None:
-        """Ask every guard the same question."""
+        """Send the same `Accept` request to every guard."""
         if self.term is None:
             return
         rpc = self._next_rpc()
@@ -270,7 +272,7 @@ class MajorityQuorum:
         self._by_rpc[rpc] = vote
         for member in self._order:
             self._ask(vote, member)
-        # Computed while the guards write; their answers arrive after this returns.
+        # Compute this while the guards are writing. Their responses arrive only after we return.
         vote.digest = digest_of(vote.sign_bytes)
         self._ask_again_later()
 
@@ -281,7 +283,7 @@ class MajorityQuorum:
     def _handle_answer(self, member: str, answer: Answered) -> None:
         vote = self._by_rpc.get(answer.rpc)
         if vote is None or not self._matches_request(vote, answer):
-            # The slowest guard answers after the vote is granted. That still shows that it has stopped refusing.
+            # The slowest guard responds after the vote is granted, which still shows that it is no longer refusing.
             if (
                 member in self._refusals
                 and isinstance(answer.verdict, Accepted)
@@ -294,10 +296,10 @@ class MajorityQuorum:
                 vote.forget(member)
                 vote.accepted[member] = answer
                 if member not in {self._me, self._order[0]} and vote.accepted.keys() <= {self._me, member}:
-                    # Ask the quickest of the other guards first from now on.
+                    # From now on, ask the fastest remote guard first.
                     self._order = self._in_order([member, *(other for other in self._order if other != member)])
             case Held(sign_bytes=held):
-                # Checked, because these bytes may be signed instead of the requested ones.
+                # Validate these bytes, because they may end up being signed instead of the requested ones.
                 if not differ_only_in_timestamp(held, vote.sign_bytes):
                     return
                 vote.forget(member)
@@ -309,8 +311,8 @@ class MajorityQuorum:
                 self._refusals[member] = f"refuses: {because.value}{': ' if refused.detail else ''}{refused.detail}"
                 return
             case verdict:
-                # The guard may have accepted this vote or a variant, and a later one since. It never supports this vote
-                # again.
+                # The guard may have accepted this vote or a variant and then a later vote. Either way, it will never
+                # support this one again.
                 vote.forget(member)
                 vote.against[member] = verdict
         self._refusals.pop(member, None)
@@ -325,7 +327,7 @@ class MajorityQuorum:
         )
 
     def _decide(self, vote: PendingVote) -> None:
-        """Grant the vote, change to another variant, reject it, or wait."""
+        """Grant the vote, switch to another variant, reject the vote or keep waiting."""
         if len(vote.accepted) >= self._quorum:
             self._close(vote)
             vote.decided(vote, Granted(vote.sign_bytes, self._roster, tuple(vote.accepted.values())))
@@ -348,7 +350,7 @@ class MajorityQuorum:
             del self._votes[vote.hrs]
 
     def _drop_question(self, vote: PendingVote) -> None:
-        """Ignore later answers to the last question."""
+        """Ignore any further responses to the vote's current request."""
         if vote.question is not None:
             del self._by_rpc[vote.question.rpc]
             vote.question = None
@@ -357,16 +359,17 @@ class MajorityQuorum:
         self._drop_question(vote)
         vote.reopen()
 
-    # ------------------------------------------------------------------------------------------------------ asking on
+    # ---------------------------------------------------------------------------------------------------------- retries
 
     def _ask_again_later(self) -> None:
         if self._retry_timer is None:
             self._retry_timer = self._timer(ASK_AGAIN_SECONDS, self._ask_again)
 
     def _ask_again(self) -> None:
-        """Repeat all questions without a final answer, which is cheap for the guards.
+        """Resend every request that has no final response. This is cheap for the guards.
 
-        Those that accepted are asked, too: one may have accepted a later vote since, which ends this one.
+        Guards that already accepted are asked too, because one may have since accepted a later vote, which ends this
+        one.
         """
         self._retry_timer = None
         if self.term is None:
@@ -389,7 +392,7 @@ class MajorityQuorum:
             self._ask_again_later()
 
     def _review_blocked(self) -> None:
-        """Read the watermarks at places that are blocked, and let other requests for them go first."""
+        """Reread the watermarks for blocked votes, and let conflicting requests at the same HRS go first."""
         alone = len(self._disconnected) > self._max_missing
         for hrs in [hrs for hrs, vote in self._votes.items() if self.ready and not alone and not vote.begun]:
             self._peek(member for member in self._order if member not in self._disconnected)
@@ -401,4 +404,4 @@ class MajorityQuorum:
 
 
 _PEEKS_KEPT: Final = 1000
-"""Late answers to older peeks are ignored."""
+"""How many request IDs back a peek is still tracked. Late responses to older peeks are ignored."""

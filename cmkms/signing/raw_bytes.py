@@ -1,7 +1,7 @@
-"""Signatures over raw bytes, which Celestia's nodes need beside their votes: for proposals, and for its fibre server.
+"""Raw bytes signing, which Celestia nodes need in addition to votes, for proposals and for the Fibre server.
 
-No guard is asked: nothing is lost by signing two of them, a node waits 10 ms at most, and none can be taken for a vote
-(`RAW_BYTES_PREFIX`). What may be signed is the configuration's to say, by its id. Pure.
+The guards are not consulted: signing two such messages is harmless, a node waits at most 10 ms, and none can be
+mistaken for a vote (see `RAW_BYTES_PREFIX`). The configuration lists the unique IDs that may be signed.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from cmkms.privval.messages import SignRawBytesRequest
 from cmkms.signing.keys import SigningKey
 
 MAX_RAW_BYTES: Final = 1024 * 1024
-"""A compact block of 32 MiB has some 35 KB."""
+"""Upper bound on a raw bytes message. The compact form of a 32 MiB block is about 35 KB."""
 _MAX_SHOWN: Final = 40
-"""Characters of an id from a node."""
+"""The most characters of a node-supplied ID that are shown in an error."""
 
 
 class RawBytesRefusedError(CmkmsError):
-    """The configuration does not allow a signature over these bytes. The message is sent to the node."""
+    """The configuration does not allow these bytes to be signed. The message is sent to the node."""
 
 
 class RawBytes:
-    """Signs for one chain what has one of these ids."""
+    """Signs one chain's raw bytes requests, provided that their unique ID is in `ids`."""
 
     def __init__(self, key_id: KeyId, ids: Collection[str], key: SigningKey) -> None:
         self._key_id = key_id
@@ -34,7 +34,7 @@ class RawBytes:
         self._key = key
 
     def sign(self, request: SignRawBytesRequest, take: OnSignature) -> None:
-        """Pass the signature to `take`, immediately or later. Raises RawBytesRefusedError."""
+        """Pass the signature to `take`, either immediately or later. Raises `RawBytesRefusedError` if not allowed."""
         self._check(request)
         self._key.sign_raw_bytes(request, take)
 

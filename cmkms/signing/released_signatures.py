@@ -1,4 +1,4 @@
-"""The last signature of one key, by any replica, for repeated requests; and which precommits it signed. Pure."""
+"""A key's last issued signature, from any replica, for answering repeated requests, and its recent precommits."""
 
 from __future__ import annotations
 
@@ -10,30 +10,30 @@ from cmkms.core.votes.signbytes import differ_only_in_timestamp
 from cmkms.keys.state_file import SignState
 
 _PRECOMMITS_KEPT: Final = 500
-"""More than a chain makes while a node's RPC lags behind."""
+"""How many precommits to remember, which is more blocks than a node's RPC is expected to lag behind."""
 
 
 class Signatures:
-    """The released signatures that this replica knows."""
+    """The issued signatures that are known to this replica."""
 
     def __init__(self, last: SignState | None = None) -> None:
         self.last: SignState | None = None
-        """The newest, with its sign-bytes. Repeated requests get it even if the guard is blocked there."""
+        """The latest signature and its sign-bytes. It answers a repeated request even if the guard is blocked there."""
         self.precommits: dict[HRS, bytes] = {}
-        """The sign-bytes of the last precommits."""
+        """The sign-bytes of recent precommits."""
         self.roster_number = 0
-        """The roster whose guards are asked now."""
+        """The number of the current roster."""
         if last is not None:
             self.keep(last)
 
     def follow(self, roster_number: int) -> None:
-        """A new roster is in force. Its guards may have started lower, so older precommits do not count any more."""
+        """Switch to a new roster. Its watermark may have been reset, so earlier precommits are discarded."""
         if 0 < self.roster_number < roster_number:
             self.precommits.clear()
         self.roster_number = roster_number
 
     def keep(self, signed: SignState) -> None:
-        """Store the newest signature."""
+        """Store a signature as the latest one."""
         self.last = signed
         if signed.hrs.step is Step.PRECOMMIT and signed.sign_bytes is not None:
             self.precommits[signed.hrs] = signed.sign_bytes
@@ -41,19 +41,19 @@ class Signatures:
                 del self.precommits[next(iter(self.precommits))]
 
     def learn(self, signed: SignState) -> None:
-        """Store a verified signature of another replica if it is newer."""
+        """Store a verified signature from another replica if it is newer than ours."""
         if self.last is None or signed.order > self.last.order:
             self.keep(signed)
 
     def signature_over(self, sign_bytes: bytes) -> bytes:
-        """Return the last signature if it is over these bytes, else an empty value."""
+        """Return the last signature if it is over these bytes, and empty bytes otherwise."""
         last = self.last
         return (last.signature or b"") if last is not None and last.sign_bytes == sign_bytes else b""
 
     def same_vote(self, hrs: HRS, sign_bytes: bytes) -> bytes:
-        """Return the sign-bytes of the same vote if it was released with another timestamp, else an empty value.
+        """Return the sign-bytes of this vote if it was already signed with another timestamp, or empty bytes.
 
-        A restarted node requests it with a new timestamp, and a sole validator cannot continue without it.
+        A restarted node requests the vote again with a new timestamp, and a sole validator cannot proceed without it.
         """
         last = self.last
         if last is None or last.hrs != hrs or hrs.step is Step.PROPOSE:
@@ -63,16 +63,16 @@ class Signatures:
         return last.sign_bytes if differ_only_in_timestamp(last.sign_bytes, sign_bytes) else b""
 
     def is_past(self, hrs: HRS) -> bool:
-        """Return whether this key has signed above this place, so that most guards refuse it."""
+        """Return True if this key has signed above `hrs`, so that a majority of guards would refuse it."""
         last = self.last
         if last is None or last.signature is None or last.roster_number != self.roster_number:
             return False
         return last.hrs > hrs
 
     def against(self, hrs: HRS, sign_bytes: bytes) -> Held | Conflict | None:
-        """Return what this key has signed at this place, if that is something else: no majority of guards overrules it.
+        """Return what this key has signed at `hrs` if it differs from `sign_bytes`. No guard majority overrides this.
 
-        Some guards may have an old vote from before the key moved to another signer, while others are disconnected.
+        Some guards may hold a stale vote from before the key moved to another signer, while others are disconnected.
         """
         last = self.last
         if last is None or last.hrs != hrs or last.roster_number != self.roster_number:

@@ -1,4 +1,4 @@
-"""The routes of a sign request to the leader. Pure values and protocols."""
+"""The types and interfaces for routing a sign request to the leader."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from cmkms.signing.messages import Forward, Forwarded
 
 
 class LocalLeader(Struct, frozen=True):
-    """This replica leads."""
+    """This replica is the leader."""
 
 
 class ViaPeer(Struct, frozen=True):
-    """The leader in `term` is reached through `member`: itself, or a third replica."""
+    """The leader of `term` is reached through `member`, which is either the leader itself or a third replica."""
 
     member: str
     leader: str
@@ -25,7 +25,7 @@ class ViaPeer(Struct, frozen=True):
 
 
 class NoLeader(Struct, frozen=True):
-    """No leader is known or reachable. `cut_off`: this replica hears no majority."""
+    """No leader is known or reachable. `cut_off` is True if this replica is out of contact with a majority."""
 
     why: Problem
     cut_off: bool
@@ -35,29 +35,32 @@ Route = LocalLeader | ViaPeer | NoLeader
 
 
 class Routes(Protocol):
-    """Finds the current route."""
+    """Finds the current route to the leader."""
 
     def route(self) -> Route:
         """Return the route to the leader."""
 
     def reaches(self, member: str) -> bool:
-        """Return whether this replica is connected."""
+        """Return True if this replica is connected to `member`."""
 
     def detour(self, route: ViaPeer) -> ViaPeer | None:
         """Return a route to the same leader through a third replica, or None."""
 
 
 class Link(Protocol):
-    """Sends to another replica."""
+    """Sends messages to other replicas."""
 
     def __call__(self, member: str, message: Forward | Forwarded, /) -> bool:
-        """Send a message, whose answer arrives later. Returns False without a connection."""
+        """Send a message, or return False if there is no connection. Any response arrives later."""
 
 
 class Routing(Struct, frozen=True):
-    """What forwarding needs. `verify(sign_bytes, signature)`: checks a signature by the key.
+    """The collaborators that forwarding needs.
 
-    `others_would_reject`: whether most guards would reject a vote, by their reports and the leader's refusal.
+    Attributes:
+        verify: Checks a signature by the key, given the sign-bytes and the signature.
+        others_would_reject: Returns whether most guards would reject a vote, judging by their reports and the leader's
+            refusal.
     """
 
     routes: Routes

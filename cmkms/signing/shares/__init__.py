@@ -1,1 +1,1 @@
-"""Key shares: no machine has the whole key, and several replicas sign together (FROST)."""
+"""Threshold signing with FROST key shares, including DKG and resharing. No host holds the whole key."""

@@ -1,7 +1,8 @@
-"""Collects signature shares for the leader. Pure.
+"""The leader's collection and aggregation of FROST signature shares.
 
-Just enough replicas are asked, the quickest first. Others replace those that are silent, with new commitments. The
-leader verifies the whole signature, and single shares only if it is wrong, to find the one at fault.
+The leader asks only as many replicas as the threshold requires, fastest first, and replaces silent ones in a new
+attempt with fresh commitments. It verifies the aggregate signature, and checks individual shares only if that fails, to
+find the culprit. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -18,70 +19,70 @@ from cmkms.signing.shares.nonces import DEALT
 
 
 class CommitmentStock:
-    """The leader's unused commitments of each replica, its own included."""
+    """The leader's stock of unused nonce commitments from each replica, including itself."""
 
     def __init__(self, me: str = "") -> None:
         self._me = me
         self._of: dict[str, deque[Commitment]] = {}
         self.liars: set[str] = set()
-        """Replicas that gave a wrong share in this session. They are asked last."""
+        """The replicas that have sent an invalid share during their current session. They are asked last."""
 
     def add(self, member: str, commitments: Iterable[Commitment]) -> None:
         """Add commitments from a replica."""
         self._of.setdefault(member, deque(maxlen=DEALT)).extend(commitments)
 
     def check(self) -> None:
-        """Verify the commitments ahead of the next signature."""
+        """Validate the commitments ahead of time, so that the next signature does not have to."""
         for member, commitments in self._of.items():
             if member != self._me:
                 for commitment in commitments:
                     check_ahead(commitment)
 
     def forget(self, member: str) -> None:
-        """The replica does not know its commitments any more."""
+        """Discard a replica's commitments because it no longer has their nonces."""
         self._of.pop(member, None)
 
     def end(self, member: str) -> None:
-        """The replica's session ended."""
+        """Discard all state for a replica whose session has ended."""
         self.forget(member)
         self.liars.discard(member)
 
     def has(self, member: str, count: int) -> bool:
-        """Return whether this replica can be asked for so many shares."""
+        """Return True if there are enough commitments to ask this replica for `count` shares."""
         return len(self._of.get(member, ())) >= count
 
     def take(self, member: str) -> Commitment:
-        """Return an unused commitment. It is never used again."""
+        """Remove and return an unused commitment, so that it is never used again."""
         return self._of[member].popleft()
 
 
 class Attempt(Struct, eq=False):
-    """Just enough replicas, which sign the same messages with the same commitments."""
+    """One signing attempt by exactly a threshold of replicas, with fixed messages and commitments."""
 
     members: tuple[str, ...]
     signatories: tuple[Signatories, ...]
-    """For each message."""
+    """The signers and their commitments for each message."""
     messages: tuple[bytes, ...]
     group_key: bytes
     roster: bytes
     shares: dict[str, tuple[bytes, ...]] = field(default_factory=dict)
     failed: bool = False
-    """Whether it cannot succeed any more."""
+    """Whether the attempt can no longer succeed."""
 
     @property
     def signings(self) -> tuple[Signing, ...]:
-        """One for each message. Computed after the replicas were asked, and cached by `signing_of`."""
+        """One `Signing` per message, computed after the requests are sent and cached by `signing_of`."""
         each = zip(self.messages, self.signatories, strict=True)
         return tuple(signing_of(self.group_key, message, signatories, self.roster) for message, signatories in each)
 
     @property
     def silent(self) -> set[str]:
-        """Replicas that have not given their shares."""
+        """The replicas that have not sent their shares yet."""
         return {*self.members} - self.shares.keys()
 
 
 class ShareCollection:
-    """The signature shares over messages that are signed together."""
+    """Collects the signature shares for messages that are signed together."""
 
     def __init__(
         self,
@@ -91,7 +92,7 @@ class ShareCollection:
         verify: Callable[[bytes, bytes], bool],
         roster: bytes = b"",
     ) -> None:
-        """`verify(message, signature)` checks a signature by the key."""
+        """Start a collection. `verify(message, signature)` checks a signature against the group key."""
         self.epoch: Final = epoch
         self.messages: Final = tuple(messages)
         self._stock = stock
@@ -100,12 +101,12 @@ class ShareCollection:
         self._late: set[str] = set()
         self._latest: Attempt | None = None
         self.signatures: tuple[bytes, ...] = ()
-        """One for each message, once there are enough shares."""
+        """One signature per message, once enough shares have arrived."""
 
     def ask(self, members: Iterable[str]) -> Attempt | None:
-        """Start an attempt with the quickest of `members`. Returns None if too few of them have commitments.
+        """Start an attempt with the fastest of `members`, or return None if too few of them have commitments.
 
-        During another attempt, it also returns None if no other replica can replace a silent one.
+        While another attempt is in progress, this also returns None unless a silent replica can be replaced.
         """
         latest, holders, threshold = self._latest, self.epoch.holders, self.epoch.threshold
         silent: set[str] = set() if latest is None else latest.silent
@@ -124,7 +125,7 @@ class ShareCollection:
         return self._latest
 
     def take(self, attempt: Attempt, member: str, shares: tuple[bytes, ...]) -> tuple[str, ...]:
-        """Add a replica's shares, or none. Returns the replicas whose shares or commitments were wrong."""
+        """Add a replica's shares, which may be empty. Return the replicas whose shares or commitments were invalid."""
         if member not in attempt.silent or attempt.failed:
             return ()
         if len(shares) == len(self.messages):
@@ -135,7 +136,7 @@ class ShareCollection:
             if self.signatures:
                 return ()
         attempt.failed = True
-        # An honest replica gives no share if another's commitment is invalid.
+        # Check everyone, because an honest replica withholds its share if another's commitment is invalid.
         wrong = tuple(member for member in attempt.members if not self._is_right(attempt, member))
         self._stock.liars.update(wrong)
         return wrong
@@ -152,7 +153,7 @@ class ShareCollection:
 
     def _is_right(self, attempt: Attempt, member: str) -> bool:
         index = self.epoch.holders[member]
-        # Of an imported key only the own public share is known, until the shares are renewed.
+        # For an imported key, only the local public share is known until the first resharing.
         public, shares = self.epoch.public_shares.get(index), attempt.shares.get(member)
         if public is None or shares is None:
             return all(signing.is_committed(index) for signing in attempt.signings)

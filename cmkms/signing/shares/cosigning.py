@@ -1,7 +1,8 @@
-"""A guard with a key share: it adds a signature share to each vote that it accepts.
+"""The cosigner side of threshold signing: a guard that adds a signature share to each vote that it accepts.
 
-Votes are signed only through `core/share.py`. An extension is signed only for an accepted or signed precommit for a
-block. The own configuration decides about raw bytes. Pure: the shares are passed in.
+Votes are signed only through `core/share.py`. An extension is signed only for a non-nil precommit that was accepted or
+is already signed. Raw bytes are signed only if the local configuration allows them. This module performs no I/O; the
+key shares are passed in.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ from cmkms.signing.shares.frost import Commitment, Signatories, signing_of
 from cmkms.signing.shares.nonces import Cosigner
 
 _DRAW_AFTER_SECONDS: Final = 0.002
-"""When the next nonces are drawn: after the current signature is finished."""
+"""The delay before generating more nonces, so that the current signature can finish first."""
 
 
 class SignedPrecommit(Struct, frozen=True):
-    """A precommit for a block, with its signature. Its extension is signed without the guard."""
+    """A non-nil precommit and its signature, which allow its extension to be signed without the guard."""
 
     chain_id: KeyId
     sign_bytes: bytes
@@ -38,10 +39,10 @@ class SignedPrecommit(Struct, frozen=True):
 
 
 class Cosign(Struct, frozen=True):
-    """A leader's request for signature shares, with a question to the guard.
+    """A leader's request for signature shares, combined with a request to the guard.
 
-    `signatories`: for each message to sign, which is a vote and perhaps its extension, or an extension alone. Empty if
-    the leader has no commitments of this replica. The answer repeats `attempt`.
+    `signatories` has one entry per message to sign: a vote and possibly its extension, or an extension alone. It is
+    empty if the leader has no commitments from this replica. The response echoes `attempt`.
     """
 
     attempt: int
@@ -52,11 +53,11 @@ class Cosign(Struct, frozen=True):
 
 
 class CosignRawBytes(Cosign, frozen=True):
-    """A request for shares over raw bytes. Any replica may send it."""
+    """A request for signature shares over raw bytes. Any replica may send one."""
 
 
 class Cosigned(Struct, frozen=True):
-    """The answer to a `Cosign`: a share for each message, or none, with new commitments and the guard's answer."""
+    """The response to a `Cosign`: one share per message (or none at all), new commitments and the guard's response."""
 
     attempt: int
     chain_id: KeyId
@@ -66,11 +67,11 @@ class Cosigned(Struct, frozen=True):
 
 
 class Epochs(Protocol):
-    """The key shares of this replica."""
+    """This replica's share sets (epochs)."""
 
     @property
     def key_id(self) -> KeyId:
-        """The name of the key (`core/votes/names.py`)."""
+        """The key ID (see `core/votes/names.py`)."""
 
     @property
     def for_signing(self) -> Epoch | None:
@@ -78,18 +79,18 @@ class Epochs(Protocol):
 
     @property
     def roster(self) -> bytes:
-        """The hash of the roster in force, which binds each share; empty for a roster without a proof."""
+        """The hash of the current roster, which every share is bound to. Empty for a roster without a proof."""
 
     def get(self, number: int) -> Epoch | None:
-        """Return the epoch with this number, if its share may be used."""
+        """Return the epoch with this number, or None if its share may not be used."""
 
     def doubt(self, number: int) -> None:
-        """The others gave no shares of this epoch: use another one."""
+        """Record that the other replicas did not provide shares for this epoch, so that another one is tried."""
 
 
 @lru_cache(maxsize=8)
 def extension_of(sign_bytes: bytes, extension: bytes) -> bytes | None:
-    """Return the sign-bytes of a precommit's extension; None if this is no precommit for a block."""
+    """Return the sign-bytes of a precommit's extension, or None if `sign_bytes` is not a non-nil precommit."""
     message = parse_sign_bytes(sign_bytes)
     if message.type is not SignedMsgType.PRECOMMIT or message.block_id.is_nil:
         return None
@@ -97,7 +98,7 @@ def extension_of(sign_bytes: bytes, extension: bytes) -> bytes | None:
 
 
 class CosigningGuard:
-    """Answers for one chain's guard, and adds signature shares."""
+    """Serves the requests for one key's guard, adding signature shares to its responses."""
 
     def __init__(
         self,
@@ -108,10 +109,10 @@ class CosigningGuard:
         objection: Callable[[SignRawBytesRequest], bool],
         guards: Electorate,
     ) -> None:
-        """`verify(sign_bytes, signature)` checks a signature by the key. `objection` is true if raw bytes are not
-        signed.
+        """Wrap a guard service.
 
-        `guards`: see `GuardedShare`.
+        `verify(sign_bytes, signature)` checks a signature against the group key. `objection` returns True for raw bytes
+        that must not be signed. For `guards`, see `GuardedShare`.
         """
         self._service = service
         self._share = GuardedShare(service, guards, self._sign)
@@ -123,7 +124,7 @@ class CosigningGuard:
         self._cosigner = Cosigner()
 
     def answer(self, leader: str, question: Accept | Peek | Cosign) -> Answered | Peeked | Cosigned:
-        """Answer a leader. The guard's acceptance is durable. Raises SignBytesError for invalid sign-bytes."""
+        """Respond to a leader. Any acceptance is already durable. Raises `SignBytesError` for invalid sign-bytes."""
         match question:
             case Accept():
                 return self._share.accept(question)
@@ -133,7 +134,7 @@ class CosigningGuard:
                 return self._cosign(leader, question)
 
     def peer_down(self, leader: str) -> None:
-        """A session ended: its commitments are void."""
+        """Discard the nonces reserved for a leader whose session has ended."""
         self._cosigner.forget(leader)
 
     def _draw_ahead(self) -> None:
@@ -159,7 +160,7 @@ class CosigningGuard:
         return Cosigned(question.attempt, key_id, shares, new, answer)
 
     def _decide(self, question: Cosign) -> tuple[Answered | Peeked | None, tuple[bytes, ...]]:
-        """Return the guard's answer, if it was asked, and the messages to sign."""
+        """Return the guard's response, if it was consulted, and the messages to sign."""
         match question.about:
             case Accept() as accept:
                 answer = self._share.accept(accept)

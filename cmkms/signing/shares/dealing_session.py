@@ -1,15 +1,17 @@
-"""A session in which replicas create a key that none of them ever has, or renew the shares of one. No I/O.
+"""Distributed key generation (DKG) and resharing: generate a key that no replica ever holds, or refresh its shares.
 
 1. Each member of the new epoch sends a fresh encryption key to each dealer.
-2. Each dealer chooses a polynomial: a random one for a new key, else one through its old share. It sends each member
-   the commitments, a proof that it knows its secret, and, encrypted, the member's value.
-3. Each member checks the values against the commitments and adds them up: its new share. It sends all parties digests
-   of what it received, and a proof that it knows its new share.
-4. A replica that received equal digests from all members has the new epoch. If it only dealt, it may delete its old
-   share after the members have stored theirs.
+2. Each dealer picks a random polynomial, whose constant term is random for a new key and the dealer's old share for a
+   resharing. It sends each member the commitments, a proof that it knows its secret and, encrypted, the polynomial's
+   value for that member.
+3. Each member checks the values against the commitments and combines them into its new share. It sends all parties the
+   digests of what it received and a proof that it knows its new share.
+4. A replica has the new epoch once it has received matching digests from all members. If it was only a dealer, it may
+   delete its old share after the members have stored theirs.
 
-An error ends the session and names a replica. Messages may arrive late and repeatedly; the connection authenticates the
-sender. A failed session changes nothing, because the old epoch stays valid. The caller sets the timeout.
+An error aborts the session and blames a replica. Messages may be delayed or duplicated, and the connection
+authenticates their sender. A failed session changes nothing, because the old epoch remains valid. This module performs
+no I/O, and the caller enforces the timeout.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ from cmkms.signing.shares.shamir import commitment_at, interpolate_public, polyn
 
 MAX_PARTIES: Final = 64
 MAX_ELEMENT_BYTES: Final = 96
-"""An element of BLS12-381's longer group."""
+"""Upper bound on a group element: the size of one in the larger of BLS12-381's two groups."""
 _DIGEST_BYTES: Final = 32
 _BOX_KEY_BYTES: Final = 32
 
@@ -44,37 +46,37 @@ _Digest = Annotated[bytes, _DIGEST]
 
 
 class Receiver(Struct, frozen=True):
-    """A member of the new epoch, and its index."""
+    """A member of the new epoch and its index."""
 
     id: _Replica
     index: _Index
 
 
 class Dealer(Struct, frozen=True):
-    """A dealer. For a new key it has index 0, else its index in the old epoch."""
+    """A dealer and its index in the old epoch, which is 0 for a new key."""
 
     id: _Replica
     index: _Index
     public_share: _Element
-    """In the old epoch; empty if unknown."""
+    """Its public share in the old epoch, or empty if unknown."""
 
 
 class DealingPlan(Struct, frozen=True):
-    """The parameters of a session, on which all replicas must agree. Its digest is the session's id."""
+    """The parameters of a session, which all replicas must agree on. Their digest is the session ID."""
 
     context: _Digest
-    """32 random bytes, so that each session is unique."""
+    """32 random bytes that make the session unique."""
     source: _Digest
-    """The id of the old epoch; zeros for a new key."""
+    """The ID of the old epoch, or zeros for a new key."""
     number: Annotated[int, U64]
-    """Of the new epoch."""
+    """The number of the new epoch."""
     since: Annotated[int, U64]
-    """The start in Unix seconds."""
+    """When the session started (Unix time)."""
     threshold: Annotated[int, U8]
     members: Annotated[tuple[Receiver, ...], Many("B", MAX_PARTIES, Record(Receiver))]
     dealers: Annotated[tuple[Dealer, ...], Many("B", MAX_PARTIES, Record(Dealer))]
     group_key: _Element
-    """The public key; empty for a new one."""
+    """The public key, or empty when generating a new one."""
     last_index: _Index
 
     @property
@@ -83,7 +85,7 @@ class DealingPlan(Struct, frozen=True):
 
     @property
     def session(self) -> bytes:
-        """The session's id (32 bytes)."""
+        """The 32-byte session ID."""
         return hashlib.sha256(b"cmkms session v1" + PLAN.write(self)).digest()
 
 
@@ -110,9 +112,9 @@ def plan_first(context: bytes, since: int, members: Sequence[str], threshold: in
 def plan_next(
     context: bytes, since: int, old: Epoch, number: int, dealers: Sequence[str], members: Sequence[str], threshold: int
 ) -> DealingPlan:
-    """Return the plan for epoch `number` of a key, dealt by `dealers`, who hold shares of the old epoch.
+    """Return the plan for resharing a key into epoch `number`. The `dealers` must hold shares of the old epoch.
 
-    Raises ValueError if they are too few. A replica that receives a plan computes it again to check it.
+    Raises `ValueError` if there are too few of them. A replica that receives a plan checks it by recomputing it.
     """
     if len({*dealers} & {*old.holders}) < old.threshold or {*dealers} - {*old.holders}:
         raise ValueError(f"it takes {old.threshold} of the holders {', '.join(sorted(old.holders))}")
@@ -134,37 +136,37 @@ _BoxKey = Annotated[bytes, exactly(_BOX_KEY_BYTES)]
 
 
 class _Box(Struct, frozen=True):
-    """1. A member's encryption key."""
+    """Step 1: a member's encryption key."""
 
     key: _BoxKey
 
 
 class _Proof(Struct, frozen=True):
-    """Schnorr's proof of knowledge of an element's secret."""
+    """A Schnorr proof of knowledge of an element's discrete logarithm."""
 
     commitment: _Element
     response: _Element
 
 
 class _Deal(Struct, frozen=True):
-    """2. A dealer's message to one member."""
+    """Step 2: a dealer's message to one member."""
 
     commitments: Annotated[tuple[bytes, ...], Many("B", MAX_PARTIES, _ELEMENT)]
     proof: Annotated[_Proof, Record(_Proof)]
     box: _BoxKey
-    """The member's encryption key."""
+    """The member's encryption key that the dealer used."""
     sealed: Annotated[bytes, Sized[bytes]("B", 255)]
 
 
 class _Dealt(Struct, frozen=True):
-    """3. A digest for each dealer's commitments, and a proof that the member knows its share."""
+    """Step 3: a digest of each dealer's commitments, and a proof that the member knows its share."""
 
     digests: Annotated[tuple[bytes, ...], Many("B", MAX_PARTIES, _DIGEST)]
     proof: Annotated[_Proof, Record(_Proof)]
 
 
 class _Blame(Struct, frozen=True):
-    """Ends the session, with the replica at fault."""
+    """Aborts the session and names the replica at fault."""
 
     who: _Replica
     why: Annotated[str, sentence(200)]
@@ -178,13 +180,13 @@ _MESSAGES: Final = OneOf[_Message]({1: Record(_Box), 2: Record(_Deal), 3: Record
 
 
 class Made(Struct, frozen=True):
-    """The session succeeded; no share is stored yet. `epoch` is None for a replica that only dealt."""
+    """The session succeeded, but no share has been stored yet. `epoch` is None for a replica that only dealt."""
 
     epoch: Epoch | None
 
 
 class Failed(Struct, frozen=True):
-    """The session failed. `by` blames `who`, which may be empty."""
+    """The session failed. The replica `by` blames `who`, which is empty if the culprit is unknown."""
 
     who: _Replica
     why: Annotated[str, sentence(200)]
@@ -192,10 +194,10 @@ class Failed(Struct, frozen=True):
 
 
 class DealingSession:
-    """One replica's part in a session. The caller has checked the plan.
+    """One replica's part in a session whose plan the caller has already checked.
 
-    A dealer of an existing key needs its share in `old`. Send each replica the new messages in `outbox`, and all of
-    them again after a lost connection.
+    A dealer for an existing key must pass its share as `old`. The caller sends each replica the new messages in
+    `outbox`, and resends all of them after a reconnect.
     """
 
     def __init__(self, group: Group, plan: DealingPlan, me: str, old: Epoch | None = None) -> None:
@@ -203,7 +205,7 @@ class DealingSession:
         self.id = plan.session
         self.outcome: Made | Failed | None = None
         self.outbox: dict[str, list[bytes]] = {}
-        """All messages to each of the others, in order."""
+        """All messages for each of the other parties, in order."""
         self.has_dealt = False
         """Whether this replica has dealt shares."""
         self._group, self._me = group, me
@@ -267,7 +269,7 @@ class DealingSession:
             self._blame(sender, "it sent two different messages, as after a restart")
         return received.setdefault(sender, message) is message
 
-    # -------------------------------------------------------------------------------------------------- its three steps
+    # -------------------------------------------------------------------------------------------------- the three steps
 
     def _deal(self) -> None:
         group, coefficients = self._group, self._coefficients
@@ -287,7 +289,7 @@ class DealingSession:
             self._send([member], _Deal(commitments, proof, box, sealed))
 
     def _add_up(self) -> None:
-        """Check what each dealer sent, and compute the own share and all public shares."""
+        """Verify each dealer's message, then compute the local share and all public shares."""
         group, plan, mine = self._group, self.plan, self._index[self._me]
         dealing = [dealer.index for dealer in plan.dealers]
         shares, publics = [], []
@@ -314,14 +316,14 @@ class DealingSession:
         except ValueError:
             self._key = b""
         if not self._key or self._key != (plan.group_key or self._key):
-            # Each part is valid by itself, so the last dealer chose its own by those of the others.
+            # Each part is valid on its own, so the last dealer must have chosen its part based on the others.
             self._blame("", "the new shares are not those of this key")
             return
         digests = tuple(hashlib.sha256(b"".join(self._deals[dealer].commitments)).digest() for dealer in self._dealers)
         self._send(self._parties, _Dealt(digests, self._prove(self._share, self._public[mine], b"member")))
 
     def _open(self, dealer: Dealer, deal: _Deal) -> bytes:
-        """Return the share from a dealer. Raises ValueError if any part of its message is wrong."""
+        """Decrypt and return a dealer's share. Raises `ValueError` if any part of its message is invalid."""
         group, threshold = self._group, self.plan.threshold
         if len(deal.commitments) != threshold:
             raise ValueError(f"it made {len(deal.commitments)} commitments for a threshold of {threshold}")
@@ -338,7 +340,7 @@ class DealingSession:
         return share
 
     def _compare(self) -> None:
-        """Compare the members' digests, and finish the session if they are equal."""
+        """Compare the members' digests, and complete the session if they all match."""
         first = min(self._index)
         if others := [member for member, dealt in self._dealt.items() if len(dealt.digests) != len(self._dealers)]:
             self._blame(others[0], "it names other dealers")
@@ -373,7 +375,7 @@ class DealingSession:
         )
         self._end(Made(epoch))
 
-    # ---------------------------------------------------------------------------------------------------------- inside
+    # -------------------------------------------------------------------------------------------------------- internals
 
     def _send(self, receivers: Iterable[str], message: _Message) -> None:
         data = _MESSAGES.write(message)

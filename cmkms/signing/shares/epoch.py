@@ -1,6 +1,6 @@
-"""An epoch: one set of shares of a key. Shares of different epochs cannot be combined.
+"""Epochs (share sets): one generation of a key's shares. Shares from different epochs cannot be combined.
 
-The key stays the same in all epochs. A renewal makes stolen shares of the old epoch worthless.
+The key is the same in every epoch, so resharing makes shares stolen from an earlier epoch worthless.
 """
 
 from __future__ import annotations
@@ -22,35 +22,38 @@ from cmkms.signing.shares.shamir import polynomial, value_at
 
 @dataclass(frozen=True, slots=True)
 class Epoch(Unpicklable):
-    """What one holder keeps. `holders`: replica id → index, which is at least 1 and never another replica's."""
+    """One holder's copy of an epoch.
+
+    `holders` maps each replica ID to an index, which is at least 1 and never reused.
+    """
 
     id: bytes
-    """The id of the session that made it (32 bytes)."""
+    """The 32-byte ID of the session that created it."""
     number: int
-    """Higher than that of all earlier epochs."""
+    """The epoch number, which is higher than that of any earlier epoch."""
     since: int
-    """When it was stored here, in Unix seconds; 0 if one machine had the whole key, so that a renewal is due."""
+    """When it was stored here (Unix time). It is 0 if one host had the whole key, which makes a resharing due."""
     threshold: int
     group_key: bytes
-    """The public key, equal in all epochs."""
+    """The public key, which is the same in every epoch."""
     holders: Mapping[str, int]
     public_shares: Mapping[int, bytes]
     """Each holder's public share, by index."""
     last_index: int
-    """The highest index ever used. The next new holder gets the following one."""
+    """The highest index ever assigned. The next new holder gets the one after it."""
     index: int
     secret_share: bytes = field(repr=False)
 
     def is_of(self, group: Group, holder: str) -> bool:
-        """Return whether the secret share belongs to this holder, and fits its public share."""
+        """Return True if the secret share belongs to this holder and matches its public share."""
         public = self.public_shares.get(self.index)
         return self.holders.get(holder) == self.index and group.base(self.secret_share) == public
 
 
 def share_of_another(group: Group, known: Iterable[Epoch], theirs: Epoch) -> Epoch | None:
-    """Return another holder's share of a known epoch, or None if it does not fit.
+    """Return another holder's share of a known epoch, or None if it does not match.
 
-    Only the secret share is taken from `theirs`, because the rest may be wrong.
+    Only the index and the secret share are taken from `theirs`, because the rest cannot be trusted.
     """
     own = next((epoch for epoch in known if epoch.id == theirs.id), None)
     if own is None or group.base(theirs.secret_share) != own.public_shares.get(theirs.index):
@@ -59,14 +62,14 @@ def share_of_another(group: Group, known: Iterable[Epoch], theirs: Epoch) -> Epo
 
 
 def split_key(group: Group, secret: bytes, threshold: int, replicas: Sequence[str]) -> dict[str, Epoch]:
-    """Split a whole key (`secret`: its scalar) into epoch 1, by replica id."""
+    """Split a whole key, given as its scalar, and return each replica's copy of epoch 1."""
     coefficients = polynomial(group, secret, threshold)
     shares = {replica: (index, value_at(group, coefficients, index)) for index, replica in enumerate(replicas, 1)}
     return take_shares(group, group.base(secret), threshold, shares)
 
 
 def whole_key(group_key: bytes, secret: bytes, replicas: Sequence[str], me: str) -> Epoch:
-    """Return epoch 0: each replica has the whole key, and one is enough to sign."""
+    """Return epoch 0, in which every replica holds the whole key and the threshold is 1."""
     holders = {replica: index for index, replica in enumerate(sorted(replicas), 1)}
     return Epoch(
         id=hashlib.sha256(b"cmkms whole key" + group_key).digest(),
@@ -85,7 +88,7 @@ def whole_key(group_key: bytes, secret: bytes, replicas: Sequence[str], me: str)
 def take_shares(
     group: Group, group_key: bytes, threshold: int, shares: Mapping[str, tuple[int, bytes]]
 ) -> dict[str, Epoch]:
-    """Return epoch 1 of an imported key, by replica id. `shares`: the index and value of each replica."""
+    """Return each replica's copy of epoch 1 for an imported key. `shares` maps each replica to its index and share."""
     holders = {replica: index for replica, (index, _) in shares.items()}
     public = {index: group.base(share) for index, share in shares.values()}
     name = hashlib.sha256(b"".join(public.values())).digest()
@@ -107,7 +110,7 @@ def take_shares(
 
 
 class _Body(Struct, forbid_unknown_fields=True):
-    """An epoch in a file, with bytes in hex."""
+    """The file representation of an epoch, with bytes in hex."""
 
     id: str
     number: int
@@ -125,7 +128,7 @@ _BYTES: Final = ("id", "group_key", "secret_share")
 
 
 def encode_epoch(epoch: Epoch) -> bytes:
-    """Encode an epoch as a file: JSON with a checksum. It contains the secret share."""
+    """Encode an epoch as JSON with a checksum. The result contains the secret share."""
     body = {
         "id": epoch.id.hex(),
         "number": epoch.number,
@@ -142,12 +145,12 @@ def encode_epoch(epoch: Epoch) -> bytes:
 
 
 def decode_epoch(data: bytes) -> Epoch:
-    """Decode the file. Raises ValueError, without any content, if it is damaged."""
+    """Decode an epoch file. If it is corrupt, raise a `ValueError` that reveals none of its contents."""
     try:
         document = read_json(data)
         if document["sha256"] != _checksum(document["epoch"]):
-            raise ValueError  # noqa: TRY301 - as any other damage
-        # Another replica may have written it, with a valid checksum.
+            raise ValueError  # noqa: TRY301 - handled like any other corruption
+        # Validate the types too, because another replica may have written this with a correct checksum.
         body = asdict(convert(document["epoch"], _Body, str_keys=True))
         return Epoch(
             **body

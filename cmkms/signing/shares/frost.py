@@ -1,7 +1,7 @@
-"""FROST(Ed25519, SHA-512), RFC 9591: several holders of key shares make one ordinary Ed25519 signature.
+"""FROST(Ed25519, SHA-512) threshold signatures (RFC 9591): share holders jointly produce an ordinary signature.
 
-Each signer commits to a pair of nonces before it knows the message. Using one pair for two different `Signing`s reveals
-the signer's key share; `nonces.py` prevents that.
+Each signer commits to a pair of nonces before it sees the message. Using one pair for two different `Signing` instances
+reveals the signer's key share, which `nonces.py` prevents.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _RANDOM_BYTES: Final = 32
 
 
 class Commitment(NamedTuple):
-    """The public sides of a pair of nonces."""
+    """The public commitment to a pair of nonces."""
 
     hiding: bytes
     binding: bytes
@@ -31,29 +31,29 @@ class Commitment(NamedTuple):
 
 @lru_cache(maxsize=256)
 def _check(element: bytes) -> None:
-    """Raise ValueError unless this is an element of prime order (RFC 9591). Results are cached."""
+    """Raise `ValueError` unless the element has prime order, as RFC 9591 requires. Successes are cached."""
     ED25519.check_element(element)
 
 
 def check_ahead(commitment: Commitment) -> None:
-    """Verify the hiding side before it is needed. `Signing` verifies the binding side while it computes."""
+    """Validate the hiding commitment ahead of time. `Signing` validates the binding one as part of its computation."""
     with suppress(ValueError):
         _check(commitment.hiding)
 
 
 class Signatory(NamedTuple):
-    """A signer: its index among the holders, and its commitment."""
+    """A signer's index among the holders, and its commitment."""
 
     holder: int
     commitment: Commitment
 
 
 Signatories = tuple[Signatory, ...]
-"""All signers of a message, in the order of their indices."""
+"""All signers of a message, sorted by index."""
 
 
 class Nonces(Unpicklable):
-    """A pair of nonces: as secret as the key share."""
+    """A pair of nonces, which must be kept as secret as the key share."""
 
     __slots__ = ("binding", "commitment", "hiding")
 
@@ -63,12 +63,12 @@ class Nonces(Unpicklable):
         self.commitment: Final = Commitment(ED25519.base(hiding), ED25519.base(binding))
 
     def __repr__(self) -> str:
-        """Hide the secrets."""
+        """Omit the secret values."""
         return "Nonces()"
 
 
 def draw_nonces(secret_share: bytes, random: Callable[[int], bytes] = randombytes) -> Nonces:
-    """Return a new pair. The key share is mixed in, so that weak randomness alone does not reveal the nonces."""
+    """Generate a pair of nonces. The key share is mixed in, so that weak randomness alone does not reveal them."""
 
     def draw() -> bytes:
         return ED25519.hash_to_scalar(_CONTEXT + b"nonce" + random(_RANDOM_BYTES) + secret_share)
@@ -82,10 +82,13 @@ def _weight(index: int, indices: tuple[int, ...]) -> bytes:
 
 
 class Signing:
-    """One message with the commitments of all its signers."""
+    """One message and the commitments of all its signers."""
 
     def __init__(self, group_key: bytes, message: bytes, signatories: Signatories, roster: bytes = b"") -> None:
-        """Shares for different rosters never make a signature. Raises ValueError for signatories out of order."""
+        """Bind the signing to `roster`, so that shares for different rosters never form a signature.
+
+        Raises `ValueError` if the signatories are unsorted or contain duplicates.
+        """
         self._group_key = group_key
         self._message = message
         self._commitments = dict(signatories)
@@ -104,16 +107,16 @@ class Signing:
         return self._commitments.get(index)
 
     def share(self, index: int, nonces: Nonces, secret_share: bytes) -> bytes:
-        """Return the signature share of the signer with this index. Raises ValueError for an invalid commitment."""
+        """Return the signature share of the signer with this index. Raises `ValueError` for an invalid commitment."""
         nonce = ED25519.add(nonces.hiding, ED25519.multiply(nonces.binding, self._factors[index]))
         if "_nonce" not in self.__dict__:
-            # From the own secret nonces this takes a fifth of the time.
+            # Deriving the local part from the secret nonces is five times faster.
             others = [self._part(at) for at in self._indices if at != index]
             self._nonce = reduce(ED25519.combine, others, ED25519.base(nonce))
         return ED25519.add(nonce, ED25519.multiply(self._weighted(index), secret_share))
 
     def is_share(self, index: int, share: bytes, public_share: bytes) -> bool:
-        """Return whether `share` is valid for this signer and its public share."""
+        """Return True if `share` is valid for this signer and its public share."""
         try:
             ED25519.check_scalar(share)
             expected = ED25519.combine(self._part(index), ED25519.scale(self._weighted(index), public_share))
@@ -122,7 +125,7 @@ class Signing:
             return False
 
     def is_committed(self, index: int) -> bool:
-        """Return whether the commitment of this signer is valid."""
+        """Return True if this signer's commitment is valid."""
         try:
             for element in self._commitments[index]:
                 _check(element)
@@ -131,12 +134,12 @@ class Signing:
         return True
 
     def signature(self, shares: Iterable[bytes]) -> bytes:
-        """Combine the shares of all signers. The signature is valid if all of them are."""
+        """Aggregate the shares of all signers. The signature is valid if every share is."""
         return self._nonce + reduce(ED25519.add, shares)
 
     @cached_property
     def _nonce(self) -> bytes:
-        """The signature's first half: the sum of all public nonces."""
+        """The group commitment R, which is the sum of all public nonces and the first half of the signature."""
         return reduce(ED25519.combine, [self._part(at) for at in self._indices])
 
     @cached_property
@@ -144,9 +147,9 @@ class Signing:
         return ED25519.hash_to_scalar(self._nonce + self._group_key + self._message)
 
     def _part(self, index: int) -> bytes:
-        """Return a signer's public nonce. Raises ValueError unless both sides are of prime order (RFC 9591)."""
+        """Return a signer's public nonce. Raises `ValueError` unless both commitments have prime order (RFC 9591)."""
         hiding, binding = self._commitments[index]
-        _check(hiding)  # The other side is checked by `scale`.
+        _check(hiding)  # `scale` checks the binding commitment
         return ED25519.combine(hiding, ED25519.scale(self._factors[index], binding))
 
     def _weighted(self, index: int) -> bytes:
@@ -154,7 +157,7 @@ class Signing:
 
 
 signing_of: Final = lru_cache(maxsize=8)(Signing)
-"""Cached, so that the leader and its own guard share the work."""
+"""A cached `Signing` constructor, so that the leader and its local guard share the work."""
 
 
 def _hash(data: bytes) -> bytes:

@@ -1,6 +1,6 @@
-"""The operations of a prime-order group that key shares need, and their implementation for Ed25519.
+"""The prime-order group operations that key shares need, and their implementation for Ed25519.
 
-Scalars and elements are bytes of fixed length. libsodium computes with secrets in constant time.
+Scalars and elements are fixed-length byte strings. libsodium operates on secrets in constant time.
 """
 
 from __future__ import annotations
@@ -14,22 +14,22 @@ from nacl.exceptions import CryptoError
 
 
 class Group(Protocol):
-    """A prime-order group. Methods with elements raise ValueError for invalid ones."""
+    """A prime-order group. Methods that take elements raise `ValueError` for invalid ones."""
 
     def random_scalar(self) -> bytes:
-        """Return a random secret."""
+        """Return a random secret scalar."""
 
     def scalar(self, number: int) -> bytes:
-        """Return a small number, at least 0, as a scalar."""
+        """Convert a small non-negative integer to a scalar."""
 
     def hash_to_scalar(self, data: bytes) -> bytes:
-        """Return a scalar that depends on all data."""
+        """Hash `data` to a scalar."""
 
     def check_scalar(self, scalar: bytes) -> None:
-        """Raise ValueError for an invalid scalar."""
+        """Raise `ValueError` for an invalid scalar."""
 
     def check_element(self, element: bytes) -> None:
-        """Raise ValueError for an invalid element, and for the neutral one."""
+        """Raise `ValueError` for an invalid element or the identity element."""
 
     def add(self, one: bytes, other: bytes) -> bytes:
         """Return the sum of two scalars."""
@@ -41,13 +41,13 @@ class Group(Protocol):
         """Return the product of two scalars."""
 
     def invert(self, scalar: bytes) -> bytes:
-        """Return 1 / `scalar`, which is not 0."""
+        """Return the multiplicative inverse of a nonzero scalar."""
 
     def base(self, scalar: bytes) -> bytes:
-        """Return the generator times a scalar that is not 0: the public side of a secret."""
+        """Multiply the generator by a nonzero scalar, which yields the public counterpart of a secret."""
 
     def scale(self, scalar: bytes, element: bytes) -> bytes:
-        """Return an element times a scalar that is not 0."""
+        """Multiply an element by a nonzero scalar."""
 
     def combine(self, one: bytes, other: bytes) -> bytes:
         """Return the sum of two elements."""
@@ -103,8 +103,9 @@ class Ed25519:
 
 
 def _element(function: Callable[..., bytes], *operands: bytes) -> bytes:
-    # libsodium rejects points off the curve, and in multiplications also those of small order and a neutral result. Its
-    # addition accepts both (crypto_core/ed25519/core_ed25519.c), so call `check_element` first.
+    # libsodium rejects points that are off the curve. Its multiplication also rejects small-order points and an
+    # identity result, but its addition accepts both (`crypto_core/ed25519/core_ed25519.c`), so call `check_element`
+    # first.
     try:
         return function(*operands)
     except (CryptoError, RuntimeError):

@@ -1,17 +1,18 @@
-"""Which replica has which epoch of a key: this one by its disk, each other one by its own report.
+"""Track which replica holds which epoch (share set) of a key, and decide which epochs to sign with and to delete.
 
-So a lying replica can only lie about itself. These rules tolerate as many liars as lost shares:
+The local epochs come from disk, and each peer's come from its own report, so a malicious replica can lie only about
+itself. These rules tolerate as many malicious replicas as lost shares:
 
-1. An epoch is complete after each of its holders has reported that it stored it.
-2. Signing uses the newest complete epoch that fits the roster: its holders are guards, either all, or at least one more
-   than sign together. If too few have that one, another that enough replicas have. If a roster names an epoch, only
-   that one and its renewals count.
-3. Only epochs before a complete one that fits the roster are deleted; and all of a replica that is no guard any more,
-   after all guards use a newer one.
-4. If an epoch needs all its shares, one holder can destroy the key. So such an epoch replaces only others like it: the
-   newest one with a spare share stays until a newer one has a spare, or an operator deletes it.
+1. An epoch is complete once each of its holders has reported storing it.
+2. Signing uses the newest complete epoch that fits the roster, meaning that its holders are either all of the guards or
+   a subset of at least threshold + 1. If too few replicas have that epoch, another one that enough of them have is
+   used. If the roster names an epoch, only that one and its resharings qualify.
+3. An epoch is deleted only if it precedes a complete one that fits the roster. A replica that is no longer a guard
+   deletes all of its epochs once every guard uses a newer one.
+4. If an epoch needs all of its shares, a single holder can destroy the key, so it replaces only other such epochs. The
+   newest epoch with a spare share is kept until a newer one has a spare too, or an operator deletes it.
 
-Pure: it reads the store; `sharing.py` writes to it.
+This module only reads the store; `sharing.py` writes to it.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.store import ShareStore
 
 MAX_ANNOUNCED: Final = 4
-"""Epochs in an announcement; older releases accept no more."""
+"""Upper bound on the epochs in an announcement. Older releases accept no more."""
 
 
 class StoredEpoch(Struct, frozen=True):
-    """An epoch that a replica has stored. `staged`: its holders have not all confirmed it."""
+    """An epoch that a replica has stored. `staged` is True until all of its holders have confirmed it."""
 
     id: bytes
     number: int
@@ -38,26 +39,26 @@ class StoredEpoch(Struct, frozen=True):
 
 
 class Holdings:
-    """`guards` are the members of the roster, `reported` the epochs of the connected replicas."""
+    """The epochs of all replicas. `guards` are the roster's members, and `reported` has the connected peers' epochs."""
 
     def __init__(self, me: str, store: ShareStore, guards: tuple[str, ...]) -> None:
         self._me, self._store = me, store
         self.guards = guards
         self._roster: Roster | None = None
-        """The roster in force, if it is known."""
+        """The current roster, if known."""
         self._needed = 0
-        """How many of its members sign together."""
+        """The roster's signing threshold."""
         self.reported: dict[str, tuple[StoredEpoch, ...]] = {}
         self._doubted: frozenset[int] = frozenset()
         self.keeps_a_spare = True
         """Whether rule 4 applies."""
 
     def serve(self, roster: Roster, members: tuple[str, ...], needed: int) -> None:
-        """Use this roster, whose members need so many shares to sign."""
+        """Switch to this roster, whose `members` sign with a threshold of `needed`."""
         self._roster, self.guards, self._needed = roster, members, needed
 
     def are_signing(self, machines: Mapping[str, bytes], needed: int) -> bool:
-        """Return whether exactly these machines sign, by id and identity, so many together."""
+        """Return True if the current signers are exactly these replicas (by ID and identity), with this threshold."""
         if machines.keys() != {*self.guards} or self._needed not in {0, needed}:
             return False
         members = () if self._roster is None else self._roster.members
@@ -68,28 +69,28 @@ class Holdings:
         return sorted({self._me, *self.reported})
 
     def of(self, member: str) -> tuple[StoredEpoch, ...]:
-        """Return the epochs of a replica; empty if it is not connected."""
+        """Return a replica's epochs, or an empty tuple if it is not connected."""
         return self._held(self._store.epochs) if member == self._me else self.reported.get(member, ())
 
     def has(self, member: str, epoch: Epoch) -> bool:
-        """Whether a replica has its share of this epoch. If it is no holder, its report is a lie."""
+        """Return True if a replica has its share of this epoch. A report from a non-holder is disregarded."""
         return member in epoch.holders and any(held.id == epoch.id for held in self.of(member))
 
     def having(self, epoch: Epoch) -> list[str]:
         return [member for member in self.connected if self.has(member, epoch)]
 
     def is_complete(self, epoch: Epoch) -> bool:
-        """Whether all its holders are connected, and have stored it."""
+        """Return True if all of an epoch's holders are connected and have stored it."""
         return all(self.has(holder, epoch) for holder in epoch.holders)
 
     def is_used(self, epoch: Epoch) -> bool:
-        """Whether it was complete once."""
+        """Return True if the epoch has been complete at some point."""
         return epoch.id not in self._store.staged
 
     def dealt_to(self, members: Iterable[str], needed: int, takers: Iterable[str]) -> bytes:
-        """Return the id of the newest epoch that was dealt to these replicas with this threshold, or an empty value.
+        """Return the ID of the newest epoch dealt to these replicas with this threshold, or empty bytes.
 
-        `takers`: those that get their share now.
+        `takers` are the replicas that are receiving their shares now.
         """
         wanted = {*members}
         if self._me in wanted:
@@ -100,7 +101,7 @@ class Holdings:
                 if _are_enough(epoch, wanted)
                 and epoch.threshold == needed
                 and self.is_used(epoch)
-                # A machine that replaces a lost one has no share yet.
+                # A host that replaces a lost one has no share yet.
                 and connected_takers <= {*self.having(epoch)}
                 and len(connected_takers) >= needed
             ]
@@ -116,19 +117,19 @@ class Holdings:
         return next((name for name, holders in users.items() if enough <= holders <= wanted), b"")
 
     def thresholds(self, members: tuple[str, ...]) -> list[int]:
-        """Return the threshold of each epoch with exactly these holders, the oldest first."""
+        """Return the threshold of each epoch that has exactly these holders, oldest first."""
         return [held.threshold for held in self._store.epochs if self.is_used(held) and {*held.holders} == {*members}]
 
     def doubt(self, number: int) -> None:
-        """Replicas that report this epoch do not sign with it: use another one."""
+        """Avoid this epoch for now, because the replicas that report it are not signing with it."""
         self._doubted |= {number}
         if all(epoch.number in self._doubted for epoch in self._store.epochs if self._is_enough(epoch)):
             self._doubted = frozenset()
 
     def serves(self, epoch: Epoch) -> bool:
-        """Return whether a share of this epoch may sign for the roster in force.
+        """Return True if a share of this epoch may sign for the current roster.
 
-        Otherwise fewer replicas, or others, could sign without a majority of the guards.
+        Without this check, fewer or different replicas could sign without a majority of the guards.
         """
         roster = self._roster
         if roster is None:
@@ -141,17 +142,17 @@ class Holdings:
         return epoch.number >= named and epoch.threshold >= self._needed and holders <= members
 
     def _fits(self, epoch: Epoch) -> bool:
-        """Return whether this epoch is for the roster in force, and not for a planned one."""
+        """Return True if this epoch is for the current roster rather than a planned one."""
         return self._needed in {0, epoch.threshold} and _are_enough(epoch, {*self.guards})
 
     @property
     def current(self) -> Epoch | None:
-        """The epoch in force."""
+        """The current epoch."""
         return self._best(avoiding=frozenset())
 
     @property
     def for_signing(self) -> Epoch | None:
-        """The current epoch, or a fallback after a request for its signature shares timed out."""
+        """The current epoch, or a fallback if a request for its signature shares has timed out."""
         return self._best(avoiding=self._doubted)
 
     def _best(self, avoiding: frozenset[int]) -> Epoch | None:
@@ -160,12 +161,13 @@ class Holdings:
         def rank(epoch: Epoch) -> tuple[bool, bool, bool, bool, bool, int]:
             enough = self._is_enough(epoch) and epoch.number not in avoiding
             can = len(guards & {*epoch.holders}) >= epoch.threshold
-            # In order of importance: another roster's shares must not sign. Too few shares sign nothing now. An epoch
-            # that was never complete may be deleted elsewhere. One that does not fit is for a planned change. If no
-            # replica can sign, wait for those that could. At last the newest, because older ones are deleted first.
+            # In order of priority: shares for another roster must not sign; too few shares cannot sign right now; an
+            # epoch that was never complete may be deleted elsewhere; one that does not fit is for a planned change; if
+            # nothing can sign, wait for the replicas that could; and finally prefer the newest, because older epochs
+            # are deleted first.
             return self.serves(epoch), enough, self.is_used(epoch), self._fits(epoch), can, epoch.number
 
-        # Before there is a key, only a complete epoch may be used.
+        # Until the key is established, only a complete epoch may be used.
         usable = [
             epoch
             for epoch in self._store.epochs
@@ -178,18 +180,19 @@ class Holdings:
 
     @property
     def source(self) -> Epoch | None:
-        """The epoch to deal from: the one that signs, or the newest with enough shares."""
+        """The epoch to reshare from: the one used for signing, or else the newest with enough shares."""
         signing = self.for_signing
 
         def rank(epoch: Epoch) -> tuple[bool, bool, int]:
-            # Too few cannot deal. Else prefer the one that signs, whose holders are known to have their shares.
+            # Resharing needs a threshold of holders. Beyond that, prefer the signing epoch, whose holders are known to
+            # have their shares.
             return len(self.having(epoch)) >= epoch.threshold, epoch is signing, epoch.number
 
         return max(self._store.epochs, key=rank, default=None)
 
     @property
     def replaced(self) -> tuple[Epoch, ...]:
-        """The epochs before the newest complete one that fits the roster."""
+        """The epochs that precede the newest complete one that fits the roster."""
         epochs = self._store.epochs
         done = (held.number for held in epochs if self._fits(held) and self.is_used(held) and self.is_complete(held))
         newest = max(done, default=0)
@@ -197,7 +200,7 @@ class Holdings:
 
     @property
     def kept(self) -> Epoch | None:
-        """The old epoch that rule 4 keeps."""
+        """The old epoch that is retained under rule 4."""
         older = self.replaced
         newest = next((epoch for epoch in self._store.epochs if older and epoch.number > older[-1].number), None)
         if newest is None or has_a_spare(newest) or not self.keeps_a_spare:
@@ -209,7 +212,8 @@ class Holdings:
         epochs, guards = self._store.epochs, {*self.guards}
         if self._me in guards:
             return tuple(epoch for epoch in self.replaced if epoch is not self.kept)
-        # The guards report a newer epoch. As many of them may lie as shares may be lost, and at least one.
+        # We rely on the guards' reports of a newer epoch. Assume that as many of them may lie as shares may be lost,
+        # and at least one.
         liars = max([1, *(len(epoch.holders) - epoch.threshold for epoch in epochs)])
         newest = max((epoch.number for epoch in epochs), default=0)
         all_have_newer = all(
@@ -228,11 +232,11 @@ class Holdings:
 
 
 def has_a_spare(epoch: Epoch) -> bool:
-    """Return whether the key survives the loss of one share."""
+    """Return True if the key would survive the loss of one share."""
     return epoch.threshold < len(epoch.holders)
 
 
 def _are_enough(epoch: Epoch, wanted: set[str]) -> bool:
-    """Return whether an epoch was dealt to all of these, or to so many that one may be lost."""
+    """Return True if an epoch was dealt to all of `wanted`, or to enough of them to tolerate the loss of one share."""
     holders = {*epoch.holders}
     return holders == wanted or (holders < wanted and has_a_spare(epoch))

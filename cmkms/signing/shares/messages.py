@@ -1,4 +1,4 @@
-"""Messages between replicas about key shares."""
+"""The peer messages for key share management: state announcements, DKG and resharing."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _Session = Annotated[bytes, _ID]
 
 
 class State(Struct, frozen=True):
-    """The sender's public key, empty if unknown, and its epochs."""
+    """The sender's epochs and the public key, which is empty if unknown."""
 
     key: Annotated[bytes, Sized[bytes]("B", 96)]
     held: Annotated[
@@ -24,13 +24,13 @@ class State(Struct, frozen=True):
 
 
 class Open(Struct, frozen=True):
-    """The plan; sent first in every session."""
+    """The plan for a session, which is always its first message."""
 
     plan: Annotated[DealingPlan, PLAN]
 
 
 class Said(Struct, frozen=True):
-    """A message of `dealing_session.py`."""
+    """Wraps a message from `dealing_session.py`."""
 
     session: _Session
     data: Annotated[bytes, Rest(64 * 1024)]
@@ -42,40 +42,40 @@ FINISHED: Final = "it is over"
 
 
 class Refused(Struct, frozen=True):
-    """The sender does not take part."""
+    """The sender declines to take part in a session."""
 
     session: _Session
     why: Annotated[str, sentence(300)]
 
 
 class Line(Struct, frozen=True):
-    """A replica in a peer list, and the SHA-256 of its fingerprint; empty without one."""
+    """A peer list entry. `identity` is the SHA-256 of its fingerprint, or empty if it has none."""
 
     id: Annotated[str, plain(64)]
     identity: Annotated[bytes, Sized[bytes]("B", 32)]
 
 
 class Listed(Struct, frozen=True):
-    """The sender's own peer list. Optional."""
+    """The sender's peer list. Optional."""
 
     members: Annotated[tuple[Line, ...], Many("B", 64, Record(Line))]
 
 
 class Together(Struct, frozen=True):
-    """How many of the sender's list sign together. Optional."""
+    """The threshold that the sender wants for its peer list. Optional."""
 
     number: Annotated[int, U8]
 
 
 class Asked(Struct, frozen=True):
-    """The sender started this session, and why. Optional."""
+    """Announces that the sender started this session, and why. Optional."""
 
     session: _Session
     why: Annotated[str, sentence(100)]
 
 
 class Sealed(Struct, frozen=True):
-    """The sender's share of an epoch, encrypted for the recovery key."""
+    """The sender's share of an epoch, encrypted to the recovery key."""
 
     number: Annotated[int, U64]
     data: Annotated[bytes, Rest(32 * 1024)]

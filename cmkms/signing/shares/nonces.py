@@ -1,7 +1,8 @@
-"""A replica's nonces, whose commitments it sends ahead to each possible leader.
+"""A replica's FROST nonces, whose commitments it sends in advance to each potential leader.
 
-Using one pair of nonces for two signings reveals the key share. So pairs exist only in memory and are deleted before
-use. A repeated request gets the stored answer. Each pair belongs to one leader and its session.
+Using one pair of nonces for two signings reveals the key share, so pairs exist only in memory and are removed before
+they are used. A repeated request gets the stored response. Each pair is reserved for one leader and its current
+session.
 """
 
 from __future__ import annotations
@@ -16,34 +17,34 @@ from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.frost import Commitment, Nonces, Signing, draw_nonces
 
 DEALT: Final = 8
-"""Commitments per leader. A precommit uses two, and the answer contains new ones."""
+"""The number of outstanding commitments per leader. A precommit uses two, and the response replaces them."""
 _AHEAD: Final = 2 * DEALT
-"""Pairs drawn ahead: drawing one takes as long as using it."""
+"""The number of pairs generated in advance, because generating one takes as long as using it."""
 _REMEMBERED: Final = 4 * DEALT
-"""Stored answers for repeated requests."""
+"""The number of responses stored for repeated requests."""
 
 
 class _Dealt(Struct):
-    """The pairs of one leader by their commitments, and the answers that used earlier ones."""
+    """One leader's unused nonces and the responses that consumed earlier ones, both keyed by commitment."""
 
     unused: dict[Commitment, Nonces] = field(default_factory=dict)
     answers: dict[Commitment, tuple[int, bytes, bytes]] = field(default_factory=dict)
 
 
 class Cosigner:
-    """Makes this replica's signature shares. Its guard has accepted the messages before."""
+    """Produces this replica's signature shares for messages that its guard has already accepted."""
 
     def __init__(self) -> None:
         self._ahead = deque[Nonces]()
         self._dealt: dict[str, _Dealt] = {}
 
     def draw_ahead(self, epoch: Epoch) -> None:
-        """Draw pairs for the next answers. Takes milliseconds, so not while a signature waits."""
+        """Generate nonces for future responses. This takes milliseconds, so keep it off the signing path."""
         while len(self._ahead) < _AHEAD:
             self._ahead.append(draw_nonces(epoch.secret_share))
 
     def deal(self, leader: str, epoch: Epoch) -> tuple[Commitment, ...]:
-        """Return new commitments for a leader, to replace the used ones."""
+        """Return new commitments for a leader, to replace the ones that it has used."""
         dealt = self._dealt.setdefault(leader, _Dealt())
         new: dict[Commitment, Nonces] = {}
         while len(dealt.unused) + len(new) < DEALT:
@@ -53,16 +54,16 @@ class Cosigner:
         return tuple(new)
 
     def forget(self, leader: str) -> None:
-        """The leader's session ended, or it lost its commitments: delete its pairs.
+        """Delete a leader's nonces, because its session ended or it lost their commitments.
 
-        Pairs drawn ahead are deleted, too. A restored snapshot of the machine ends all sessions, and must not reuse
-        them.
+        The pregenerated nonces are deleted too. Restoring a memory snapshot of the host ends all sessions, and must not
+        lead to their reuse.
         """
         self._dealt.pop(leader, None)
         self._ahead.clear()
 
     def shares(self, leader: str, epoch: Epoch, signings: Sequence[Signing]) -> tuple[bytes, ...]:
-        """Return a signature share for each signing, or nothing if one is not possible."""
+        """Return one signature share per signing, or none at all if any of them cannot be produced."""
         shares = [self._share(leader, epoch, signing) for signing in signings]
         return tuple(share for share in shares if share) if all(shares) else ()
 
@@ -79,7 +80,7 @@ class Cosigner:
         try:
             share = signing.share(epoch.index, nonces, epoch.secret_share)
         except ValueError:
-            # Another signer's commitment is invalid. This pair is deleted all the same.
+            # Another signer's commitment is invalid. The nonces are discarded regardless.
             return b""
         dealt.answers[own] = epoch.number, signing.digest, share
         if len(dealt.answers) > _REMEMBERED:

@@ -1,17 +1,18 @@
-"""Decides which replicas get key shares.
+"""Decide which replicas receive key shares in a DKG or resharing.
 
-Each machine computes that by itself, from its own peer list, its threshold, and the public key once there is one. A
-plan of another replica has to fit that.
+Each host decides independently, based on its own peer list, its threshold and the public key once there is one. A plan
+from another replica must be consistent with that. Only `hand_to` changes the list, and only the control socket calls
+it, because any other replica may be compromised.
 
-Only `hand_to` changes the list, and only the control socket calls it. Any other replica may be compromised, and lie.
-
-1. New shares go to the whole list. During a change, replicas that are offline or have another list may be left out, if
-   at least one more remains than sign together. They get theirs at the next renewal.
-2. Each new holder is in the list, and connected with the identity in the list. Never one machine alone.
-3. The remaining holders deal. Removed ones deal only if too few remain: a stolen machine has no say in its own removal.
-4. A replica accepts shares only of a key that it knows: it made the key with the others, or an operator typed it.
-5. A new key is made only if the whole list is connected, and reports that it never had one.
-6. Epoch numbers rise by a limited step, and the own clock dates new shares.
+1. New shares go to the whole list. During a membership change, replicas that are offline or have a different list may
+   be omitted, as long as at least threshold + 1 remain. They get their shares at the next resharing.
+2. Every new holder must be in the list and connected with the identity listed there. One host is never the only holder.
+3. The remaining holders are the dealers. Removed ones deal only if too few remain, so a stolen host has no say in its
+   own removal.
+4. A replica accepts shares only of a key that it already knows, because it took part in the DKG or an operator entered
+   the public key.
+5. A new key is generated only if the whole list is connected and reports never having had one.
+6. Epoch numbers increase by a bounded step, and new shares are dated by the local clock.
 """
 
 from __future__ import annotations
@@ -52,27 +53,29 @@ from cmkms.signing.shares.saved_peers import SavedPeers
 from cmkms.signing.shares.store import ShareStore
 
 MOST_EPOCHS_AT_ONCE: Final = 1000
-"""How far the number of an epoch may exceed the newest one here, so that nobody exhausts the numbers. Each second since
-that one adds one more, so that replicas with different numbers meet again.
+"""How far an epoch number may exceed the newest local one, so that a peer cannot exhaust the numbers.
+
+The limit grows by one for each second since that epoch, so that replicas with different numbers eventually converge.
 """
 MOST_KEPT: Final = 64
-"""Incomplete epochs with the same holders that are kept, because a liar may never confirm its share. Then run `cmkms
-shares renew` here, restart, or remove the liar.
+"""Upper bound on stored incomplete epochs with the same holders, since a malicious holder may never confirm.
+
+Once it is reached, run `cmkms shares renew` on this replica, restart it, or remove that holder.
 """
 
 
 class SharingPorts(Struct, frozen=True):
-    """What the shares of one key need from their process.
+    """What one key's share management needs from its process.
 
     Attributes:
-        send: Sends to one replica.
-        clock: Seconds that never jump.
-        wall: Unix seconds.
-        random: Returns so many secret bytes.
-        log: The log.
-        save_peers: Stores these ids as this machine's peer list. Raises CmkmsError.
-        on_key: Called when the public key becomes known, with `Sharing.is_new`.
-        on_dealt: Called with a sentence about every session in which this replica deals.
+        send: Sends a message to one replica.
+        clock: Returns monotonic time in seconds.
+        wall: Returns Unix time.
+        random: Returns the given number of cryptographically secure random bytes.
+        log: The logger.
+        save_peers: Stores these IDs as this host's peer list. Raises `CmkmsError` on failure.
+        on_key: Called with `Sharing.is_new` when the public key becomes known.
+        on_dealt: Called with a human-readable description of each session in which this replica deals.
     """
 
     send: Callable[[str, bytes], object]
@@ -86,38 +89,38 @@ class SharingPorts(Struct, frozen=True):
 
 
 class Dealing:
-    """The rule for one chain's key. `Sharing` applies it."""
+    """The rules above for one key. `Sharing` applies them."""
 
     def __init__(self, key_id: KeyId, listed: SavedPeers, store: ShareStore, ports: SharingPorts) -> None:
         self.key_id: Final = key_id
         self.chain_id: Final = chain_of(key_id)
         self.listed: Final = listed
-        """The own peer list."""
+        """The local peer list."""
         self._me, self._ports, self._log = listed.me, ports, ports.log
         self._store = store
         self._held: Final = Holdings(listed.me, store, listed.members)
         self._keys: dict[str, bytes] = {}
-        """The public key that each connected replica reports; empty for none."""
+        """The public key that each connected replica reports, or empty if it has none."""
         self._counted_from = 0
-        """Only epochs above this number count for `MOST_KEPT`."""
+        """Only epochs above this number count toward `MOST_KEPT`."""
         self._make_room()
         self.leaves_whole_key = False
-        """Whether an operator has ordered here, since the start, to split the whole key."""
+        """Whether an operator has told this replica to split the whole key since the process started."""
 
     @property
     def how_to_join(self) -> Problem:
-        """What a new holder needs before it accepts a share."""
+        """What a new holder needs before it can accept a share."""
         return PublicKeyNeeded(self._me, self.chain_id)
 
     @property
     def key(self) -> bytes:
-        """The public key; empty until it was made."""
+        """The public key, or empty until it has been generated."""
         return self._store.marker.key
 
     def hand_to(self, machines: Mapping[str, bytes], needed: int) -> None:
-        """Let these replicas hold the key, by id and identity, so many of whom sign together.
+        """Make these replicas, given by ID and identity, the intended holders, with a threshold of `needed`.
 
-        Only a command on this machine may call this. Raises OperatorError.
+        Only a command run on this host may call this. Raises `OperatorError` on failure.
         """
         self._ports.save_peers(tuple(sorted(machines)))
         if self.listed.threshold(len(machines)) != needed and (
@@ -129,7 +132,7 @@ class Dealing:
     # ------------------------------------------------------------------------------------------------------------ plans
 
     def plan_first_shares(self) -> DealingPlan | Problem | None:
-        """Return the plan for a new key, or why there is none; None if another replica plans it."""
+        """Return the DKG plan for a new key, the problem that prevents it, or None if another replica plans it."""
         if problem := self._absent_founders():
             return problem
         if any(self._keys.values()) or any(self._held.reported.values()):
@@ -146,7 +149,7 @@ class Dealing:
         return FoundersOffline(missing) if missing else None
 
     def _plan_next(self, members: tuple[str, ...]) -> DealingPlan | Problem:
-        """Return the plan for new shares for these replicas, or why there can be none."""
+        """Return the plan for resharing to these replicas, or the problem that prevents it."""
         if problem := self._absent(members) or self.listed.disagreement(members) or self.listed.unfit(members):
             return problem
         if (source := self._held.source) is None:
@@ -173,20 +176,20 @@ class Dealing:
 
     @property
     def _highest_number(self) -> int:
-        """The highest acceptable number of the last epoch. One other replica may lie about its numbers, but not two."""
+        """The highest acceptable number for the latest epoch, assuming that at most one peer lies about its own."""
         newest = self._store.epochs[-1]
         own = newest.number + MOST_EPOCHS_AT_ONCE + max(0, int(self._ports.wall()) - newest.since)
         reported = sorted(max((held.number for held in epochs), default=0) for epochs in self._held.reported.values())
         return max([own, *reported[-2:-1]])
 
     def _takers(self) -> tuple[str, ...]:
-        """Return the replicas that get a share at the next renewal."""
+        """Return the replicas that will receive a share at the next resharing."""
         if self._held.are_signing(self.listed.typed, self.listed.needed):
             return self.listed.members
         return self.listed.takers(self._held.connected)
 
     def _dealers(self, source: Epoch) -> list[str] | Problem:
-        """Return the dealers, or why there are too few."""
+        """Return the dealers, or the problem that leaves too few of them."""
         having = self._held.having(source)
         if len(having) < source.threshold:
             return TooFewDealers(source.threshold, tuple(having), tuple(source.holders))
@@ -194,14 +197,14 @@ class Dealing:
         staying = [member for member in willing if member in self.listed.members]
         if len(staying) >= source.threshold:
             return staying
-        # If none of them disagrees, all are willing, and they are enough.
+        # If none of them disagrees, then all are willing, and there are enough of them.
         disagreement = self.listed.disagreement(tuple(having))
         return disagreement if disagreement and len(willing) < source.threshold else willing
 
     # ------------------------------------------------------------------------------------------------------- objections
 
     def objection(self, plan: DealingPlan) -> Problem | None:
-        """Return why this replica does not take part in a session."""
+        """Return the reason this replica will not take part in a session, or None if it will."""
         members = tuple(member.id for member in plan.members)
         dealers = tuple(dealer.id for dealer in plan.dealers)
         if self._me not in (*members, *dealers):
@@ -226,12 +229,12 @@ class Dealing:
         self._counted_from = max((epoch.number for epoch in self._store.epochs), default=0)
 
     def _is_full(self, members: tuple[str, ...]) -> bool:
-        """Return whether the maximum of incomplete epochs with these holders is stored."""
+        """Return True if the limit on incomplete epochs with these holders has been reached."""
         counted = [epoch for epoch in self._store.epochs if epoch.number > self._counted_from]
         return sum({*epoch.holders} == {*members} for epoch in counted) >= MOST_KEPT
 
     def _objection_to_key(self, plan: DealingPlan, known: bytes) -> Problem | None:
-        """Return why this replica takes no share of this key. Without the key, it cannot know who else has it."""
+        """Return the reason not to accept a share of this key. For an unknown key, we cannot tell who else has it."""
         if plan.group_key == known:
             return None
         return DifferentKey() if known else UnknownPublicKey(self.how_to_join)
@@ -258,7 +261,7 @@ class Dealing:
         return next((epoch for epoch in self._store.epochs if epoch.id == plan.source), None)
 
     def _write(self, work: Callable[[], None]) -> Problem | None:
-        """Write to the disk. Returns the failure, after which a later attempt may succeed."""
+        """Perform a disk write, and return the problem if it fails. A later attempt may still succeed."""
         try:
             work()
         except DiskError as error:

@@ -1,6 +1,6 @@
-"""The own peer list, which decides who holds key shares, and the lists of the others.
+"""The local peer list, which determines who holds key shares, and the lists that peers have reported.
 
-The others' lists only show whether they would take part.
+Peers' lists are used only to predict whether they would take part in a session.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.store import ShareStore
 
 FEWEST_HOLDERS: Final = 2
-"""One replica alone would have the whole key."""
+"""The minimum number of holders. A single holder would have the whole key."""
 
 
 class SavedPeers:
-    """This machine's own peer list."""
+    """This host's peer list."""
 
     def __init__(self, me: str, typed: Mapping[str, bytes], store: ShareStore) -> None:
-        """`typed`: the SHA-256 of each identity key by id, or nothing. The store has the threshold."""
+        """Create the list. `typed` maps each ID to its identity hash, if any; the threshold comes from `store`."""
         self.me: Final = me
         self.typed = typed
         self.members = tuple(sorted(typed))
         self.proven: Final[dict[str, bytes]] = {}
         """The last authenticated identity of each replica."""
         self.lists: Final[dict[str, dict[str, bytes]]] = {}
-        """The lists of the others, in the form of `typed`."""
+        """The peers' lists, in the same form as `typed`."""
         self.numbers: Final[dict[str, int]] = {}
-        """The thresholds of the others."""
+        """The peers' thresholds."""
         self._store = store
 
     def change(self, typed: Mapping[str, bytes]) -> None:
@@ -45,11 +45,11 @@ class SavedPeers:
 
     @property
     def needed(self) -> int:
-        """How many of the list sign together."""
+        """The threshold for this list."""
         return self.threshold(len(self.members))
 
     def identity_of(self, member: str) -> bytes:
-        """Return the identity of a replica in the list; empty without one."""
+        """Return the listed identity of a replica, or empty bytes if it has none."""
         return self.typed.get(member, b"")
 
     def threshold(self, count: int) -> int:
@@ -60,7 +60,7 @@ class SavedPeers:
         return {**self.typed} == {**machines} and self.threshold(len(machines)) == needed
 
     def unfit(self, members: tuple[str, ...]) -> Problem | None:
-        """Return why these replicas cannot get shares."""
+        """Return the reason these replicas cannot receive shares, or None if they can."""
         others = [member for member in members if member != self.me]
         if unknown := tuple(other for other in others if not self.typed.get(other)):
             return FingerprintMissing(unknown, self.me)
@@ -69,7 +69,7 @@ class SavedPeers:
         return SingleHolder() if len(members) < FEWEST_HOLDERS else None
 
     def objection_to(self, members: tuple[str, ...], needed: int) -> Problem | None:
-        """Return why this replica refuses shares for these members with this threshold."""
+        """Return the reason this replica refuses to reshare to these members with this threshold, if any."""
         if {*members} - {*self.members}:
             return RecipientsNotListed(self.members, members)
         if needed != self.needed:
@@ -77,7 +77,7 @@ class SavedPeers:
         return self.unfit(members)
 
     def agrees(self, member: str) -> bool:
-        """Return whether a replica has the same list, as far as it has reported it."""
+        """Return True unless a replica has reported a list or threshold that differs from ours."""
         if member == self.me or member not in self.lists:
             return True
         reported, sure, number = self.lists[member], {member, self.me}, self.needed
@@ -88,11 +88,11 @@ class SavedPeers:
         )
 
     def takers(self, connected: Iterable[str]) -> tuple[str, ...]:
-        """Return who gets a share during a change: the connected replicas if one may be lost, else the whole list."""
+        """Return who gets a share in a change: the willing replicas if they leave a spare, or else the whole list."""
         willing = tuple(member for member in self.members if member in {*connected} and self.agrees(member))
         return willing if len(willing) > self.needed else self.members
 
     def disagreement(self, members: tuple[str, ...]) -> Problem | None:
-        """Return the problem if any of these machines has a list that differs from the local one."""
+        """Return a problem if any of these replicas has a list that differs from the local one."""
         others = tuple(member for member in members if not self.agrees(member))
         return OtherListsDiffer(others, self.members, self.needed) if others else None

@@ -1,7 +1,7 @@
-"""Shamir's secret sharing, with Feldman's commitments.
+"""Shamir's secret sharing with Feldman commitments (verifiable secret sharing).
 
-The secret is a polynomial's value at 0, a share its value at the holder's index, which is at least 1. `coefficients`
-are scalars, the secret first; `commitments` are their public sides.
+The secret is a polynomial's value at 0, and a share is its value at the holder's index, which is at least 1.
+`coefficients` are scalars, starting with the secret, and `commitments` are their public counterparts.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from cmkms.signing.shares.group import Group
 
 
 def polynomial(group: Group, secret: bytes, threshold: int) -> list[bytes]:
-    """Return a random polynomial. `threshold` shares reveal the secret, fewer reveal nothing."""
+    """Return a random polynomial such that `threshold` shares reveal the secret and fewer reveal nothing."""
     return [secret, *(group.random_scalar() for _ in range(threshold - 1))]
 
 
@@ -24,13 +24,13 @@ def value_at(group: Group, coefficients: Sequence[bytes], index: int) -> bytes:
 
 
 def commitment_at(group: Group, commitments: Sequence[bytes], index: int) -> bytes:
-    """Return the public side of that share. Raises ValueError for invalid commitments."""
+    """Return the public share for this index. Raises `ValueError` for invalid commitments."""
     at = group.scalar(index)
     return reduce(lambda value, commitment: group.combine(group.scale(at, value), commitment), reversed(commitments))
 
 
 def weight(group: Group, index: int, indices: Collection[int]) -> bytes:
-    """Return Lagrange's coefficient at 0 for the share of `index` among those of `indices`."""
+    """Return the Lagrange coefficient at 0 for `index` within the set `indices`."""
     above = below = group.scalar(1)
     for other in indices:
         if other != index:
@@ -40,15 +40,15 @@ def weight(group: Group, index: int, indices: Collection[int]) -> bytes:
 
 
 def interpolate(group: Group, shares: Mapping[int, bytes]) -> bytes:
-    """Return the secret of these shares, by index. Too few give a wrong one."""
+    """Reconstruct the secret from shares keyed by index. With too few shares, the result is silently wrong."""
     return reduce(group.add, [group.multiply(weight(group, at, shares), share) for at, share in shares.items()])
 
 
 def interpolate_public(group: Group, shares: Mapping[int, bytes]) -> bytes:
-    """Return the public side of the secret from those of its shares."""
+    """Reconstruct the public key from public shares keyed by index."""
     return reduce(group.combine, [group.scale(weight(group, at, shares), share) for at, share in shares.items()])
 
 
 def usual_threshold(count: int) -> int:
-    """Return the default threshold: two thirds, rounded up, which is always a majority."""
+    """Return the default threshold: two thirds rounded up, which is always a majority."""
     return -(-2 * count // 3)

@@ -1,7 +1,7 @@
-"""The shares of one chain's key at one replica: signs with them, and renews them by schedule or command.
+"""The lifecycle of one key's shares on one replica: DKG, scheduled or manual resharing, and deleting old shares.
 
-`recipients.py` decides who gets shares, `holdings.py` which epochs are used and deleted. The caller carries the
-messages: the peer connections do, and HTTP between the key servers of application secrets
+`recipients.py` decides who receives shares, and `holdings.py` decides which epochs are used and deleted. The caller
+provides the transport: the peer connections for consensus keys, or HTTP between the key servers for application secrets
 (`cmkms/secrets/server/master_key.py`).
 """
 
@@ -60,31 +60,31 @@ from cmkms.signing.shares.status import SharesStatus
 from cmkms.signing.shares.store import ShareStore
 
 AGAIN_SECONDS: Final = 2.0
-"""The first pause after a failed session. Each further failure doubles it, up to the next value."""
+"""The initial backoff after a failed session. It doubles with each further failure, up to `LONGEST_SECONDS`."""
 LONGEST_SECONDS: Final = 300.0
 CHANGE_SECONDS: Final = 300.0
-"""How long shares for a planned change are protected from the next renewal."""
+"""How long the shares dealt for a planned membership change are exempt from scheduled resharing."""
 LOOK_SECONDS: Final = 0.5
 """How often the schedule is checked."""
 SETTLE_SECONDS: Final = 30.0
-"""Timeout for confirmations of a new epoch, after which another session starts."""
+"""How long to wait for all holders to confirm a new epoch before starting another session."""
 WIPE_SECONDS: Final = 5.0
-"""How long the old epoch stays after a new one is complete, for requests that need it."""
+"""How long an old epoch is kept after its successor is complete, for requests that are still using it."""
 _TRANSIENT_REFUSALS: Final = {quoted(BUSY), quoted(FINISHED)}
-"""As received: decoding a message quotes its text."""
+"""The transient refusal reasons as they are received, since decoding a message quotes its text."""
 
 
 class Sharing(Dealing):
-    """One chain's key. A signature uses `for_signing`, or the epoch with a given number."""
+    """Manages one key's shares. Signatures use `for_signing`, or the epoch whose number the leader specifies."""
 
     group: Group = ED25519
     session_seconds = 10.0
-    """Timeout of a session, which needs three round trips."""
+    """The timeout for a session, which needs three round trips."""
 
     def __init__(
         self, key_id: KeyId, listed: SavedPeers, store: ShareStore, ports: SharingPorts, renew_seconds: float
     ) -> None:
-        """`renew_seconds`: 0 for never."""
+        """Load the shares. A `renew_seconds` of 0 disables scheduled resharing."""
         for epoch in store.epochs:
             if epoch.number and not epoch.is_of(self.group, listed.me):
                 store.disown(epoch)
@@ -93,42 +93,42 @@ class Sharing(Dealing):
         super().__init__(key_id, listed, store, ports)
         self.renew_seconds = renew_seconds
         self.recovery_key = b""
-        """Each share is encrypted for it, and stored by the others; empty: not at all."""
+        """The public key to which each share is encrypted for backup on the peers, or empty to disable that."""
         self._session: DealingSession | None = None
         self._connected: dict[str, None] = {}
-        """The connected replicas, in the order in which they came."""
+        """The connected replicas, in the order in which they connected."""
         self._sent: dict[str, int] = {}
         self._times_out_at = 0.0
         self._next_try = 0.0
         self._settled_at = ports.clock()
-        """When every known epoch was last in use."""
+        """The last time at which no guard had a staged epoch."""
         self._made_at = ports.clock() - AGAIN_SECONDS
-        """When the last session succeeded. Sessions before this start are unknown."""
+        """When the last session succeeded. Sessions from before this process started are not known."""
         self._refused_at = -AGAIN_SECONDS
         self._refusal: Problem | None = None
-        """Why a replica refused the last session, if that is permanent."""
+        """The reason a replica refused the last session, if the refusal is permanent."""
         self._backoff = AGAIN_SECONDS
         self._finished_sessions = deque[bytes](maxlen=64)
         self._wipes_at: float | None = None
         self._warned: Problem | None = None
         self._started_by = ("", b"", "")
-        """Which replica started which session, and why."""
+        """The replica that started the latest session, the session ID and the reason."""
         self._dealings = RepeatFilter()
         self._dealt_at = 0.0
         self.current: Epoch | None = self._held.current
-        """The epoch in force, on which every status and decision is based."""
+        """The current epoch, on which all status reports and decisions are based."""
         self.for_signing: Epoch | None = self.current
         """See `Holdings.for_signing`."""
         self.roster = b""
         """See `Epochs.roster`."""
         self.why: Problem | None = None
-        """What delays the next epoch."""
+        """The problem that is delaying the next epoch."""
 
     # ----------------------------------------------------------------------------------------------------------- status
 
     @property
     def is_new(self) -> bool:
-        """Whether the replicas made the key together, so that it never existed as a whole."""
+        """Whether the key was generated by DKG, so that it has never existed as a whole."""
         was_split = any(epoch.number == 0 for epoch in self._store.epochs)
         return self.current is not None and self.current.number == 1 and self.current.since > 0 and not was_split
 
@@ -142,7 +142,7 @@ class Sharing(Dealing):
         )
 
     def serve(self, roster: Roster) -> None:
-        """Sign for this roster from now on. It does not decide who gets shares."""
+        """Sign for this roster from now on. The roster does not determine who receives shares."""
         self.roster = b"" if roster.begins is None else roster.id.hash
         members = tuple(sorted(member.id for member in roster.members))
         needed = roster.needed if roster.epoch else self.needed_at_first(members)
@@ -150,7 +150,7 @@ class Sharing(Dealing):
         self._choose_epoch()
 
     def needed_at_first(self, members: tuple[str, ...]) -> int:
-        """Return the threshold for these members, for a roster without an epoch."""
+        """Return the threshold for these members under a roster that names no epoch."""
         dealt = self._held.thresholds(members)
         return dealt[0] if dealt else self.listed.threshold(len(members))
 
@@ -163,13 +163,13 @@ class Sharing(Dealing):
         return self._session is not None and self._session.outcome is None
 
     def lacks(self, member: str) -> bool:
-        """Return whether a replica has no share of the current epoch."""
+        """Return True if a replica has no share of the current epoch."""
         if self.current is None or member not in self._held.connected:
             return member == self._me
         return not self._held.has(member, self.current)
 
     def held_beside(self, guards: Iterable[str]) -> list[str]:
-        """Return the other replicas that still have a share. Stop them only after it is deleted."""
+        """Return the replicas outside `guards` that still hold a share. They should run until it has been deleted."""
         members = {*guards}
         return [member for member in self._held.connected if member not in members and self._held.of(member)]
 
@@ -207,10 +207,10 @@ class Sharing(Dealing):
         numbers = [f"{epoch.number} (not all have it yet)" if epoch.staged else f"{epoch.number}" for epoch in held]
         return f"set {', '.join(numbers)}" if numbers else "no share"
 
-    # ------------------------------------------------------------------------------------------------ by the peer link
+    # -------------------------------------------------------------------------------------------- called on peer events
 
     def peer_up(self, member: str, identity: bytes = b"") -> None:
-        """Send the state and the current session's messages to a replica with this identity (SHA-256)."""
+        """Send our state and the current session's messages to a newly connected replica with this identity hash."""
         expected = self.listed.proven.get(member) or self.listed.typed.get(member) or identity
         if expected != identity and self.under_way and member in self._sent:
             self._abandon(PartyReplaced(member))
@@ -230,7 +230,7 @@ class Sharing(Dealing):
         self._choose_epoch()
 
     def received(self, member: str, data: bytes) -> None:
-        """Handle a message. Raises PeerProtocolError for an invalid one."""
+        """Handle a message. Raises `PeerProtocolError` if it is invalid."""
         match MESSAGES.unpack(data):
             case State(key=key, held=held):
                 self._keys[member], self._held.reported[member] = key, held
@@ -249,11 +249,11 @@ class Sharing(Dealing):
                 self._flush()
             case Refused(session=name, why=why) if self._session is not None and self._session.id == name:
                 self._handle_refusal(member, why)
-            # Limited to known epochs.
+            # Accept backups only for known epochs, which bounds the disk space that they use.
             case Sealed(number=number, data=sealed) if any(epoch.number == number for epoch in self._store.epochs):
                 self._write(lambda: self._store.keep_sealed(member, number, sealed))
             case _:
-                pass  # of a newer release
+                pass  # possibly from a newer release
 
     def _handle_refusal(self, member: str, why: str) -> None:
         if not self.under_way or member not in self._sent:
@@ -261,16 +261,16 @@ class Sharing(Dealing):
         reason = PartyRefused(member, quoted(why))
         if why in _TRANSIENT_REFUSALS:
             self._abandon(reason)
-        else:  # Every party gets a permanent refusal first-hand.
+        else:  # no need to notify the others: every party receives a permanent refusal directly
             self._fail(reason)
             self._refused_at, self._refusal = self._ports.clock(), reason
 
-    # --------------------------------------------------------------------------------------------------- by the clock
+    # ---------------------------------------------------------------------------------------------- called periodically
 
     def run_periodic(self, guards: Iterable[str], *, changing: bool = False) -> None:
-        """Handle timeouts and the schedule, a few times per second.
+        """Handle timeouts and scheduled resharing. Call this a few times per second.
 
-        `guards`: the members of the roster, if there is one. `changing`: a new roster comes next.
+        `guards` lists the roster's members, if there is a roster. `changing` is True during a membership change.
         """
         guards = tuple(sorted(guards)) or self.listed.members
         if guards != self._held.guards:
@@ -293,10 +293,10 @@ class Sharing(Dealing):
                 self._log.warning("the shares of this key wait", chain=self.key_id, reason=str(plan))
                 self._warned = plan
 
-    # ------------------------------------------------------------------------------------------------- by the operator
+    # ------------------------------------------------------------------------------------------------ operator commands
 
     def renew(self) -> None:
-        """Start a session for new shares. Raises OperatorError."""
+        """Start a resharing. Raises `OperatorError` if it cannot start."""
         self._make_room()
         if self.under_way:
             raise OperatorError(DealingUnderWay())
@@ -306,25 +306,25 @@ class Sharing(Dealing):
         self._begin(plan, "by `cmkms shares renew`")
 
     def put_into_shares(self) -> None:
-        """Split the whole key that each replica has. Needs the command on each machine.
+        """Split the whole key that every replica holds into shares. The command must be run on each host.
 
         Raises:
-            OperatorError: The session cannot start yet. The order stands, and the schedule retries it.
+            OperatorError: If the session cannot start yet. The request remains in effect and is retried periodically.
         """
         self.leaves_whole_key, self._backoff = True, AGAIN_SECONDS
         self.renew()
 
     def hand_to(self, machines: Mapping[str, bytes], needed: int) -> None:
-        """Also send the new list to the others."""
+        """Change the intended holders as `Dealing.hand_to` does, and send the new list to the peers."""
         before = self.listed.typed, self.listed.needed
         super().hand_to(machines, needed)
         if (self.listed.typed, self.listed.needed) != before:
             self._send_list(self._connected)
             if self._session is not None and self.under_way and self.objection(self._session.plan):
-                self._abandon(ListChanged())  # A removed replica must not delay it.
+                self._abandon(ListChanged())  # a removed replica must not delay the change
 
     def set_threshold(self, threshold: int, why: str) -> None:
-        """Set the threshold from the next epoch on; 0 for the default. Raises OperatorError."""
+        """Set the threshold for future epochs, or 0 for the default. Raises `OperatorError` on failure."""
         count = len(self.listed.members)
         if threshold and not count // 2 < threshold <= count:
             raise OperatorError(f"expected {majority(count)} to {count}: a majority of the {count} at least")
@@ -334,7 +334,7 @@ class Sharing(Dealing):
             raise OperatorError(failure)
 
     def delete_old(self) -> None:
-        """Delete the old epoch that rule 4 of `holdings.py` keeps. Raises OperatorError."""
+        """Delete the old epoch that rule 4 in `holdings.py` retains. Raises `OperatorError` on failure."""
         kept = self._held.kept
         if kept is None:
             raise OperatorError("no old shares are kept here")
@@ -351,24 +351,24 @@ class Sharing(Dealing):
             self._send(member, Together(self.listed.needed))
 
     def dealt_to(self, members: tuple[str, ...], needed: int) -> bytes:
-        """Return the id of the newest epoch that was dealt to these replicas, and stored; empty if there is none."""
+        """Return the ID of the newest stored epoch that was dealt to these replicas, or empty bytes."""
         takers = self._takers() if members == self.listed.members else members
         return self._held.dealt_to(members, needed, takers)
 
     def deal_to_list(self) -> Problem | None:
-        """Give new shares to exactly the own peer list. Returns what it waits for; None when it is done.
+        """Reshare to exactly the local peer list. Call this repeatedly until it returns None.
 
-        To be called repeatedly.
+        Until then, it returns the problem that it is waiting on.
         """
         takers = self._takers()
         if self.dealt_to(self.listed.members, self.listed.needed):
             return None
         if self.under_way or self._ports.clock() < self._made_at + AGAIN_SECONDS:
-            return self._refusal or DealingUnderWay()  # or not all have confirmed the last ones
+            return self._refusal or DealingUnderWay()  # or the last shares are not confirmed yet
         plan = self._plan_next(takers)
         if isinstance(plan, Problem):
             return plan
-        # Several replicas run the same command, so they start at random times.
+        # Several replicas run the same command, so randomize which one starts.
         if self._ports.clock() >= self._refused_at + AGAIN_SECONDS and not self._ports.random(1)[0] % len(takers):
             self._begin(plan, "by `cmkms cluster change`")
         return self._refusal or DealingUnderWay()
@@ -376,9 +376,10 @@ class Sharing(Dealing):
     # --------------------------------------------------------------------------------------------------------- schedule
 
     def _plan_due(self) -> DealingPlan | Problem | None:
-        """Return the plan of a session that is due, or why it waits; None if this replica has nothing to do."""
+        """Return the plan for a session that is due, the problem delaying it, or None if there is nothing to do."""
         if self.is_whole:
-            # The last replica with the order starts it. If two got it at once, the first in the list repeats it.
+            # Normally the last replica to get the command starts the split. If two got it at once, the first replica in
+            # the list retries.
             begins = self.leaves_whole_key and self._me == self.listed.members[0]
             return self._plan_next(self.listed.members) if begins else None
         if not self.key and not self._store.epochs:
@@ -394,10 +395,10 @@ class Sharing(Dealing):
         now = self._ports.wall()
         later = [epoch for epoch in self._store.epochs if epoch.number > source.number and self._held.is_used(epoch)]
         if any(epoch.since <= now <= epoch.since + CHANGE_SECONDS and {*epoch.holders} != {*guards} for epoch in later):
-            return None  # These shares are for the guards of a change that is about to begin.
+            return None  # these shares are for a membership change that is about to start
         if guards != self.listed.members:
             return self._differs_from(guards)
-        # One of the remaining holders starts, and all replicas choose the same one.
+        # One of the remaining holders starts the session, and all replicas pick the same one.
         willing = [holder for holder in holders if self.listed.agrees(holder)]
         if self._me != min(willing or holders, key=lambda member: (member not in guards, member)):
             return None
@@ -408,7 +409,7 @@ class Sharing(Dealing):
         return self._plan_next(guards)
 
     def _differs_from(self, guards: tuple[str, ...]) -> Problem:
-        """Return how the local list differs from the members of the roster."""
+        """Describe how the local peer list differs from the roster's members."""
         differences: list[Problem] = []
         if added := sorted({*guards} - {*self.listed.members}):
             differences.append(MembersNotListed(tuple(added), self._me))
@@ -417,14 +418,14 @@ class Sharing(Dealing):
         return ListOutdated(tuple(differences))
 
     def _due_since(self, since: int) -> int:
-        """Return the first scheduled time after `since`, equal on all replicas; 0 if it is in the future."""
+        """Return when the first resharing after `since` fell due, or 0 if none has. All replicas get the same time."""
         now, every = self._ports.wall(), self.renew_seconds
         if not every or now // every * every <= since <= now + every:
             return 0
         return int(min(now, since + every) // every * every)
 
     def _plan_first(self) -> DealingPlan | Problem | None:
-        """Use a public key that an operator typed meanwhile, or make a new key."""
+        """Adopt a public key that an operator has entered since startup, or else plan a DKG."""
         if not self._store.look_for_key():
             return self.plan_first_shares()
         self._announce()
@@ -432,7 +433,7 @@ class Sharing(Dealing):
         return None
 
     def _forget_unused_key(self) -> Problem | None:
-        """Delete a new key that not all have stored: it is made again."""
+        """Delete a newly generated key that not all holders have stored, so that the DKG can run again."""
         if problem := self._absent_founders():
             return problem
         if self._ports.clock() >= self._made_at + SETTLE_SECONDS:
@@ -441,7 +442,7 @@ class Sharing(Dealing):
             self._announce()
         return None
 
-    # --------------------------------------------------------------------------------------------------- the session
+    # ------------------------------------------------------------------------------------------------------ the session
 
     def _join(self, member: str, plan: DealingPlan) -> None:
         name = plan.session
@@ -457,7 +458,7 @@ class Sharing(Dealing):
             self._send(member, Refused(name, str(objection)))
             return
         if self._started_by[1] != name:
-            # The replica that started it is unknown: it has an older release, or hides.
+            # We do not know who started it: that replica runs an older release, or chose not to tell us.
             self._started_by = "somebody", name, f"as {member} tells"
         self._open(plan)
 
@@ -499,7 +500,7 @@ class Sharing(Dealing):
         if now > self._dealt_at + REPEAT_SECONDS:
             self._dealings.resolve()
         self._dealt_at = now
-        # A replica that repeats its request must not fill the disk.
+        # Rate limit this, so that a replica that keeps requesting sessions cannot fill the disk.
         if self._dealings.should_log((who, holders, plan.threshold), now):
             needed = f"{plan.threshold} of {len(plan.members)}"
             self._log.info("shares are renewed", chain=self.key_id, holders=holders, needed=needed, asked=asked)
@@ -514,10 +515,10 @@ class Sharing(Dealing):
             return
         self._backoff, self.why, self._warned, self._refusal = AGAIN_SECONDS, None, None, None
         self._made_at = self._ports.clock()
-        self._next_try = self._made_at + AGAIN_SECONDS  # time for the confirmations
+        self._next_try = self._made_at + AGAIN_SECONDS  # allow time for confirmations
         if outcome.epoch is None:
             return
-        # The own clock decides about the next renewal.
+        # Date the epoch by the local clock, which determines when the next resharing is due.
         new = dataclasses.replace(outcome.epoch, since=int(self._ports.wall()))
         if failure := self._write(lambda: self._store.stage(new)):
             self._fail(failure)
@@ -539,14 +540,14 @@ class Sharing(Dealing):
 
     def _fail(self, why: Problem) -> None:
         if self._session is not None:
-            # Others may continue the session, and must not restart it here.
+            # Other parties may still be running the session, and must not be able to reopen it here.
             self._finished_sessions.append(self._session.id)
         self._session, self.why = None, why
         self._next_try = self._ports.clock() + self._backoff
         self._backoff = min(2 * self._backoff, LONGEST_SECONDS)
         self._log.warning("no new shares", chain=self.key_id, reason=str(why))
 
-    # ------------------------------------------------------------------------------------------------------ the epochs
+    # ----------------------------------------------------------------------------------------------------------- epochs
 
     def _choose_epoch(self) -> None:
         self.current, self.for_signing = self._held.current, self._held.for_signing
@@ -576,7 +577,7 @@ class Sharing(Dealing):
             self._ports.on_key(self.is_new)
 
     def _send_sealed(self, members: Iterable[str]) -> None:
-        """Let others store this replica's share, encrypted for the recovery key."""
+        """Send this replica's share, encrypted to the recovery key, for the peers to store."""
         current = self.current
         if self.recovery_key and current is not None and not self.is_whole:
             sealed = SealedBox(PublicKey(self.recovery_key)).encrypt(encode_epoch(current))
@@ -584,14 +585,14 @@ class Sharing(Dealing):
                 self._send(member, Sealed(current.number, sealed))
 
     def _wipe(self, now: float) -> None:
-        """Delete outdated epochs after a while."""
+        """Delete outdated epochs after a grace period."""
         outdated = self._held.outdated
         if not outdated:
             self._wipes_at = None
             return
         if self._wipes_at is None:
             self._wipes_at = now + WIPE_SECONDS
-        # A replica that does not sign gets no more requests, and may be stopped immediately.
+        # A replica that has left the roster gets no more requests and may be shut down at any time, so do not wait.
         if now >= self._wipes_at or self._me not in self._held.guards:
             self._wipes_at = None
             for epoch in outdated:
@@ -602,7 +603,7 @@ class Sharing(Dealing):
             self._choose_epoch()
             self._announce()
 
-    # -------------------------------------------------------------------------------------------------------- sending
+    # ---------------------------------------------------------------------------------------------------------- sending
 
     def _state(self) -> State:
         return State(self.key, self._held.to_announce(self.for_signing))

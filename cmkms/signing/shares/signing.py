@@ -1,8 +1,8 @@
-"""Signs with key shares: with each question to the guards, the leader also requests their signature shares. Pure.
+"""The leader side of FROST threshold signing, which piggybacks share requests on its requests to the guards.
 
-Usually the shares are complete when a majority has accepted, so a signature takes one round trip. Otherwise the leader
-asks again, or asks other replicas. The quorum decides whether a vote may be signed, and each guard decides about its
-own share.
+The shares are usually complete by the time a majority has accepted, so a signature takes one round trip. Otherwise the
+leader retries or asks other replicas. The quorum decides whether a vote may be signed, and each guard decides about its
+own share. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -27,26 +27,26 @@ from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosignRawBytes, Epo
 from cmkms.signing.shares.epoch import Epoch
 
 OTHERS_AFTER_SECONDS: Final = 0.03
-"""After this time without an answer, others are asked. Doubled if the silent ones were only slow."""
+"""How long to wait before asking other replicas. It doubles if the silent ones turn out to be merely slow."""
 _LONGEST_SECONDS: Final = 0.5
-"""The maximum, well below a node's timeout."""
+"""Upper bound on that wait, well below a node's timeout."""
 _AT_ONCE: Final = 3
-"""Attempts without a pause, if answers show that one has failed."""
+"""How many attempts may follow one another immediately when the responses show that one has failed."""
 _RAW_BYTES_SECONDS: Final = 3.0
-"""Timeout for raw bytes. A node waits 5 s."""
+"""The timeout for signing raw bytes. A node waits 5 s."""
 _MAX_STORED: Final = 16
-"""Stored signatures of extensions, for repeated requests."""
+"""Upper bound on cached extension signatures, and on concurrent sessions that do not involve the guards."""
 _PER_PRECOMMIT: Final = 2
-"""Commitments for one precommit."""
+"""The number of commitments that a precommit with an extension uses."""
 _CHECK_AFTER_SECONDS: Final = 0.002
-"""When new commitments are verified: after the current signature is finished."""
+"""The delay before validating new commitments, so that the current signature can finish first."""
 _FOR_SHARES: Final = 0
-"""The number of a question that the quorum does not wait for."""
+"""The request ID of an `Accept` that is sent only to get shares. The quorum does not wait for it."""
 
 
 @dataclass(eq=False, slots=True)
 class _SigningSession:
-    """Signatures that are made together: of a vote or proposal and its extension, or of one other message."""
+    """Signatures that are produced together: a vote or proposal with any extension, or a single other message."""
 
     hrs: HRS
     about: Accept | SignedPrecommit | SignRawBytesRequest
@@ -54,19 +54,19 @@ class _SigningSession:
     messages: tuple[bytes, ...]
     collection: ShareCollection | None = None
     question: Cosign | None = None
-    """The request to `members`."""
+    """The current request to `members`."""
     members: tuple[str, ...] = ()
     tries: int = 0
     waited: float = 0.0
-    """Seconds between requests for raw bytes, which grow."""
+    """The growing interval in seconds between requests for shares over raw bytes."""
     timer: Handle | None = None
-    """Timer for asking others."""
+    """The timer after which other replicas are asked."""
     signatures: tuple[bytes, ...] = ()
     takes: list[OnSignature] = field(default_factory=list)
 
 
 class SharedKey(SigningKey):
-    """Signs for one chain with the key shares of its replicas."""
+    """Signs for one chain by collecting signature shares from its replicas."""
 
     def __init__(
         self,
@@ -78,7 +78,11 @@ class SharedKey(SigningKey):
         timer: Timer,
         blame: Callable[[str], None],
     ) -> None:
-        """`ask` sends to any guard; `order` returns them, the quickest first; `blame` reports a wrong share."""
+        """Create the key.
+
+        `ask` sends a request to any guard, `order` returns the guards fastest first, and `blame` reports a replica that
+        sent an invalid share.
+        """
         self._epochs = epochs
         self._verify = verify
         self._ask = ask
@@ -96,14 +100,14 @@ class SharedKey(SigningKey):
         self._attempt_number = 0
         self._others_after = OTHERS_AFTER_SECONDS
 
-    # --------------------------------------------------------------------------------------------------- by the signer
+    # --------------------------------------------------------------------------------------------- called by the signer
 
     def expect(self, hrs: HRS, request: SignRequest) -> None:
         if isinstance(request, SignVoteRequest) and wants_extension(request):
             self._expected[hrs] = request.vote.extension
 
     def sign(self, granted: Granted, take: OnSignature) -> None:
-        # The session began when the guards were asked, and ends with the vote.
+        # The session started when the guards were asked, and ends together with the vote.
         if (session := self._sessions.get(granted.sign_bytes)) is not None:
             session.takes.append(take)
             self._finish(session)
@@ -125,7 +129,7 @@ class SharedKey(SigningKey):
         self._request_shares(session)
 
     def sign_raw_bytes(self, request: SignRawBytesRequest, take: OnSignature) -> None:
-        """See `SigningKey.sign_raw_bytes`. This replica asks the others itself, even if it does not lead."""
+        """Sign raw bytes. This replica collects the shares itself, even if it is not the leader."""
         message = raw_sign_bytes(request)
         session = self._sessions.get(message) or self._begin(_SigningSession(NEVER, request, None, (message,)))
         session.takes.append(take)
@@ -138,10 +142,10 @@ class SharedKey(SigningKey):
         ]:
             self._end(session)
 
-    # ----------------------------------------------------------------------------------- between quorum and guards
+    # -------------------------------------------------------------------------------- between the quorum and the guards
 
     def question(self, member: str, message: Accept | Peek) -> Accept | Peek | Cosign:
-        """Return the message to a guard for this question of the quorum."""
+        """Return the message to send to a guard for a quorum request, adding a request for shares if needed."""
         epoch = self._epochs.for_signing
         if isinstance(message, Accept):
             session = self._sessions.get(message.sign_bytes) or self._begin(self._session_for(message))
@@ -155,7 +159,7 @@ class SharedKey(SigningKey):
         return message
 
     def take(self, member: str, answer: Cosigned) -> Answered | Peeked | None:
-        """Add a guard's shares, and return its answer for the quorum."""
+        """Process a guard's shares and commitments, and return the response that is meant for the quorum."""
         answer_to_quorum = answer.answer
         self._restocking.discard(member)
         self._stock.add(member, answer.commitments)
@@ -168,7 +172,7 @@ class SharedKey(SigningKey):
                 isinstance(answer_to_quorum, Answered) and isinstance(answer_to_quorum.verdict, Accepted)
             )
             if may and not answer.shares and not isinstance(session.about, SignRawBytesRequest):
-                # It has lost its commitments.
+                # The replica has lost the nonces for its commitments.
                 self._stock.forget(member)
             for liar in collection.take(attempt, member, answer.shares):
                 self._blame(liar)
@@ -189,7 +193,7 @@ class SharedKey(SigningKey):
             self._request_shares(session)
 
     def peer_down(self, member: str) -> None:
-        """A replica is disconnected: its commitments are void, and others replace it."""
+        """Discard a disconnected replica's commitments, and ask other replicas in its place."""
         self._connected.discard(member)
         self._stock.end(member)
         self._restocking.discard(member)
@@ -198,7 +202,7 @@ class SharedKey(SigningKey):
                 attempt.failed = True
                 self._request_shares(session)
 
-    # ---------------------------------------------------------------------------------------------------------- inside
+    # -------------------------------------------------------------------------------------------------------- internals
 
     def _check_stock(self) -> None:
         self._check_scheduled = False
@@ -227,7 +231,7 @@ class SharedKey(SigningKey):
             del self._attempts[number]
 
     def _finish(self, session: _SigningSession) -> None:
-        """Pass the signatures on, once they are complete and granted."""
+        """Deliver the signatures once they are complete and the vote has been granted."""
         if not session.signatures or not session.takes:
             return
         self._end(session)
@@ -239,7 +243,7 @@ class SharedKey(SigningKey):
             take(session.signatures[0])
 
     def _attempt(self, session: _SigningSession) -> bool:
-        """Start an attempt, unless one is running and no other replica would be quicker."""
+        """Start an attempt, unless one is already running and no other replica would be faster."""
         epoch = self._epochs.for_signing
         if epoch is None:
             return False
@@ -260,7 +264,7 @@ class SharedKey(SigningKey):
         return True
 
     def _request_shares(self, session: _SigningSession) -> None:
-        """Request shares without a question of the quorum."""
+        """Request shares directly, without piggybacking on a quorum request."""
         if session.signatures:
             return
         self._start_timer(session)
@@ -281,7 +285,7 @@ class SharedKey(SigningKey):
             self._restocking |= {member for member in lacking if self._ask(member, restock)}
 
     def _lacks(self, member: str, epoch: Epoch) -> bool:
-        """Return whether a replica needs a request for new commitments."""
+        """Return True if we need to ask this replica for new commitments."""
         is_there = member in self._connected and member in epoch.holders
         return is_there and member not in self._restocking and not self._stock.has(member, _PER_PRECOMMIT)
 
@@ -290,10 +294,10 @@ class SharedKey(SigningKey):
             session.timer = self._timer(max(self._others_after, session.waited), partial(self._replace_silent, session))
 
     def _replace_silent(self, session: _SigningSession) -> None:
-        """Replace silent replicas by others."""
+        """Ask other replicas in place of the silent ones."""
         session.timer, session.tries = None, 0
         if isinstance(session.about, SignRawBytesRequest):
-            # Other replicas may not allow raw bytes, or not know them. That must not stop votes.
+            # Other replicas may not allow or support raw bytes. That must not disrupt votes, so keep the epoch.
             session.waited += max(self._others_after, session.waited)
             if session.waited >= _RAW_BYTES_SECONDS:
                 self._end(session)
@@ -306,6 +310,6 @@ class SharedKey(SigningKey):
         self._request_shares(session)
 
     def _adapt_timeout(self, session: _SigningSession, attempt: int) -> None:
-        """Wait longer next time, if silent replicas were only slow."""
+        """Wait longer next time if the silent replicas were merely slow."""
         if session.question is not None and session.question.attempt != attempt:
             self._others_after = min(2 * self._others_after, _LONGEST_SECONDS)

@@ -1,4 +1,4 @@
-"""The state of a key's shares, as the control socket and the key servers report it."""
+"""The status of a key's shares, as reported by the control socket and the key servers."""
 
 from __future__ import annotations
 
@@ -8,25 +8,25 @@ from cmkms.core.votes.names import KeyId
 
 
 class SharesStatus(Struct, frozen=True, kw_only=True):
-    """One replica's view of the shares of a key. It contains no secrets.
+    """One replica's view of a key's shares. It contains no secrets.
 
     Attributes:
-        key_id: The key.
-        pub_key: The public key in hex; empty until it has been generated.
+        key_id: The key ID.
+        pub_key: The public key in hex, or empty until it has been generated.
         is_whole: Whether every replica still holds the whole key.
-        epoch: The number of the current set of shares; 0 if there is none.
-        dealt_at: When that set was dealt, in Unix seconds; 0 if a single machine generated it.
-        overdue_since: When a renewal fell due; 0 if none is due.
+        epoch: The number of the current share set, or 0 if there is none.
+        dealt_at: When that set was dealt (Unix time), or 0 if a single host generated it.
+        overdue_since: When a resharing fell due, or 0 if none is due.
         threshold: How many of the current shares a signature needs.
         share_count: How many shares the current set has.
         next_threshold: The threshold of the next set.
-        threshold_reason: The operator's reason for a threshold other than the default.
-        renew_seconds: The renewal interval; 0 if scheduled renewals are disabled.
+        threshold_reason: The operator's reason for a non-default threshold.
+        renew_seconds: The resharing interval, or 0 if scheduled resharing is disabled.
         keeps_old: Whether this replica retains a share from before the last change.
-        is_splitting: Whether an operator has ordered this replica to split the whole key.
-        is_under_way: Whether new shares are being dealt or await confirmation.
-        waiting_for: What delays the next set, for display; empty if nothing does.
-        holders: The state of each replica's share, for display.
+        is_splitting: Whether an operator has told this replica to split the whole key.
+        is_under_way: Whether new shares are being dealt or are awaiting confirmation.
+        waiting_for: A description of what is delaying the next set, or empty if nothing is.
+        holders: A description of each replica's share.
     """
 
     key_id: KeyId = field(name="chain")

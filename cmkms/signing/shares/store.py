@@ -1,7 +1,7 @@
-"""Stores a replica's key shares: epochs in `data/`, and a marker with the public key in `priv/`.
+"""Durable storage for a replica's key shares: epochs in `data/`, and a marker with the public key in `priv/`.
 
-An epoch is staged until all its holders have stored it. The marker belongs in a backup. The shares do not: backups of
-enough machines would contain the whole key.
+An epoch is staged until all of its holders have stored it. The marker should be backed up, but the shares should not,
+because the backups of enough hosts would contain the whole key.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from cmkms.core.votes.names import KeyId
 from cmkms.signing.shares.epoch import Epoch, decode_epoch, encode_epoch, share_of_another
 from cmkms.signing.shares.group import Group
 
-if TYPE_CHECKING:  # A key in shares may be kept without any encryption.
+if TYPE_CHECKING:  # shares may be stored unencrypted, so avoid the import at runtime
     from cmkms.keys.sealed import EitherSealer, OwnSealer
 
     _Sealer = OwnSealer | EitherSealer
@@ -33,18 +33,20 @@ if TYPE_CHECKING:  # A key in shares may be kept without any encryption.
 _MAX_FILE_BYTES: Final = 64 * 1024
 _MAX_KEY_BYTES: Final = 4096
 _PROBE_BYTES: Final = 8 * 1024
-"""More than an epoch with nine holders."""
+"""The size of the disk space probe, which is larger than an epoch with nine holders."""
 _STAGED: Final = ".staged"
 _SEALED: Final = "sealed-"
 _ENCRYPTED: Final = b'{"form"'
-"""An unencrypted epoch never begins with this."""
+"""The start of an encrypted file. An unencrypted epoch never starts this way."""
 
 
 class KeyMarker(Struct, frozen=True):
-    """Marks a chain whose key has shares. `key`: the public key, empty until it was made.
+    """Marks a key as being split into shares.
 
-    `threshold`: how many sign together from the next epoch on, by an operator's order for the reason `why`; 0: the
-    default.
+    Attributes:
+        key: The public key, or empty until it has been generated.
+        threshold: The threshold that an operator has set for future epochs, or 0 for the default.
+        why: The operator's reason for that threshold.
     """
 
     key: bytes = b""
@@ -53,7 +55,7 @@ class KeyMarker(Struct, frozen=True):
 
 
 def read_key_marker(home: Home, key_id: KeyId) -> KeyMarker | None:
-    """Return the marker; None if the key has no shares. Raises OperatorError if it is damaged."""
+    """Return the marker, or None if the key has no shares. Raises `OperatorError` if it is corrupt."""
     path = home.shares_marker(key_id)
     try:
         document = read_json(read_bounded(path, _MAX_FILE_BYTES))
@@ -67,7 +69,7 @@ def read_key_marker(home: Home, key_id: KeyId) -> KeyMarker | None:
 
 
 def write_key_marker(home: Home, key_id: KeyId, marker: KeyMarker) -> None:
-    """Write the marker durably. Raises DiskError."""
+    """Write the marker durably. Raises `DiskError` on failure."""
     path = home.shares_marker(key_id)
     make_private_dir(path.parent)
     document = {"key": marker.key.hex(), "threshold": marker.threshold, "why": marker.why}
@@ -75,7 +77,7 @@ def write_key_marker(home: Home, key_id: KeyId, marker: KeyMarker) -> None:
 
 
 class ShareStore:
-    """The epochs of one chain at this replica. Changes are durable when a method returns; raises DiskError."""
+    """One key's epochs on this replica. Changes are durable once a method returns, and failures raise `DiskError`."""
 
     def __init__(
         self,
@@ -85,24 +87,24 @@ class ShareStore:
         whole: Epoch | None = None,
         sealer: _Sealer | None = None,
     ) -> None:
-        """Read all epochs. A damaged share counts as lost, and the next renewal replaces it.
+        """Load all epochs. A corrupt share counts as lost, and the next resharing replaces it.
 
-        `whole`: the key as epoch 0, if it has no shares yet. `sealer` encrypts the epochs. Raises OperatorError or
-        UnavailableError if an encrypted one does not open.
+        `whole` is the key as epoch 0 if it has not been split yet. `sealer` encrypts the epochs. Raises `OperatorError`
+        or `UnavailableError` if an encrypted epoch cannot be decrypted.
         """
         self._home, self._key_id = home, key_id
         self._folder = home.chain_dir(key_id)
         self.marker = marker
         self._sealer = sealer
         self.epochs: tuple[Epoch, ...] = () if whole is None else (whole,)
-        """In the order of their numbers."""
+        """The stored epochs, sorted by number."""
         self.staged: frozenset[bytes] = frozenset()
-        """The ids of epochs that are not in use yet."""
+        """The IDs of the epochs that are not in use yet."""
         self.damage: list[str] = []
-        """Read errors, for people."""
+        """Human-readable descriptions of the files that could not be read."""
         self._paths: dict[bytes, Path] = {}
         for unfinished in self._folder.glob(".share-*"):
-            overwrite(unfinished)  # a process was killed while it wrote a share
+            overwrite(unfinished)  # left by a process that was killed while writing a share
         for path in sorted(self._folder.glob("share-*")):
             try:
                 content = read_secret(path, _MAX_FILE_BYTES)
@@ -127,7 +129,7 @@ class ShareStore:
             raise OperatorError(f"{error}. Of a damaged one, remove the file: a renewal brings another share") from None
 
     def check_disk(self) -> None:
-        """Raise DiskError if a new epoch could not be stored."""
+        """Raise `DiskError` if there would be no room to store a new epoch."""
         make_private_dir(self._folder)
         probe = self._folder / ".share-probe"
         write_durably(probe, bytes(_PROBE_BYTES))
@@ -140,40 +142,40 @@ class ShareStore:
         write_durably(path, content if self._sealer is None else self._sealer.seal(content, epoch.group_key))
         self._add(epoch, path, staged=True)
         for damaged in {*self._folder.glob("share-*")} - {*self._paths.values()}:
-            with suppress(DiskError):  # the next start reports it
+            with suppress(DiskError):  # the next startup reports it
                 overwrite(damaged)
 
     def disown(self, epoch: Epoch) -> None:
-        """Ignore a share of another replica. The next epoch deletes its file."""
+        """Ignore a share that belongs to another replica. Its file is deleted when the next epoch is stored."""
         self.damage.append(f"{self._paths.pop(epoch.id)}: is another replica's share, or was changed")
         self.epochs = tuple(other for other in self.epochs if other is not epoch)
         self.staged -= {epoch.id}
 
     def use(self, epoch_id: bytes) -> None:
-        """Mark an epoch as used: all its holders have stored it."""
+        """Mark an epoch as in use, now that all of its holders have stored it."""
         path, epoch = self._paths[epoch_id], next(epoch for epoch in self.epochs if epoch.id == epoch_id)
         if not self.marker.key:
-            # Before anybody sees the key: from now on it is never made again.
+            # Record the key before anyone can see it, so that it is never regenerated.
             self.mark(replace(self.marker, key=epoch.group_key))
         used = path.with_name(path.name.removesuffix(_STAGED))
         rename_durably(path, used)
         self._paths[epoch_id], self.staged = used, self.staged - {epoch_id}
 
     def wipe(self, epoch_id: bytes) -> None:
-        """Delete an epoch. Its file is overwritten first."""
+        """Delete an epoch, overwriting its file first."""
         self.epochs = tuple(epoch for epoch in self.epochs if epoch.id != epoch_id)
         self.staged -= {epoch_id}
         if (path := self._paths.pop(epoch_id, None)) is not None:
             overwrite(path)
 
     def reseal(self, sealer: OwnSealer) -> None:
-        """Encrypt all shares with another passphrase. May be repeated after an interruption."""
+        """Re-encrypt all shares with another passphrase. This is safe to repeat after an interruption."""
         self._sealer = sealer
         for epoch in self.epochs:
             write_durably(self._paths[epoch.id], sealer.seal(encode_epoch(epoch), epoch.group_key))
 
     def take_from(self, other: ShareStore) -> None:
-        """Move everything from another chain's store to this one. May be repeated after an interruption."""
+        """Move everything from another key ID's store into this one. This is safe to repeat after an interruption."""
         self.mark(other.marker)
         for epoch in other.epochs:
             if epoch not in self.epochs:
@@ -188,12 +190,12 @@ class ShareStore:
         remove_durably(self._home.shares_marker(other._key_id))
 
     def keep_sealed(self, member: str, number: int, sealed: bytes) -> None:
-        """Store another replica's share, which is encrypted for the recovery key."""
+        """Store another replica's share, which is encrypted to the recovery key."""
         make_private_dir(self._folder)
         write_durably(self._folder / f"{_SEALED}{number}-{member}", sealed)
 
     def drop_sealed(self, before: int) -> None:
-        """Delete other replicas' shares of earlier epochs."""
+        """Delete the stored shares of other replicas for epochs numbered below `before`."""
         for path in self._folder.glob(f"{_SEALED}*"):
             if int(path.name.removeprefix(_SEALED).partition("-")[0]) < before:
                 remove_durably(path)
@@ -202,7 +204,7 @@ class ShareStore:
         return [read_secret(path, _MAX_FILE_BYTES) for path in sorted(self._folder.glob(f"{_SEALED}*"))]
 
     def look_for_key(self) -> bool:
-        """Read the public key that an operator may have typed since the start. Raises OperatorError."""
+        """Pick up a public key that an operator may have entered since startup, and return True if one is known."""
         marker = read_key_marker(self._home, self._key_id)
         if marker is not None and marker.key:
             self.marker = marker
@@ -219,28 +221,28 @@ class ShareStore:
 
 
 def open_kept(store: ShareStore, group: Group, key_file: Path) -> list[Epoch]:
-    """Return other replicas' shares that the recovery key decrypts. Raises OperatorError, DiskError."""
+    """Return the other replicas' shares that the recovery key decrypts. Raises `OperatorError` or `DiskError`."""
     try:
         box = SealedBox(PrivateKey(bytes.fromhex(read_secret(key_file, _MAX_KEY_BYTES).decode())))
     except (ValueError, CryptoError):
         raise OperatorError(f"{key_file}: is no recovery key, as `cmkms shares recovery-key` writes it") from None
     found = list[Epoch | None]()
     for sealed in store.sealed():
-        with suppress(ValueError, CryptoError):  # What another holder has left here may be anything.
+        with suppress(ValueError, CryptoError):  # another holder could have sent anything
             found.append(share_of_another(group, store.epochs, decode_epoch(box.decrypt(sealed))))
     return [share for share in found if share is not None]
 
 
 def share_files(home: Home, key_id: KeyId) -> list[Path]:
-    """Return every file with a share of this chain's key, including those kept for the recovery key."""
+    """Return every file that holds a share of this key, including those stored for the recovery key."""
     folder = home.chain_dir(key_id)
     return sorted(path for pattern in ("share-*", ".share-*", f"{_SEALED}*") for path in folder.glob(pattern))
 
 
 def overwrite(path: Path) -> None:
-    """Overwrite and delete a secret file. Raises DiskError."""
+    """Overwrite and delete a secret file. Raises `DiskError` on failure."""
     try:
-        # A file of another user can still be deleted.
+        # A file owned by another user cannot be overwritten, but can still be deleted.
         with suppress(PermissionError), path.open("r+b") as file:
             file.write(bytes(path.stat().st_size))
             file.flush()
