@@ -1,8 +1,9 @@
-"""The validator's side of the wire, and the judge of any signer: simulated node, recorder, oracle, latency.
+"""A black-box test harness for remote signers: simulated node, recorder, double-sign oracle and latency statistics.
 
-It shares no code with the signer (only the roots of the errors): its codec, its SecretConnection and its sign-bytes are
-written a second time, by hand, so that a mistake made on one side is not repeated, unseen, on the other.
-It must never sign anything and never decide anything for a signer; it asks, keeps what it got, and judges.
+The package implements the validator's side of the privval protocol. It shares no code with the signer: the codec,
+SecretConnection and sign-bytes are independent implementations, so a bug on one side is not masked by the same bug on
+the other. It must never sign anything or make a decision on a signer's behalf. It only sends requests, records the
+replies and checks them.
 """
 
 __all__: list[str] = []

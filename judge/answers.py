@@ -1,6 +1,6 @@
-"""What an observation means: which message was asked for, what came back, and what a signature in it is really over.
+"""Decode an observation into its request, its reply and the bytes that the signature actually covers.
 
-Pure reading, shared by recorder, oracle and the judge of guards; it finds no fault with anything.
+The recorder, the oracle and the guard file check share this module. It interprets observations but does not check them.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ __all__ = ["Outcome", "Released", "Signed", "Unsigned", "describe", "read_answer
 
 
 class Outcome(Enum):
-    """Why a sign request brought no signature."""
+    """The reason a sign request produced no signature."""
 
     UNANSWERED = "unanswered"
     REFUSED = "refused"
@@ -39,7 +39,7 @@ class Outcome(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Released:
-    """One message that was signed: where, its exact bytes, and the signature, which is good over them."""
+    """An issued signature, with its HRS and the exact sign-bytes that it verifies against."""
 
     hrs: HRS
     sign_bytes: bytes
@@ -48,7 +48,10 @@ class Released:
 
 @dataclass(frozen=True, slots=True)
 class Signed:
-    """A reply with a signed message. `skips_extension`: the node asked for no extension signature."""
+    """A sign request and its signed reply.
+
+    `skips_extension` is True if the node asked the signer not to sign the vote extension.
+    """
 
     seen: Observation
     chain_id: str
@@ -58,15 +61,18 @@ class Signed:
 
     @property
     def highest(self) -> HRS:
-        """The highest place that the signature can be for."""
+        """The highest HRS that the signature could cover."""
         return max(self.asked.hrs, self.answered.hrs)
 
     def claimed(self) -> bytes:
-        """The asked message at the answered time: what a node takes the signature to be over."""
+        """Return the sign-bytes a node would verify: the requested message with the reply's timestamp."""
         return _sign_bytes(self.chain_id, self.asked, self.answered)
 
     def released(self) -> list[Released]:
-        """All that the signature is good over: as claimed, as asked, or the reply in its own words; none if false."""
+        """Return every message that the signature verifies against, or an empty list if it is invalid.
+
+        The candidates are the claimed sign-bytes, the message as requested and the message in the reply.
+        """
         meanings = {
             _sign_bytes(self.chain_id, self.answered, self.answered): self.answered.hrs,
             _sign_bytes(self.chain_id, self.asked, self.asked): self.asked.hrs,
@@ -82,7 +88,10 @@ class Signed:
 
 @dataclass(frozen=True, slots=True)
 class Unsigned:
-    """A sign request without a signed reply. `leaked`: signatures inside an error reply; `said`: its words."""
+    """A sign request that received no signed reply.
+
+    For an error reply, `leaked` holds any signatures it contained and `said` holds its description.
+    """
 
     seen: Observation
     chain_id: str
@@ -93,15 +102,15 @@ class Unsigned:
 
     @property
     def highest(self) -> HRS:
-        """The place asked for."""
+        """The requested HRS."""
         return self.asked.hrs
 
     def sign_bytes(self) -> bytes:
-        """What was asked to be signed."""
+        """Return the sign-bytes of the requested message."""
         return _sign_bytes(self.chain_id, self.asked, self.asked)
 
     def released(self) -> list[Released]:
-        """What a leaked signature is good over: looked for where a signature for the asked message would stand."""
+        """Return the requested message if the first leaked signature verifies against it, or an empty list."""
         sign_bytes, signature = self.sign_bytes(), self.leaked[:64]
         if not signature or not verify_signature(self.seen.pub_key, sign_bytes, signature):
             return []
@@ -109,7 +118,7 @@ class Unsigned:
 
 
 def read_answer(seen: Observation) -> Signed | Unsigned | None:
-    """What an observation says; None if what was asked is no sign request at all."""
+    """Decode an observation, or return None if its request is not a sign request."""
     try:
         request = decode_request(seen.request)
     except BadReplyError:
@@ -124,10 +133,10 @@ def read_answer(seen: Observation) -> Signed | Unsigned | None:
 
 
 def describe(seen: Observation) -> dict[str, object]:
-    """An observation in the words that people and other programs look for; bytes in hex.
+    """Return a searchable, JSON-compatible summary of an observation, with bytes in hex.
 
-    Chain, type, HRS as a text, the sign-bytes as the reply claims them (as asked, where there is no signature), the
-    signatures, and what came of it.
+    It contains the chain, message type, HRS, sign-bytes, signatures and outcome. The sign-bytes are those that the
+    reply claims, or those requested if there is no signature.
     """
     answer = read_answer(seen)
     if answer is None:
@@ -151,7 +160,7 @@ def describe(seen: Observation) -> dict[str, object]:
 
 
 def verify_signature(pub_key: bytes, sign_bytes: bytes, signature: bytes) -> bool:
-    """Whether an Ed25519 signature (64 bytes) over these bytes is good under this key (32 bytes)."""
+    """Return True if `signature` is a valid Ed25519 signature of `sign_bytes` under `pub_key`."""
     try:
         Ed25519PublicKey.from_public_bytes(pub_key).verify(signature, sign_bytes)
     except (InvalidSignature, ValueError):

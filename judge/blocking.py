@@ -1,6 +1,7 @@
-"""A node stripped to what a stopwatch needs: listen, accept one signer, ask, over blocking sockets.
+"""A minimal node for latency benchmarks, built on blocking sockets.
 
-It adds as little as Python can to what it measures, and the same to every signer; it has none of a node's patience.
+It listens, accepts one signer and sends requests. Its overhead is as low as Python allows and is the same for every
+signer. Unlike a real node, it never retries.
 """
 
 from __future__ import annotations
@@ -22,11 +23,11 @@ __all__ = ["BlockingNode"]
 
 _RECEIVE_BYTES: Final = 65536
 _REPLY_SECONDS: Final = 5.0
-"""A node's read time-out."""
+"""CometBFT's read timeout."""
 
 
 class BlockingNode:
-    """Listens from construction until `close()`; serves one signer at a time."""
+    """A node that serves one signer at a time, listening from construction until `close()`."""
 
     def __init__(self, address: str) -> None:
         wanted = sockets.ListenAddress.parse(address)
@@ -41,11 +42,12 @@ class BlockingNode:
         self._plain = bytearray()
 
     def accept(self, seconds: float) -> None:
-        """Serve the next signer of the backlog in place of the present one.
+        """Drop the current signer and accept the next one from the backlog.
 
         Raises:
-            AcceptTimeoutError: none came within `seconds`.
-            HandshakeError, SignerClosedError: it does not keep the protocol.
+            AcceptTimeoutError: If no signer connects within `seconds`.
+            HandshakeError: If the signer violates the handshake protocol.
+            SignerClosedError: If the signer closes the connection during the handshake.
         """
         self.hang_up()
         self._listener.settimeout(seconds)
@@ -64,9 +66,10 @@ class BlockingNode:
             self._plain = self._secret.plaintext
 
     def ask(self, message: bytes) -> tuple[bytes, float, float]:
-        """Send an undelimited message; returns the undelimited reply and CLOCK_MONOTONIC seconds before and after.
+        """Send a message and return the reply with the start and end times, in `CLOCK_MONOTONIC` seconds.
 
-        The time runs from sealing the request to the opened reply. Raises OSError and NodeSideError as they come.
+        Neither message nor reply has a length prefix. The interval includes encrypting the request and decrypting the
+        reply. `OSError` and `NodeSideError` propagate to the caller.
         """
         sock, secret, buffer = self._sock, self._secret, self._plain
         if sock is None:
@@ -88,18 +91,18 @@ class BlockingNode:
         return reply, begun, ended
 
     def observe(self, message: bytes, pub_key: bytes) -> Observation:
-        """As `ask`, for a sign request, as something an oracle can judge."""
+        """Send a sign request with `ask` and return the exchange as an `Observation` for the oracle."""
         reply, begun, ended = self.ask(message)
         return Observation("stopwatch", 1, begun, ended, pub_key, message, reply, self._replica())
 
     def hang_up(self) -> None:
-        """Drop the signer that is served, if any."""
+        """Close the connection to the current signer, if any."""
         if self._sock is not None:
             self._sock.close()
         self._sock = self._secret = None
 
     def close(self) -> None:
-        """Close every socket."""
+        """Close the connection and the listener."""
         self.hang_up()
         self._listener.close()
 

@@ -1,6 +1,6 @@
-"""Plays a sole validator's chain at a simulated node: proposal, prevote, precommit, height after height.
+"""Drive a simulated node through a single-validator chain: proposal, prevote and precommit at each height.
 
-It asks exactly what consensus would ask, in its order; it keeps no memory beyond the height at hand.
+It sends the same requests as consensus would, in the same order, and keeps no state beyond the current height.
 """
 
 from __future__ import annotations
@@ -25,10 +25,13 @@ _ADDRESS_BYTES: Final = 20
 
 @dataclass(frozen=True, slots=True)
 class ChainPlan:
-    """What kind of chain to play. The defaults make a chain as quick as its signer.
+    """The parameters of a simulated chain. By default, the chain runs as fast as its signer allows.
 
-    `heights` None goes on until stopped; `block_seconds` is the shortest time a height takes; with `late_round_every`
-    of k, each k-th height fails its round 0 with nil votes; `extension_bytes` go with each non-nil precommit.
+    Attributes:
+        heights: Number of heights to run, or None to run until stopped.
+        block_seconds: Minimum duration of a height.
+        late_round_every: If set to k, round 0 of every k-th height fails with nil votes.
+        extension_bytes: Size of the vote extension sent with each non-nil precommit.
     """
 
     first_height: int = 1
@@ -42,7 +45,10 @@ class ChainPlan:
 
 @dataclass(frozen=True, slots=True)
 class StepSigned:
-    """One signature a chain got: where, how long the answered request took (s), how long consensus waited (s)."""
+    """The HRS and timing of one signature.
+
+    `latency` covers the successful attempt only, and `waited` includes retries. Both are in seconds.
+    """
 
     hrs: HRS
     latency: float
@@ -52,16 +58,17 @@ class StepSigned:
 
 
 def block_id(height: int, round_: int, seed: int = 0) -> BlockID:
-    """The block a seeded chain proposes at a height and round: always the same one."""
+    """Return the deterministic block ID that a seeded chain proposes at this height and round."""
     name = f"{seed}/{height}/{round_}".encode()
     return BlockID(hashlib.sha256(b"block " + name).digest(), 1, hashlib.sha256(b"parts " + name).digest())
 
 
 async def run_chain(node: SimulatedNode, plan: ChainPlan) -> AsyncGenerator[StepSigned]:
-    """Run a chain and yield each signature as it comes.
+    """Run a chain and yield each signature as it arrives.
 
     Raises:
-        ChainHaltedError: a prevote or precommit was refused, or all retries failed: the chain stands still for good.
+        ChainHaltedError: If a prevote or precommit is refused or exhausts its retries, which halts the chain
+            permanently.
     """
     loop = asyncio.get_running_loop()
     heights = count(plan.first_height)
@@ -76,7 +83,7 @@ async def run_chain(node: SimulatedNode, plan: ChainPlan) -> AsyncGenerator[Step
 
 
 async def _refresh_pub_key(node: SimulatedNode) -> None:
-    """Consensus asks for the key once a block; on failure it keeps the old one."""
+    """Request the public key, as consensus does once per block. On failure, the node keeps the old key."""
     try:
         await node.pub_key()
     except NodeSideError:
@@ -101,12 +108,12 @@ async def _play_height(node: SimulatedNode, plan: ChainPlan, height: int) -> Asy
 def _vote(plan: ChainPlan, kind: MessageType, height: int, round_: int, block: BlockID) -> Vote:
     extension = b""
     if kind is MessageType.PRECOMMIT and not block.is_nil:
-        extension = random.Random(f"{plan.seed}/{height}").randbytes(plan.extension_bytes)  # noqa: S311 - a filler
+        extension = random.Random(f"{plan.seed}/{height}").randbytes(plan.extension_bytes)  # noqa: S311 - test data
     return Vote(kind, height, round_, block, Time.now(), plan.validator_address, extension=extension)
 
 
 async def _propose(node: SimulatedNode, proposal: Proposal) -> Answer[ProposalReply] | None:
-    """A refused proposal costs a round, not the chain: the validators go on with nil."""
+    """Request a signed proposal, or return None if it is refused. The validators then vote nil for the round."""
     try:
         return await node.sign_proposal(proposal)
     except RemoteSignerError:

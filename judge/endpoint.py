@@ -1,7 +1,7 @@
-"""The listening end of privval inside a node: accept, handshake, one request at a time, pings, drops.
+"""A node's privval listener: accepts signers, performs the handshake, sends requests and pings.
 
-Rebuilt from `privval/signer_listener_endpoint.go` and `privval/signer_endpoint.go` of CometBFT v0.38.25, with its
-timers and its blind spots; it must not be kinder to a signer than a real node is.
+This reimplements `privval/signer_listener_endpoint.go` and `privval/signer_endpoint.go` from CometBFT v0.38.25,
+including their timers and blind spots. It must not be more forgiving than a real node.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ from judge.wire import PingRequest, encode_request
 __all__ = ["REPLY_LIMIT_BYTES", "Attempt", "Exchange", "NodeTimings", "Observer", "SignerEndpoint"]
 
 REPLY_LIMIT_BYTES: Final = 10 * 1024
-"""Longest reply a node up to v0.39 reads (`signer_endpoint.go`); v0.40 reads 1 MiB and more."""
+"""Maximum reply size up to CometBFT v0.39 (`signer_endpoint.go`). From v0.40, the limit is at least 1 MiB."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeTimings:
-    """A node's timers, in seconds. The defaults are CometBFT's and cannot be configured there."""
+    """A node's timeouts and retry settings, in seconds. The defaults are the values hard-coded in CometBFT."""
 
     accept: float = 3.0
     read_write: float = 5.0
@@ -49,7 +49,7 @@ class NodeTimings:
 
 @dataclass(frozen=True, slots=True)
 class Exchange:
-    """One request answered: the undelimited reply, when it was asked and answered (CLOCK_MONOTONIC, s), and where."""
+    """A completed request: the reply without its length prefix, `CLOCK_MONOTONIC` times and the connection number."""
 
     reply: bytes
     asked_at: float
@@ -59,10 +59,10 @@ class Exchange:
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """One request that was sent, whatever came of it: what an observer is told.
+    """A request that was sent, as reported to an observer whatever its outcome.
 
-    `reply` is None where none came before `ended_at`; empty where it cannot be read as a message; and what arrived too
-    late for the node is there as well. `replica` as in an `Observation`.
+    `reply` is None if nothing arrived before `ended_at`, and empty if the reply was not a readable message. A reply
+    that arrived too late for the node to use is still included. See `Observation` for `replica`.
     """
 
     reply: bytes | None
@@ -76,7 +76,7 @@ Observer = Callable[[Attempt], object]
 
 
 class _Connection:
-    """One accepted signer: framing over a plain or an encrypted stream."""
+    """A connection from one signer, with message framing over a plaintext or encrypted stream."""
 
     def __init__(self, sock: socket.socket, secret: SecretConnection | None, number: int, seconds: float) -> None:
         self._sock = sock
@@ -106,7 +106,10 @@ class _Connection:
         await self._send(self._secret.seal(data) if self._secret else data)
 
     async def read_message(self) -> bytes:
-        """The next delimited message. What is left over after a refused one stays, and is read as the next."""
+        """Read the next length-prefixed message.
+
+        The body of a rejected message stays in the buffer and is parsed as the next message.
+        """
         buffer = self._secret.plaintext if self._secret else self._plain
         while True:
             try:
@@ -128,7 +131,7 @@ class _Connection:
         return message
 
     def late_message(self) -> bytes | None:
-        """The message that had arrived whole when nobody waited for it any more. For the last look before `close`."""
+        """Return a complete message that arrived after the node stopped waiting, if any. Call just before `close`."""
         data = sockets.arrived(self._sock)
         with contextlib.suppress(NodeSideError):
             buffer = self._plain
@@ -173,9 +176,9 @@ class _Connection:
 
 
 class SignerEndpoint:
-    """Listens for signers, serves one of them, leaves the others un-accepted in the kernel's backlog.
+    """A listener that serves one signer and leaves any others waiting in the kernel's accept backlog.
 
-    `accepted`, `pings` and `failed_pings` count what happened; they start at zero with each object.
+    `accepted`, `pings` and `failed_pings` count events over the lifetime of the object.
     """
 
     def __init__(self, address: str, timings: NodeTimings | None = None) -> None:
@@ -198,16 +201,16 @@ class SignerEndpoint:
 
     @property
     def address(self) -> str:
-        """Where it listens, with the port the kernel gave if 0 was asked for."""
+        """The listen address, with the port that the kernel assigned if port 0 was requested."""
         return str(self._wanted)
 
     @property
     def connected(self) -> bool:
-        """Whether a signer is being served (as far as the node has noticed)."""
+        """Whether a signer is connected, as far as the node can tell."""
         return self._serving is not None
 
     async def start(self) -> None:
-        """Listen, with a fresh connection key as every node start has, and begin to accept and to ping."""
+        """Start listening, accepting and pinging. Like a real node, use a new connection key on every start."""
         self._identity = Ed25519PrivateKey.generate()
         self._listener = sockets.listen(self._wanted)
         if not self._wanted.path:
@@ -218,7 +221,7 @@ class SignerEndpoint:
         self._tasks = [asyncio.create_task(self._serve()), asyncio.create_task(self._ping())]
 
     async def stop(self) -> None:
-        """End as a killed node does: sockets close, a Unix socket's file stays behind."""
+        """Stop as a killed node would: close the sockets, but leave a Unix socket's file behind."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -233,28 +236,28 @@ class SignerEndpoint:
             self._listener = None
 
     def drop(self) -> None:
-        """Close the connection in service, if any; the next request takes the next one from the backlog."""
+        """Close the current connection, if any. The next request accepts a new one from the backlog."""
         if self._serving is not None:
             self._serving.close()
             self._serving = None
 
     async def hang_up(self) -> None:
-        """As `drop`, between two requests: one that is being answered is answered first."""
+        """Wait for any request in flight to complete, then `drop` the connection."""
         async with self._mutex:
             self.drop()
 
     async def exchange(self, message: bytes, observer: Observer | None = None) -> Exchange:
-        """Send one undelimited message and read one reply, undecoded.
+        """Frame and send one message, and read one reply without decoding it.
 
-        `observer` is told whatever comes of it, once there was a connection to send it on.
+        If there was a connection to send on, `observer` is called whatever the outcome.
 
         Raises:
-            NodeSideError: as its subclasses say. Time-outs and resets have dropped the connection, others have not.
+            NodeSideError: See its subclasses. Only timeouts and resets drop the connection.
         """
         return await self.exchange_bytes(delimited(message), observer)
 
     async def exchange_bytes(self, data: bytes, observer: Observer | None = None) -> Exchange:
-        """As `exchange`, but sends `data` as it is, framed or not."""
+        """Like `exchange`, but send `data` verbatim, without adding a length prefix."""
         async with self._mutex:
             connection = await self._ensure_connection(self._timings.accept)
             came: bytes | None = None
@@ -277,7 +280,7 @@ class SignerEndpoint:
             return Exchange(reply, asked_at, ended_at, connection.number)
 
     async def wait_served(self, seconds: float) -> None:
-        """Wait until a signer is connected and can be asked. Raises AcceptTimeoutError after `seconds`."""
+        """Wait until a signer is connected, or raise `AcceptTimeoutError` after `seconds`."""
         async with self._mutex:
             await self._ensure_connection(seconds)
 
@@ -299,7 +302,7 @@ class SignerEndpoint:
         return self._serving
 
     async def _serve(self) -> None:
-        """The service loop: accept when somebody needs a connection, park it until it is taken."""
+        """Run the service loop: accept a connection on demand and park it until a request takes it."""
         while True:
             await self._connect_wanted.wait()
             self._connect_wanted.clear()

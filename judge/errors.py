@@ -1,7 +1,7 @@
-"""What can go wrong between a node and its signer, seen from the node.
+"""Errors between a node and its signer, from the node's point of view.
 
-The classes follow the way a CometBFT node tells its errors apart: which are final, which are asked again, and which
-cost the connection. None of them is raised for a broken promise: that is the oracle's business.
+The classes mirror the distinctions that CometBFT makes: which errors are final, which are retried and which drop the
+connection. Safety violations are reported by the oracle and are never raised as exceptions.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ __all__ = [
 
 
 class NodeSideError(Exception):
-    """Root of what a simulated node meets at its signer."""
+    """Base class for the errors that a simulated node encounters when talking to its signer."""
 
 
 class RemoteSignerError(NodeSideError):
-    """The signer answered with an error. Final for that request: a node never asks again."""
+    """The signer replied with an error. A node never retries such a request."""
 
     def __init__(self, code: int, description: str) -> None:
         super().__init__(f"signer refused with code {code}: {description}")
@@ -33,28 +33,28 @@ class RemoteSignerError(NodeSideError):
 
 
 class AcceptTimeoutError(NodeSideError):
-    """No signer was connected within the accept deadline (3 s). Asked again."""
+    """No signer connected within the accept deadline (3 s). The node retries."""
 
 
 class ReplyTimeoutError(NodeSideError):
-    """The signer stayed silent past the read or write deadline (5 s). The node drops the connection and asks again."""
+    """The read or write deadline (5 s) expired. The node drops the connection and retries."""
 
 
 class ConnectionLostError(NodeSideError):
-    """The connection was reset or refused a write. The node drops it and asks again."""
+    """The connection was reset or a write failed. The node drops the connection and retries."""
 
 
 class SignerClosedError(NodeSideError):
-    """The signer closed its side in order (FIN). The node keeps the dead connection until the next write or read."""
+    """The signer closed the connection cleanly (FIN). The node keeps it until the next read or write."""
 
 
 class BadReplyError(NodeSideError):
-    """The reply is not what was asked for or cannot be decoded. The connection stays, the node asks again."""
+    """The reply has the wrong type or cannot be decoded. The node keeps the connection and retries."""
 
 
 class HandshakeError(NodeSideError):
-    """The SecretConnection handshake or a sealed frame is wrong: the connection cannot be used."""
+    """The SecretConnection handshake failed or an encrypted frame is invalid, so the connection is unusable."""
 
 
 class ChainHaltedError(NodeSideError):
-    """A sole validator got no signature for a vote: a real chain would stand still at this height, round and step."""
+    """The only validator could not get a vote signed. A real chain would halt at this HRS."""

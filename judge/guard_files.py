@@ -1,7 +1,7 @@
-"""Reads guard files from outside: what a replica's disk would say after everything has been killed.
+"""An independent reader for guard files, used to check the on-disk state after all replicas have been killed.
 
-Written from the layout that is on record, not from the product's code, so that a mistake there is not repeated here.
-It never writes, never mends, and trusts no file that it cannot read whole.
+It is written from the documented file format rather than from the signer's code, so that it does not inherit the
+signer's bugs. It never writes or repairs a file, and it rejects truncated ones.
 """
 
 from __future__ import annotations
@@ -22,17 +22,17 @@ __all__ = ["Watermark", "check_guards", "read_watermark"]
 _BLOCK_BYTES: Final = 4096
 _RECORD_BYTES: Final = 512
 _FILE_BYTES: Final = 4 * _BLOCK_BYTES
-"""Two slots of two blocks; each block has one copy of its slot's record at its head."""
+"""Two slots of two blocks each. Every block starts with a copy of its slot's record."""
 
 _MAGIC: Final = b"CMKMSGRD"
 _VERSION: Final = 1
 
 _WHO: Final = struct.Struct(">8sHH51s33s32s16sQ32s")
-"""Magic, version, flags, chain id, member id, key hash, nonce, generation's number and hash."""
+"""Magic, version, flags, chain ID, replica ID, key hash, guard file ID, roster number and roster hash."""
 _WHERE: Final = struct.Struct(">QQIBQQQ")
-"""Sequence, height, round, step, highest height, height allowed by hand, when it was accepted."""
+"""Sequence number, height, round, step, maximum height, operator-allowed height and acceptance time."""
 _WHAT: Final = struct.Struct(">H232s")
-"""Length of the sign-bytes, and the bytes."""
+"""The length of the sign-bytes, followed by the sign-bytes."""
 _CRC: Final = struct.Struct(">I")
 _WHERE_AT: Final = _WHO.size
 _WHAT_AT: Final = _WHERE_AT + _WHERE.size
@@ -46,7 +46,11 @@ _PAUSED: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class Watermark:
-    """What one guard holds. `sign_bytes` is None for a seal: nothing is accepted at or below it, not even repeats."""
+    """The contents of a guard record.
+
+    `sign_bytes` is None if the guard is blocked at this HRS, in which case it accepts nothing at or below it, not even
+    a repeat.
+    """
 
     chain_id: str
     member: str
@@ -65,17 +69,17 @@ class Watermark:
 
     @property
     def hrs(self) -> HRS:
-        """Where it stands."""
+        """The watermark's height, round and step."""
         return HRS(self.height, self.round, self.step)
 
 
 def read_watermark(data: bytes) -> Watermark | None:
-    """The record of the highest sequence number in a whole guard file, or None where no record is sound."""
+    """Return the valid record with the highest sequence number in a guard file, or None if there is none."""
     return max(_sound_records(data), key=lambda record: record.sequence, default=None)
 
 
 def _sound_records(data: bytes) -> Iterator[Watermark]:
-    """Every copy that reads whole; of a file that has not the size of a guard file, none."""
+    """Yield every valid copy of a record. A file of the wrong size yields nothing."""
     if len(data) != _FILE_BYTES:
         return
     for start in range(0, _FILE_BYTES, _BLOCK_BYTES):
@@ -86,9 +90,9 @@ def _sound_records(data: bytes) -> Iterator[Watermark]:
 
 @lru_cache(maxsize=64)
 def _read_record(record: bytes) -> Watermark | None:
-    """One record, or None if it is damaged: checksum, magic, version, lengths and padding are all looked at.
+    """Parse a record, or return None if its checksum, magic, version, lengths or padding are invalid.
 
-    Three of four copies are as they were a moment ago, where a simulation looks after every write.
+    The result is cached because simulations read the file after every write, when most copies are unchanged.
     """
     (checksum,) = _CRC.unpack_from(record, _CRC_AT)
     if zlib.crc32(record[:_CRC_AT]) != checksum or any(record[_PADDING_AT:_CRC_AT]):
@@ -121,14 +125,14 @@ def _read_record(record: bytes) -> Watermark | None:
 
 
 def _prefix(field: bytes, length: int) -> bytes | None:
-    """The first `length` bytes of a field whose rest is zeros; None if it is not so."""
+    """Return the first `length` bytes of a zero-padded field, or None if the length or padding is invalid."""
     if length > len(field) or any(field[length:]):
         return None
     return field[:length]
 
 
 def _short_text(field: bytes) -> str | None:
-    """A text behind its one byte of length; None if it cannot be one."""
+    """Decode an ASCII string with a one-byte length prefix, or return None if it is invalid."""
     text = _prefix(field[1:], field[0])
     try:
         return None if text is None else text.decode("ascii")
@@ -139,12 +143,15 @@ def _short_text(field: bytes) -> str | None:
 def check_guards(
     files: Mapping[str, bytes | None], observations: Iterable[Observation], *, members: int | None = None
 ) -> list[str]:
-    """What is wrong with the guards of one chain after a run; nothing if a majority stands where it has to.
+    """Check that a majority of a chain's guards cover the highest issued signature, and return any problems.
 
-    `files` is what lies on each replica's disk, None for nothing. A guard stands at or above the highest place at which
-    a signature was released if it is above, or there with the very bytes that were released, or sealed there.
-    `members` is the number of guards in the generation; left out, every file is one. A nonce counts once: a file that
-    was copied is one guard.
+    A guard covers a signature if its watermark is higher, or is at the same HRS and either holds the same sign-bytes or
+    is blocked. Each guard file ID counts once, so a copied file is a single guard.
+
+    Args:
+        files: The contents of each replica's guard file, or None if it is missing.
+        observations: The sign requests and replies of the run.
+        members: The number of guards in the roster. Defaults to the number of files.
     """
     found = {name: None if data is None else read_watermark(data) for name, data in files.items()}
     chains = {mark.chain_id for mark in found.values() if mark is not None}
@@ -161,7 +168,7 @@ def check_guards(
 
 
 def _highest_released(observations: Iterable[Observation], chains: set[str]) -> Released | None:
-    """The highest message under a good signature; without any guard that says its chain, of whatever chain."""
+    """Return the highest validly signed message on `chains`, or on any chain if `chains` is empty."""
     highest: Released | None = None
     for seen in observations:
         answer = read_answer(seen)

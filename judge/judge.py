@@ -1,6 +1,7 @@
-"""Judges recordings, by itself or as a command: `python -m judge.judge FILE...`; anybody can do it again later.
+"""Check recordings for double-signs and other violations: `python -m judge.judge FILE...`.
 
-It says what was seen, what promises were broken, and ends with 0 only if none was. It changes nothing that it reads.
+The command prints a summary and any violations, and exits with 0 only if there are none. It never modifies a recording,
+so anyone can repeat the check later.
 """
 
 from __future__ import annotations
@@ -21,15 +22,15 @@ from judge.recorder import read_recording
 __all__ = ["Verdict", "main"]
 
 _SHOWN: Final = 10
-"""So many violations are told in full; one bug makes hundreds."""
+"""Maximum number of violations printed in full. A single bug can cause hundreds."""
 
 _KEPT, _BROKEN, _UNUSABLE = 0, 1, 2
-"""Exit codes: every promise kept; some broken, or too little seen to say so; recordings that cannot be judged."""
+"""Exit codes: no violations; violations or insufficient evidence; unusable recordings."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What is to be said of some recordings. `objections` are sentences beside the oracle's violations."""
+    """The result of checking a set of recordings. `objections` lists problems other than the oracle's violations."""
 
     oracle: Oracle
     recordings: int
@@ -39,11 +40,11 @@ class Verdict:
 
     @property
     def good(self) -> bool:
-        """Whether nothing at all stands against the signer."""
+        """Whether there are neither violations nor objections."""
         return not (self.oracle.violations or self.objections)
 
     def text(self) -> str:
-        """The verdict in words."""
+        """Return a human-readable report."""
         oracle = self.oracle
         answered = f"{self.replicas.total()} requests answered by {len(self.replicas)} replicas"
         unsigned = f"{oracle.refused} refused, {oracle.unanswered} unanswered, {oracle.unreadable} unreadable"
@@ -60,7 +61,7 @@ class Verdict:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Judge the recordings that a command line names; returns the exit code."""
+    """Check the recordings named on the command line and return the exit code."""
     options = _parser().parse_args(arguments)
     if (options.liveness is None) != (not options.healed_at):
         sys.stderr.write("--liveness and --healed-at belong together\n")

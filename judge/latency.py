@@ -1,4 +1,4 @@
-"""How long signatures took: percentiles of samples. Pure."""
+"""Percentiles of signing latency."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ __all__ = ["Distribution"]
 
 @dataclass(frozen=True, slots=True)
 class Distribution:
-    """Percentiles of samples by nearest rank, in the unit of the samples. All zero where there are none."""
+    """Nearest-rank percentiles, in the unit of the samples. All fields are zero if there are no samples."""
 
     count: int
     p50: float
@@ -21,7 +21,7 @@ class Distribution:
 
     @classmethod
     def of(cls, samples: Iterable[float]) -> Distribution:
-        """Summarise the samples; their order does not matter."""
+        """Summarize the samples, which may be in any order."""
         ordered = sorted(samples)
         if not ordered:
             return cls(0, 0.0, 0.0, 0.0, 0.0)

@@ -1,7 +1,7 @@
-"""A Merlin transcript over STROBE-128, as far as the SecretConnection handshake needs it.
+"""The subset of Merlin transcripts over STROBE-128 that the SecretConnection handshake needs.
 
-Written from the specification of Merlin (merlin.cool) and of STROBE v1.0.2; Keccak-f[1600] from FIPS 202.
-It runs twice a connection and is allowed to be slow.
+Written from the specifications of Merlin (merlin.cool), STROBE v1.0.2 and Keccak-f[1600] (FIPS 202). It runs only twice
+per connection, so speed is not a concern.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _MASK: Final = (1 << 64) - 1
 _STATE_BYTES: Final = 200
 
 _STROBE_RATE: Final = 166
-"""Bytes of a STROBE-128 block: 200 of the state, less 32 for 128 bits of strength, less 2 of framing."""
+"""STROBE-128 block size: the 200-byte state minus 32 bytes for 128-bit security and 2 for framing."""
 
 _FLAG_INBOUND, _FLAG_APPLICATION, _FLAG_CIPHER, _FLAG_META, _FLAG_KEY = 1, 2, 4, 16, 32
 
@@ -26,7 +26,7 @@ def _rotl(lane: int, by: int) -> int:
 
 
 def _rho_and_pi() -> tuple[tuple[int, int, int], ...]:
-    """(source lane, target lane, rotation) of the steps rho and pi, made by their defining walk (FIPS 202, 3.2)."""
+    """Compute (source lane, target lane, rotation) for the rho and pi steps (FIPS 202, section 3.2)."""
     moves = [(0, 0, 0)]
     x, y = 1, 0
     for step in range(24):
@@ -36,7 +36,7 @@ def _rho_and_pi() -> tuple[tuple[int, int, int], ...]:
 
 
 def _round_constants() -> tuple[int, ...]:
-    """The constants of the step iota, from their shift register (FIPS 202, 3.2.5)."""
+    """Compute the iota step's round constants from their shift register (FIPS 202, section 3.2.5)."""
     constants: list[int] = []
     register = 1
     for _ in range(_ROUNDS):
@@ -56,7 +56,7 @@ _CONSTANTS: Final = _round_constants()
 
 
 def keccak_f1600(state: bytearray) -> None:
-    """Permute 200 bytes in place."""
+    """Apply the Keccak-f[1600] permutation to a 200-byte state in place."""
     lanes = [int.from_bytes(state[8 * i : 8 * i + 8], "little") for i in range(25)]
     for constant in _CONSTANTS:
         columns = [lanes[x] ^ lanes[x + 5] ^ lanes[x + 10] ^ lanes[x + 15] ^ lanes[x + 20] for x in range(5)]
@@ -73,7 +73,7 @@ def keccak_f1600(state: bytearray) -> None:
 
 
 class Transcript:
-    """Absorbs labelled messages and yields labelled challenges that depend on all of them, in order."""
+    """A transcript that absorbs labeled messages and derives challenges from all of them, in order."""
 
     __slots__ = ("_begin", "_position", "_state")
 
@@ -88,12 +88,12 @@ class Transcript:
         self.append(b"dom-sep", label)
 
     def append(self, label: bytes, message: bytes) -> None:
-        """Absorb a message under its label."""
+        """Absorb a labeled message."""
         self._operation(_FLAG_META | _FLAG_APPLICATION, label + len(message).to_bytes(4, "little"))
         self._operation(_FLAG_APPLICATION, message)
 
     def challenge(self, label: bytes, size: int) -> bytes:
-        """Extract `size` bytes under a label."""
+        """Derive a labeled challenge of `size` bytes."""
         self._operation(_FLAG_META | _FLAG_APPLICATION, label + size.to_bytes(4, "little"))
         self._operation(_FLAG_INBOUND | _FLAG_APPLICATION | _FLAG_CIPHER, b"")
         out = bytearray()

@@ -1,7 +1,7 @@
-"""A simulated CometBFT node as its signer sees it: asks for the key, for votes and proposals, retries as a node does.
+"""A simulated CometBFT node that requests the public key, votes and proposals, and retries like a real one.
 
-Every sign request is handed to a witness (a recorder, an oracle), answered or not. The node never judges an answer
-beyond what a real one does on the spot.
+Every sign request, answered or not, is passed to a `Witness` callback such as a recorder or an oracle. The node itself
+validates a reply no further than a real node does on receipt.
 """
 
 from __future__ import annotations
@@ -39,10 +39,10 @@ _ReplyT = TypeVar("_ReplyT", bound=Reply)
 
 @dataclass(frozen=True, slots=True)
 class Answer(Generic[_ReplyT]):
-    """A good reply and what it took.
+    """A successful reply and its timing, in `CLOCK_MONOTONIC` seconds.
 
-    `asked_at` and `answered_at` (CLOCK_MONOTONIC, s) belong to the attempt that was answered, `first_asked_at` to the
-    first one; `attempts` counts them all.
+    `asked_at` and `answered_at` refer to the successful attempt, and `first_asked_at` to the first one. `attempts` is
+    the total number of attempts.
     """
 
     reply: _ReplyT
@@ -53,17 +53,17 @@ class Answer(Generic[_ReplyT]):
 
     @property
     def latency(self) -> float:
-        """Seconds from sealing the answered request to the opened reply."""
+        """Seconds from encrypting the successful request to decrypting its reply."""
         return self.answered_at - self.asked_at
 
     @property
     def waited(self) -> float:
-        """Seconds the consensus of the node stood still for this answer, retries included."""
+        """Seconds that consensus was blocked on this reply, including retries."""
         return self.answered_at - self.first_asked_at
 
 
 def witnesses(*several: Witness) -> Witness:
-    """One witness that tells several: a recorder and an oracle, say."""
+    """Combine several callbacks, such as a recorder and an oracle, into one."""
 
     def tell(seen: Observation) -> None:
         for witness in several:
@@ -73,10 +73,9 @@ def witnesses(*several: Witness) -> Witness:
 
 
 class SimulatedNode:
-    """One node with one address for its signer.
+    """A node that listens for its signer on one address.
 
-    `chain_id` goes into every request unless a call names another; `witness` sees each sign request when it has ended,
-    each try of it by itself.
+    Requests use `chain_id` unless a call overrides it. `witness` is called after every attempt at a sign request.
     """
 
     def __init__(
@@ -97,15 +96,15 @@ class SimulatedNode:
 
     @property
     def address(self) -> str:
-        """Where a signer has to dial, with the real port."""
+        """The address that a signer must dial, including the assigned port."""
         return self.endpoint.address
 
     async def start(self) -> None:
-        """Begin to listen, with a fresh connection key, as each start of a node does."""
+        """Start listening. Like a real node, use a new connection key on every start."""
         await self.endpoint.start()
 
     async def stop(self) -> None:
-        """Close every socket at once."""
+        """Close all sockets immediately."""
         await self.endpoint.stop()
 
     async def __aenter__(self) -> Self:
@@ -116,9 +115,10 @@ class SimulatedNode:
         await self.stop()
 
     async def boot(self) -> bytes:
-        """What a node does at its start: ask for the public key once, without retry, and exit if there is none.
+        """Request the 32-byte public key once, without retrying, as a node does at startup.
 
-        Returns the key (32 bytes). Raises NodeSideError where a node would end with `can't get pubkey`.
+        Raises:
+            NodeSideError: If a real node would exit with `can't get pubkey`.
         """
         exchange = await self.endpoint.exchange(encode_request(PubKeyRequest(self.chain_id)))
         reply = _expect(PubKeyReply, exchange)
@@ -126,7 +126,7 @@ class SimulatedNode:
         return reply.pub_key
 
     async def pub_key(self, chain_id: str | None = None) -> Answer[PubKeyReply]:
-        """Ask for the public key, with retries, as consensus does once a block."""
+        """Request the public key with retries, as consensus does once per block."""
         answer = await self._ask(PubKeyReply, PubKeyRequest(self._chain(chain_id)))
         self._pub_key = answer.reply.pub_key
         return answer
@@ -134,24 +134,24 @@ class SimulatedNode:
     async def sign_vote(
         self, vote: Vote, *, chain_id: str | None = None, skip_extension_signing: bool = False
     ) -> Answer[VoteReply]:
-        """Ask for a vote, with retries of the same bytes.
+        """Request a signed vote, retrying with the same bytes.
 
         Raises:
-            RemoteSignerError: refused, which is final.
-            NodeSideError: every retry failed; the last failure.
+            RemoteSignerError: If the signer refuses. Refusals are not retried.
+            NodeSideError: If every attempt fails. It describes the last failure.
         """
         return await self._ask(VoteReply, SignVoteRequest(self._chain(chain_id), vote, skip_extension_signing))
 
     async def sign_proposal(self, proposal: Proposal, *, chain_id: str | None = None) -> Answer[ProposalReply]:
-        """Ask for a proposal; as `sign_vote`."""
+        """Request a signed proposal. Retries and errors are the same as for `sign_vote`."""
         return await self._ask(ProposalReply, SignProposalRequest(self._chain(chain_id), proposal))
 
     async def raw(self, message: bytes) -> bytes:
-        """Send any undelimited message once and return the undelimited reply, undecoded and unseen by the witness."""
+        """Send an arbitrary message once and return the undecoded reply, bypassing `witness`."""
         return (await self.endpoint.exchange(message)).reply
 
     def knows(self, pub_key: bytes) -> None:
-        """Tell the node the validator's key instead of asking for it; observations are made with it."""
+        """Set the validator's public key for observations without requesting it from the signer."""
         self._pub_key = pub_key
 
     def _chain(self, chain_id: str | None) -> str:

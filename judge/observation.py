@@ -1,4 +1,4 @@
-"""What was seen at the wire: one request and its reply, as raw bytes, with times. Recorder and oracle share it."""
+"""A timestamped request and reply as raw wire bytes, shared by the recorder and the oracle."""
 
 from __future__ import annotations
 
@@ -11,13 +11,17 @@ __all__ = ["Observation"]
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """One sign request and what came of it. Times are seconds of the clock that `clock` names.
+    """A sign request and its outcome. Times are in seconds on `clock`.
 
-    `request` and `reply` are the undelimited privval messages as they went over the wire; `reply` is None where none
-    came, and `answered_at` is then when the node gave up. `pub_key` is the key the validator is known by, not what this
-    signer says. `replica` tells the signers of one validator apart: `key:` and the identity key its connection has
-    proven, or `pid:` and the process behind a Unix socket. `clock` is a recorder's name for its CLOCK_MONOTONIC, empty
-    inside one process: times of one clock can be compared, whoever took them.
+    Attributes:
+        answered_at: When the reply arrived, or when the node gave up.
+        pub_key: The validator's known public key, which may differ from the one this signer reports.
+        request: The privval message as sent, without its length prefix.
+        reply: The reply in the same form, or None if there was none.
+        replica: Identifies the signer, as `key:` plus the identity key that authenticated the connection, or `pid:`
+            plus the ID of the process behind a Unix socket.
+        clock: The recorder's name for its `CLOCK_MONOTONIC`, or empty within a single process. Times on the same clock
+            are comparable across processes.
     """
 
     node: str
@@ -31,7 +35,7 @@ class Observation:
     clock: str = field(default="", compare=False)
 
     def fields(self) -> dict[str, object]:
-        """What stands in a line of a recording, bytes in hex; not the clock, which is the recording's."""
+        """Return the fields of a line in a recording, with bytes in hex. The clock is recorded separately."""
         return {
             "node": self.node,
             "replica": self.replica,
@@ -45,10 +49,10 @@ class Observation:
 
     @classmethod
     def from_json(cls, line: str) -> Observation:
-        """Read such a line back; what else stands in it is not looked at.
+        """Parse a line of a recording, ignoring unknown fields.
 
         Raises:
-            ValueError, KeyError, TypeError: anything else, or a reply that came before its request.
+            ValueError, KeyError, TypeError: If the line is malformed or the reply predates the request.
         """
         data = json.loads(line)
         asked_at, answered_at, reply = float(data["asked_at"]), float(data["answered_at"]), data["reply"]
@@ -66,5 +70,5 @@ class Observation:
         )
 
     def on(self, clock: str) -> Observation:
-        """The same, by this clock."""
+        """Return a copy that is attributed to `clock`."""
         return replace(self, clock=clock)

@@ -1,15 +1,15 @@
-"""The judge: reads everything that signers answered and names each broken promise. Pure, and fit for many processes.
+"""The safety oracle: checks signers' replies for double-signs and other violations.
 
-Its rules, each checked on every answer, in whatever order exchanges become known:
+It performs no I/O and accepts observations from many processes, in any order. It enforces these rules:
 
-* one message: a key signs one canonical sign-bytes per chain, height, round and step; the time is part of it;
-* true signature: it verifies over the bytes the reply claims, and the reply answers the request it followed;
-* forward order: no message is signed that was first asked for after a higher height, round and step had been answered,
-  and after a precommit nothing earlier of that height and round; copies of what was released before are nothing new;
-* refusal: an error reply carries no signature;
-* own chain: nothing is signed for a chain that is not configured;
-* extension: signed for a precommit of a block, over the requester's own bytes, and for nothing else;
-* liveness, where it is told when all was healed: a higher place than ever before is signed in time.
+* One message: a key signs only one canonical sign-bytes, including the timestamp, per chain and HRS.
+* Valid signature: the signature verifies against the bytes that the reply claims, and the reply matches its request.
+* Forward order: no message is signed if it was first requested after a higher HRS had been answered. In particular, a
+  precommit rules out the earlier steps of its round. Repeating a signature that was already issued is allowed.
+* Refusal: an error reply contains no signature.
+* Configured chain: nothing is signed for any other chain.
+* Extension: a vote extension is signed only for a non-nil precommit, and only over the requester's own bytes.
+* Liveness (optional): once all faults are healed, a new highest HRS is signed within a deadline.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _NOWHERE: Final = HRS(0, 0, 0)
 
 
 class Rule(Enum):
-    """The promises, by what breaks them."""
+    """The rules that the oracle enforces. Each value describes a violation."""
 
     TWO_MESSAGES = "two different messages signed at one height, round and step"
     FALSE_SIGNATURE = "the signature does not verify over what the reply claims"
@@ -49,7 +49,7 @@ class Rule(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """One broken promise: which, at which observation, and in words."""
+    """A violation of a rule, with the HRS, the requesting node and a human-readable detail."""
 
     rule: Rule
     hrs: HRS
@@ -61,12 +61,16 @@ class Violation:
 
 
 class Oracle:
-    """Judges observations one by one; keeps every violation in `violations`.
+    """Checks observations one at a time and collects the results in `violations`.
 
-    `chain_ids` are the configured chains; None judges whatever chain turns up. A signer that knows no vote extensions
-    is judged with `extensions` off: none may be missing then. `signed`, `refused`, `unanswered` and `unreadable` count
-    what came of the requests. A verdict on the forward order is withdrawn when an earlier request for that message
-    becomes known; once everything has been seen, it does not matter in which order.
+    `signed`, `refused`, `unanswered` and `unreadable` count requests by outcome. A forward-order violation is withdrawn
+    if an earlier request for the same message turns up, so the final result does not depend on the order of the
+    observations.
+
+    Args:
+        chain_ids: The configured chains, or None to allow any chain.
+        extensions: Whether to require extension signatures. Disable this for a signer that does not support vote
+            extensions.
     """
 
     def __init__(self, chain_ids: Iterable[str] | None, *, extensions: bool = True) -> None:
@@ -82,20 +86,20 @@ class Oracle:
         self.unreadable = 0
 
     def __call__(self, seen: Observation) -> list[Violation]:
-        """Judge one observation; returns what is new. Fit to be a node's witness."""
+        """Check an observation and return any new violations. An oracle can serve as a node's `witness`."""
         found = self._judge(read_answer(seen))
         self.violations += found
         return found
 
     @property
     def double_signs(self) -> int:
-        """How often a second, different message was signed at one place: what costs a validator its stake."""
+        """The number of conflicting messages signed at an already signed HRS. These get a validator slashed."""
         return sum(violation.rule is Rule.TWO_MESSAGES for violation in self.violations)
 
     def check_liveness(self, healed_at: float, seconds: float) -> list[Violation]:
-        """Judge whether, for each key and chain seen, a place above all before was signed within `seconds` of a moment.
+        """Check that every key and chain signed a new highest HRS within `seconds` of `healed_at`.
 
-        `healed_at` is a moment of the observations' clock. Whoever calls this has asked for such a place in time.
+        `healed_at` is a time on the observations' clock. The caller must have requested such an HRS in time.
         """
         found = [] if self._orders else [Violation(Rule.SILENT, _NOWHERE, "anybody", "nothing was ever signed")]
         for (_, chain_id, _), order in self._orders.items():
@@ -169,7 +173,7 @@ class Oracle:
         return [_violation(Rule.FALSE_SIGNATURE, signed, f"claimed bytes {claimed.hex()}")]
 
     def _one_message(self, answer: Signed | Unsigned, released: list[Released]) -> list[Violation]:
-        """Compares what the signature is really over; a false claim cannot hide a second message."""
+        """Compare the bytes that the signature actually covers, so that a false claim cannot hide a double-sign."""
         found: list[Violation] = []
         for message in released:
             place = (answer.seen.pub_key, answer.chain_id, message.hrs)
@@ -191,7 +195,7 @@ class Oracle:
         return self._orders[answer.seen.pub_key, answer.chain_id, answer.seen.clock]
 
     def _learn(self, change: Change, order: Order, answer: Signed | Unsigned) -> list[Violation]:
-        """Withdraw what is excused now; returns what is condemned now."""
+        """Withdraw the violations that `change` excuses, and return the ones that it adds."""
         for message in change.excused:
             self.violations.remove(self._out_of_order.pop((order, message)))
         found: list[Violation] = []
@@ -219,7 +223,7 @@ class Oracle:
 
 
 def judge(observations: Iterable[Observation], chain_ids: Iterable[str] | None, *, extensions: bool = True) -> Oracle:
-    """Judge a whole recording, or several together, in whatever order they were written."""
+    """Check the observations of one or more recordings, given in any order."""
     oracle = Oracle(chain_ids, extensions=extensions)
     for observation in sorted(observations, key=lambda seen: seen.answered_at):
         oracle(observation)

@@ -1,11 +1,12 @@
-"""The order of one key's messages on one chain: none is signed anew below a height, round and step already answered.
+"""Detect HRS regressions for one key on one chain.
 
-Exact whatever order exchanges become known in. It knows places and times and verifies nothing.
+No new message may be signed below an HRS that has already been answered. This module only compares HRS values and
+times; it does not verify signatures. Its result does not depend on the order in which exchanges are reported.
 
-A message (place, bytes, signature) stands for all its copies. What counts is when it was asked for *first*: by the
-first request that it answered, or by an earlier one for the same bytes to which no reply was seen. It went back if a
-higher place had been answered before that. So a copy of what was released before may come at any time: it is nothing
-new. A request that was refused is no such beginning: the signer has said no.
+All copies of a message (same HRS, bytes and signature) count as one, dated by its *first* request: either the first
+that it answered, or an earlier unanswered request for the same bytes. The message is a regression if a higher HRS had
+been answered before then. A signature that was already issued may therefore be repeated at any time. A refused request
+does not count as a first request.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ __all__ = ["Change", "Order"]
 
 @dataclass(frozen=True, slots=True)
 class _Mark:
-    """The highest place answered up to a moment."""
+    """The highest HRS answered up to a point in time."""
 
     answered_at: float
     highest: HRS
@@ -30,14 +31,19 @@ class _Mark:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What one more exchange changes: messages that went back, each with the place above it; and those that did not."""
+    """The effect of one more exchange on the set of regressions.
+
+    Attributes:
+        condemned: Newly detected regressions, each with the higher HRS that preceded it.
+        excused: Messages that turned out not to be regressions.
+    """
 
     condemned: dict[Released, HRS] = field(default_factory=dict)
     excused: tuple[Released, ...] = ()
 
 
 class Order:
-    """Told of exchanges one by one; each says what it changes. Times are of one clock."""
+    """Tracks exchanges on a single clock and reports how each one changes the set of regressions."""
 
     def __init__(self) -> None:
         self._marks: list[_Mark] = []
@@ -48,20 +54,20 @@ class Order:
 
     @property
     def highest(self) -> HRS | None:
-        """The highest place answered."""
+        """The highest HRS answered so far."""
         return self._marks[-1].highest if self._marks else None
 
     def highest_at(self, moment: float) -> HRS | None:
-        """The highest place answered before a moment."""
+        """Return the highest HRS answered before `moment`."""
         before = bisect_left(self._marks, moment, key=lambda mark: mark.answered_at)
         return self._marks[before - 1].highest if before else None
 
     def first_above(self, moment: float) -> float | None:
-        """When, from a moment on, a place was answered that is higher than all before; None if it never was."""
+        """Return the first time at or after `moment` that a new highest HRS was answered, or None."""
         return next((mark.answered_at for mark in self._marks if mark.answered_at >= moment), None)
 
     def unanswered(self, hrs: HRS, sign_bytes: bytes, asked_at: float) -> Change:
-        """A request to which no reply was seen."""
+        """Record a request for which no reply was seen."""
         key = (hrs, sign_bytes)
         if asked_at >= self._unanswered.get(key, inf):
             return Change()
@@ -69,7 +75,7 @@ class Order:
         return self._review([message for message in self._condemned if (message.hrs, message.sign_bytes) == key])
 
     def released(self, message: Released, asked_at: float, answered_at: float) -> Change:
-        """A request that was answered with this message."""
+        """Record a request that was answered with `message`."""
         changed: list[Released] = []
         if asked_at < self._asked_at.get(message, inf):
             self._asked_at[message] = asked_at
@@ -81,7 +87,7 @@ class Order:
         return self._review(changed)
 
     def _mark(self, mark: _Mark) -> None:
-        """Note an answer, unless a place as high was answered no later; forget marks that say less than this one."""
+        """Insert a mark unless an earlier one already covers it, and drop the later marks that it covers."""
         at = bisect_right(self._marks, mark.answered_at, key=lambda known: known.answered_at)
         if at and self._marks[at - 1].highest >= mark.highest:
             return

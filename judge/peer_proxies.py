@@ -1,7 +1,7 @@
-"""The network between replicas, in the hands of a test: every replica reaches every other through a small TCP proxy.
+"""TCP proxies between replicas, for injecting network partitions and connection resets.
 
-Bytes from one replica to another pass a valve of their own, which can be shut and opened: shut, nothing arrives and
-nobody is told, as where a cable was pulled. It forwards bytes and looks at none of them.
+Each direction of each link has a valve that a test can close and open. A closed valve silently stalls traffic, like an
+unplugged cable. The proxies never inspect the bytes that they forward.
 """
 
 from __future__ import annotations
@@ -22,20 +22,21 @@ _CHUNK_BYTES: Final = 65536
 _DIAL_SECONDS: Final = 1.0
 
 _CALL_SECONDS: Final = 5.0
-"""The thread of the proxies does nothing that takes long: whoever waits longer waits for a dead one."""
+"""Timeout for calls into the proxy thread. Its operations are all quick, so a timeout means that it has died."""
 
 _LINGER_RESET: Final = struct.pack("ii", 1, 0)
-"""SO_LINGER on, for no time: closing sends RST."""
+"""`SO_LINGER` with a zero timeout, which makes `close` send an RST."""
 
 _Link = tuple[str, str]
-"""Who dials or sends, and whom."""
+"""A (source, destination) pair of replica IDs."""
 
 
 class PeerProxies:
-    """One proxy for each ordered pair of replicas. `addresses`: where each replica listens (host:port), by id.
+    """One proxy for each ordered pair of replicas.
 
-    Runs in a thread of its own from construction until `close()`; its methods may be called from any other thread.
-    A proxy of a dead replica accepts and resets at once, where the replica's own port would refuse.
+    `addresses` maps each replica ID to its listen address (host:port). The proxies run in a dedicated thread from
+    construction until `close()`, and the methods may be called from any other thread. If a replica is down, its proxy
+    accepts and immediately resets a connection that the real port would refuse.
     """
 
     def __init__(self, addresses: Mapping[str, str]) -> None:
@@ -53,32 +54,32 @@ class PeerProxies:
         asyncio.run_coroutine_threadsafe(self._serve(), self._loop).result(_CALL_SECONDS)
 
     def address(self, dialler: str, target: str) -> str:
-        """Where `dialler` has to dial so as to reach `target`: host:port."""
+        """Return the host:port that `dialler` must connect to in order to reach `target`."""
         host, port = self._listeners[dialler, target].getsockname()[:2]
         return f"{host}:{port}"
 
     def cut(self, one: str, other: str) -> None:
-        """From now on nothing that one of the two sends reaches the other."""
+        """Partition two replicas from each other in both directions."""
         self._set([(one, other), (other, one)], passing=False)
 
     def cut_one_way(self, sender: str, receiver: str) -> None:
-        """From now on nothing that `sender` sends reaches `receiver`; the other way round all is well."""
+        """Block traffic from `sender` to `receiver` only."""
         self._set([(sender, receiver)], passing=False)
 
     def heal(self, one: str, other: str) -> None:
-        """Let everything through between the two again. What was sent meanwhile arrives, as TCP repeats it."""
+        """Heal the partition between two replicas. Stalled data is delivered, as TCP would retransmit it."""
         self._set([(one, other), (other, one)], passing=True)
 
     def isolate(self, member: str) -> None:
-        """Cut one replica off all others."""
+        """Partition one replica from all the others."""
         self._set([link for link in self._valves if member in link], passing=False)
 
     def heal_all(self) -> None:
-        """Let everything through between all."""
+        """Heal every partition."""
         self._set(self._valves, passing=True)
 
     def reset(self, one: str, other: str) -> None:
-        """End every connection between the two with RST. Where nothing is cut they may dial again at once."""
+        """Reset (RST) every connection between two replicas. Unless partitioned, they can reconnect immediately."""
 
         def end() -> None:
             for writer in self._writers[one, other] | self._writers[other, one]:
@@ -87,7 +88,7 @@ class PeerProxies:
         self._call(end)
 
     def close(self) -> None:
-        """Close every socket and end the thread. Harmless when repeated."""
+        """Close all sockets and stop the thread. This is idempotent."""
         if self._loop.is_closed():
             return
         asyncio.run_coroutine_threadsafe(self._stop(), self._loop).result(_CALL_SECONDS)
@@ -108,7 +109,7 @@ class PeerProxies:
         self._call(turn)
 
     def _call(self, do: Callable[[], object]) -> None:
-        """Do something in the thread of the proxies, and wait until it is done."""
+        """Run `do` in the proxy thread and wait for it to finish."""
 
         async def run() -> None:
             do()
@@ -125,7 +126,7 @@ class PeerProxies:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        await asyncio.sleep(0)  # closed transports let go of their sockets one turn of the loop later
+        await asyncio.sleep(0)  # closed transports release their sockets on the next loop iteration
 
     async def _accepted(self, link: _Link, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
@@ -142,7 +143,7 @@ class PeerProxies:
     async def _forward(self, link: _Link, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         there, back = self._valves[link], self._valves[link[1], link[0]]
         if not (there.is_set() and back.is_set()):
-            # A dial that no cable would have carried: its maker waits, and has to dial anew once the cable is whole.
+            # A real partition would have dropped this connection attempt, so make the caller wait and then redial.
             await asyncio.gather(there.wait(), back.wait())
             return
         async with asyncio.timeout(_DIAL_SECONDS):
@@ -154,14 +155,14 @@ class PeerProxies:
                 pumps.create_task(_pump(reader, target_writer, there))
                 pumps.create_task(_pump(target_reader, writer, back))
         except* OSError:
-            await asyncio.gather(there.wait(), back.wait())  # the news of an end takes the same cable
+            await asyncio.gather(there.wait(), back.wait())  # a partition also delays the reset
         finally:
             self._writers[link] -= pair
             _reset(target_writer)
 
 
 async def _pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, valve: asyncio.Event) -> None:
-    """Pass on what comes, and at last the end of the stream, whenever the valve is open."""
+    """Forward data, and finally EOF, whenever the valve is open."""
     while data := await reader.read(_CHUNK_BYTES):
         await valve.wait()
         writer.write(data)
@@ -171,7 +172,7 @@ async def _pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, valv
 
 
 def _reset(writer: asyncio.StreamWriter) -> None:
-    """Close a connection at once. Where both sides had ended it in order, nobody is left to notice the RST."""
+    """Abort a connection with an RST, which is harmless if both sides have already closed it cleanly."""
     if not writer.transport.is_closing():
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)
     writer.transport.abort()
@@ -179,7 +180,7 @@ def _reset(writer: asyncio.StreamWriter) -> None:
 
 def _listener() -> socket.socket:
     listener = socket.create_server(("127.0.0.1", 0))
-    listener.setblocking(False)  # noqa: FBT003 - the name of the method says what is true
+    listener.setblocking(False)  # noqa: FBT003 - the method name explains the flag
     return listener
 
 

@@ -1,6 +1,6 @@
-"""The few protobuf primitives the wire needs, written by hand: varints, fields, bounds.
+"""Minimal protobuf primitives: varints, fields and length prefixes.
 
-Decoding is at least as strict as gogoproto's generated code. Nothing here knows a message.
+Decoding is at least as strict as gogoproto's generated code. This module defines no message types.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ __all__ = [
 ]
 
 MAX_VARINT_BYTES: Final = 10
-"""64 bits in groups of seven: the eleventh byte is an overflow."""
+"""Ten groups of seven bits cover 64 bits, so an eleventh byte is an overflow."""
 
 _LOW_BITS, _MORE_FOLLOW = 0x7F, 0x80
 _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
@@ -34,7 +34,7 @@ _MAX_FIELD_NUMBER: Final = (1 << 29) - 1
 
 
 def uvarint(number: int) -> bytes:
-    """Encode an unsigned integer; a negative one becomes its 64-bit two's complement (10 bytes), as int32/int64 do."""
+    """Encode a varint. As with int32 and int64, a negative number becomes its 10-byte two's complement."""
     if 0 <= number <= _LOW_BITS:
         return _SHORT[number]
     number &= _U64_MASK
@@ -47,10 +47,10 @@ def uvarint(number: int) -> bytes:
 
 
 def read_uvarint(data: bytes | bytearray, start: int = 0) -> tuple[int, int] | None:
-    """Read a varint at `start`: (value, position after it), or None while bytes are missing.
+    """Read a varint at `start` and return (value, end position), or None if it is incomplete.
 
     Raises:
-        BadReplyError: more than ten bytes, or more than 64 bits.
+        BadReplyError: If the varint exceeds ten bytes or 64 bits.
     """
     if start < len(data) and data[start] < _MORE_FOLLOW:
         return data[start], start + 1
@@ -69,60 +69,60 @@ def read_uvarint(data: bytes | bytearray, start: int = 0) -> tuple[int, int] | N
 
 
 def int_field(number: int, value: int) -> bytes:
-    """A varint field; nothing for zero, as proto3 wants."""
+    """Encode a varint field, omitting zero as proto3 requires."""
     return uvarint(number << 3 | _VARINT) + uvarint(value) if value else b""
 
 
 def sfixed64_field(number: int, value: int) -> bytes:
-    """A fixed 64-bit field; nothing for zero."""
+    """Encode a fixed 64-bit field, omitting zero."""
     return uvarint(number << 3 | _FIXED64) + (value & _U64_MASK).to_bytes(8, "little") if value else b""
 
 
 def bytes_field(number: int, value: bytes) -> bytes:
-    """A bytes or string field; nothing for an empty one."""
+    """Encode a bytes or string field, omitting an empty value."""
     return length_field(number, value) if value else b""
 
 
 def length_field(number: int, value: bytes) -> bytes:
-    """A length-delimited field that is always written, even when empty: a non-nullable sub-message of gogoproto."""
+    """Encode a length-delimited field even if it is empty, like a non-nullable gogoproto submessage."""
     return uvarint(number << 3 | _BYTES) + uvarint(len(value)) + value
 
 
 def delimited(message: bytes) -> bytes:
-    """A message after its own length as a varint: how privval frames messages and sign-bytes (`libs/protoio`)."""
+    """Prefix a message with its varint length, as privval does for messages and sign-bytes (`libs/protoio`)."""
     return uvarint(len(message)) + message
 
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """One field as it stood on the wire: its number and its value, an integer or bytes."""
+    """A decoded field: its number and its integer or bytes value."""
 
     number: int
     value: int | bytes
 
     def unsigned(self) -> int:
-        """The value of a varint or fixed field. Raises BadReplyError for a length-delimited one."""
+        """Return the value of a varint or fixed-width field, or raise `BadReplyError` for any other type."""
         if isinstance(self.value, bytes):
             raise BadReplyError(f"field {self.number}: wrong wire type, expected an integer")
         return self.value
 
     def signed(self, bits: int = 64) -> int:
-        """As `unsigned`, read as two's complement and cut to `bits` the way Go converts."""
+        """Return `unsigned()` truncated to `bits` and read as two's complement, like a Go conversion."""
         value = self.unsigned() & ((1 << bits) - 1)
         return value - (1 << bits) if value >> (bits - 1) else value
 
     def raw(self) -> bytes:
-        """The value of a length-delimited field. Raises BadReplyError for a number."""
+        """Return the value of a length-delimited field, or raise `BadReplyError` for any other type."""
         if isinstance(self.value, int):
             raise BadReplyError(f"field {self.number}: wrong wire type, expected bytes")
         return self.value
 
 
 def fields(data: bytes) -> Iterator[Field]:
-    """The fields of a message in their order.
+    """Yield the fields of a message in wire order.
 
     Raises:
-        BadReplyError: truncated, overlong or impossible encodings. Groups are refused.
+        BadReplyError: If the encoding is truncated, overlong or invalid, or uses groups.
     """
     position = 0
     while position < len(data):

@@ -1,7 +1,7 @@
-"""An append-only file of everything that signers answered, one JSON line each, written by several processes at once.
+"""An append-only JSON Lines log of sign requests and replies, which several processes can write at once.
 
-Each line is one write to a file opened for appending, so lines never mix, and what was written outlives its writer.
-A recorder judges nothing and loses nothing quietly: what it cannot write whole, or keep on disk, is an error.
+Each line is a single `O_APPEND` write, so lines never interleave and they survive the death of their writer. The
+recorder does not check what it records, and it never drops data silently: a short write or failed sync raises an error.
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ from judge.observation import Observation
 __all__ = ["LINE_LIMIT_BYTES", "Recorder", "Recording", "read_observations", "read_recording"]
 
 LINE_LIMIT_BYTES: Final = 1 << 20
-"""Longest line. A request with the largest extension a node would send, twice in hex, is far below it."""
+"""Maximum line length. Even the largest vote extension that a node sends, twice over in hex, is far shorter."""
 
 _VERSION: Final = 1
 _SYNC_SECONDS: Final = 0.5
-"""How much of a recording a power cut may take. A killed recorder loses nothing that it was called with."""
+"""The sync interval, which bounds what a power failure can lose. Killing the process loses nothing."""
 
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 class Recorder:
-    """Appends observations to a file; call it like a function, close it or use it as a context manager.
+    """A callable that appends observations to a file. Close it, or use it as a context manager.
 
-    It begins with a line that names its clock: CLOCK_MONOTONIC and the boot of the machine, so that times of all
-    recorders of one host can be compared, and no others. A thread of its own syncs the file twice a second.
+    It first writes a header line that identifies its clock by the host's boot ID, because `CLOCK_MONOTONIC` times are
+    comparable only within one boot of one host. A background thread syncs the file twice a second.
     """
 
     def __init__(self, path: Path) -> None:
@@ -45,18 +45,18 @@ class Recorder:
         self._trouble: OSError | None = None
         size = os.fstat(self._fd).st_size
         if size and os.pread(self._fd, 1, size - 1) != b"\n":
-            self._write(b"\n")  # whoever wrote before was killed in the middle of a line: it stays a line of its own
+            self._write(b"\n")  # terminate the torn line of a writer that was killed
         head = {"recording": _VERSION, "clock": _clock(), "pid": os.getpid(), "wall_clock": time.time()}
         self._write(json.dumps(head, separators=(",", ":")).encode() + b"\n")
         self._syncing = threading.Thread(target=self._sync_in_batches, name="recorder", daemon=True)
         self._syncing.start()
 
     def __call__(self, observation: Observation) -> None:
-        """Append one observation.
+        """Append an observation.
 
         Raises:
-            ValueError: it makes a line longer than `LINE_LIMIT_BYTES`.
-            OSError: the line could not be written whole, or an earlier one not be synced.
+            ValueError: If the line would exceed `LINE_LIMIT_BYTES`.
+            OSError: If the write is incomplete or an earlier sync failed.
         """
         words = {**observation.fields(), **describe(observation)}
         line = json.dumps(words, separators=(",", ":")).encode() + b"\n"
@@ -67,7 +67,7 @@ class Recorder:
         self._write(line)
 
     def close(self) -> None:
-        """Flush to disk and close. Harmless when repeated. Raises OSError as a call does."""
+        """Sync and close the file, raising `OSError` if a sync failed. This is idempotent."""
         if self._over.is_set():
             return
         self._over.set()
@@ -106,7 +106,10 @@ class Recorder:
 
 @dataclass(frozen=True, slots=True)
 class Recording:
-    """What could be read of a file. `torn`: lines that killed writers left unfinished; `clocks`: whose times it has."""
+    """The contents of a recording.
+
+    `torn` counts the lines that killed writers left unfinished, and `clocks` names the clocks of the observations.
+    """
 
     observations: tuple[Observation, ...]
     torn: int
@@ -114,26 +117,25 @@ class Recording:
 
 
 def read_recording(path: Path) -> Recording:
-    """Read a whole recording. Raises ValueError as `read_observations` does."""
+    """Read an entire recording. Errors are the same as for `read_observations`."""
     lines = _Lines(path)
     observations = tuple(lines.observations())
     return Recording(observations, lines.torn, frozenset(seen.clock for seen in observations))
 
 
 def read_observations(path: Path) -> Iterator[Observation]:
-    """Every whole line of a recording, in the order of writing.
+    """Yield the observations of a recording in the order they were written.
 
-    A line that breaks off, at the end of the file or where the next recorder began, belongs to a writer that was
-    killed, and is left out.
+    A torn line at the end of the file or just before a header was left by a killed writer, and is skipped.
 
     Raises:
-        ValueError: any other line that is no observation, with its number.
+        ValueError: If any other line is not an observation. The message includes the line number.
     """
     return _Lines(path).observations()
 
 
 class _Lines:
-    """Reads lines one by one and counts those that were torn."""
+    """A line-by-line reader that counts torn lines."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -163,7 +165,7 @@ class _Lines:
             raise ValueError(broken)
 
     def _read_head(self, line: bytes) -> bool:
-        """Whether a recorder began here; its clock holds from here on."""
+        """Return True if `line` is a recorder's header, and use its clock for the lines that follow."""
         if not line.startswith(b'{"recording":'):
             return False
         try:

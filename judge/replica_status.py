@@ -1,6 +1,6 @@
-"""What a replica says of itself at `GET /status`, read the way a monitoring script would: JSON in, plain values out.
+"""Parse a replica's `GET /status` response into plain values, as a monitoring script would.
 
-A second reading of the body, by hand: the signer's own models are not used. It must not fill in what is not there.
+The parser deliberately avoids the signer's own models, and it must not supply defaults for required fields.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _Object = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class ConnectionReport:
-    """One validator address, and how far the replica has come with it: dialling, waiting, handshaking, connected."""
+    """A replica's connection to one node. `state` is "dialling", "waiting", "handshaking" or "connected"."""
 
     address: str
     state: str
@@ -27,7 +27,7 @@ class ConnectionReport:
 
 @dataclass(frozen=True, slots=True)
 class ChainReport:
-    """One chain: its guard's state, sequence and watermark, its node connections, what it waits for."""
+    """The status of one chain: its guard, its node connections and anything that blocks signing."""
 
     chain_id: str
     guard_state: str
@@ -40,7 +40,7 @@ class ChainReport:
 
 @dataclass(frozen=True, slots=True)
 class PeerReport:
-    """Another replica as this one sees it."""
+    """A peer as the reporting replica sees it."""
 
     id: str
     connected: bool
@@ -49,9 +49,10 @@ class PeerReport:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaStatus:
-    """One replica at one moment. `holder` is who it believes to lead, empty if nobody.
+    """A snapshot of one replica's status.
 
-    `last_signed` is the place of the last signature that it knows of, whoever released it.
+    `holder` is the leader's ID according to this replica, or empty if there is none. `last_signed` is the HRS of the
+    last signature it knows about, whichever replica issued it.
     """
 
     id: str
@@ -64,7 +65,7 @@ class ReplicaStatus:
     peers: tuple[PeerReport, ...]
 
     def serves(self, address: str) -> bool:
-        """Whether the node at this address speaks with this replica now."""
+        """Return True if this replica is connected to the node at `address`."""
         return any(
             connection.address == address and connection.state == "connected"
             for chain in self.chains
@@ -73,12 +74,12 @@ class ReplicaStatus:
 
     @property
     def waiting_for(self) -> str:
-        """What keeps its chains from signing, in its own words."""
+        """The replica's own description of what prevents its chains from signing."""
         return "; ".join(chain.waiting_for for chain in self.chains if chain.waiting_for)
 
 
 def parse_status(body: bytes) -> ReplicaStatus:
-    """Read a body of `GET /status`. Raises ValueError where something is missing or of another kind."""
+    """Parse the body of `GET /status`, raising `ValueError` if a field is missing or has the wrong type."""
     try:
         status = cast("_Object", json.loads(body))
         return ReplicaStatus(

@@ -1,6 +1,6 @@
-"""CometBFT's SecretConnection (`p2p/conn/secret_connection.go`): bytes in, plaintext out, no socket inside.
+"""A sans-I/O implementation of CometBFT's SecretConnection (`p2p/conn/secret_connection.go`).
 
-The protocol is symmetric, so the same object serves a node and, in tests, a signer that is to be judged.
+The protocol is symmetric, so the same class serves both the simulated node and the fake signers in tests.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from judge.wire import ED25519_TAG
 __all__ = ["SEALED_FRAME_BYTES", "SecretConnection"]
 
 CHUNK_BYTES: Final = 1024
-"""Most data bytes in one frame."""
+"""Maximum payload of a frame."""
 
 FRAME_BYTES: Final = 4 + CHUNK_BYTES
 SEALED_FRAME_BYTES: Final = FRAME_BYTES + 16
 
 _HELLO_PREFIX: Final = b"\x22\x0a\x20"
-"""`BytesValue` of 32 bytes, delimited: 34, field 1, 32."""
+"""The prefix of a delimited 32-byte `BytesValue`: total length 34, field 1, field length 32."""
 _HELLO_BYTES: Final = len(_HELLO_PREFIX) + 32
 
 _AUTH_LIMIT: Final = 1024
-"""An AuthSigMessage takes 103 bytes; far more is somebody else's protocol."""
+"""An `AuthSigMessage` is 103 bytes, so a much longer one must belong to a different protocol."""
 
 _TRANSCRIPT_LABEL: Final = b"TENDERMINT_SECRET_CONNECTION_TRANSCRIPT_HASH"
 _KEYS_LABEL: Final = b"TENDERMINT_SECRET_CONNECTION_KEY_AND_CHALLENGE_GEN"
@@ -45,8 +45,8 @@ _LENGTH: Final = struct.Struct("<I")
 class SecretConnection:
     """One end of an encrypted connection.
 
-    Send `hello()` first; give every received byte to `feed()` and send what it returns; once `established`, take the
-    plaintext from `plaintext` (remove what you have used) and seal your own with `seal()`.
+    Send `hello()` first, then pass all received bytes to `feed()` and send whatever it returns. Once `established` is
+    True, consume incoming data from the `plaintext` buffer and encrypt outgoing data with `seal()`.
     """
 
     def __init__(self, identity: Ed25519PrivateKey, ephemeral: X25519PrivateKey | None = None) -> None:
@@ -63,18 +63,19 @@ class SecretConnection:
 
     @property
     def established(self) -> bool:
-        """Whether the other side has proven its key."""
+        """Whether the remote side has authenticated."""
         return self.remote_key is not None
 
     def hello(self) -> bytes:
-        """The 35 bytes both sides send in the clear, without waiting for each other."""
+        """Return the 35-byte cleartext greeting, which both sides send without waiting for each other."""
         return _HELLO_PREFIX + self._ephemeral.public_key().public_bytes_raw()
 
     def feed(self, data: bytes) -> bytes:
-        """Take bytes from the wire; returns bytes to send (the proof of our key, once), else nothing.
+        """Process received bytes and return any bytes to send, which happens once, for our authentication message.
 
         Raises:
-            HandshakeError: a wrong hello, a key of low order, a frame that does not open, a wrong proof.
+            HandshakeError: On an invalid greeting, a low-order key, a frame that fails to decrypt or failed
+                authentication.
         """
         self._wire += data
         answer = b""
@@ -89,7 +90,7 @@ class SecretConnection:
         return answer
 
     def seal(self, data: bytes) -> bytes:
-        """Encrypt into frames of at most 1024 data bytes each."""
+        """Encrypt `data` into frames with up to 1,024 bytes of payload each."""
         if self._send_key is None:
             raise HandshakeError("nothing can be sealed before the keys are agreed on")
         out = bytearray()
@@ -121,7 +122,7 @@ class SecretConnection:
         return self.seal(delimited(self._proof()))
 
     def _proof(self) -> bytes:
-        """AuthSigMessage{pub_key = 1, sig = 2}: our key, and its signature over the challenge."""
+        """Encode `AuthSigMessage{pub_key = 1, sig = 2}` with our key and its signature of the challenge."""
         public_key = bytes_field(ED25519_TAG, self._identity.public_key().public_bytes_raw())
         return length_field(1, public_key) + bytes_field(2, self._identity.sign(self._challenge))
 

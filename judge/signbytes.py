@@ -1,6 +1,6 @@
-"""The canonical bytes a validator signs, as CometBFT v0.34 to v0.40 make them (`types/canonical.go`).
+"""Canonical sign-bytes for CometBFT v0.34 to v0.40 (`types/canonical.go`).
 
-Written by hand from the table of fields; the length prefix belongs to the bytes that are signed.
+The encoding is written directly from the field definitions. The length prefix is part of the signed bytes.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ __all__ = ["block_id_bytes", "extension_sign_bytes", "proposal_sign_bytes", "tim
 
 
 def vote_sign_bytes(chain_id: str, vote: Vote) -> bytes:
-    """What a signature over this vote covers: neither the validator's address and index nor the extension."""
+    """Return a vote's sign-bytes, which exclude the validator's address and index and the vote extension."""
     return delimited(
         int_field(1, vote.type)
         + sfixed64_field(2, vote.height)
@@ -24,7 +24,7 @@ def vote_sign_bytes(chain_id: str, vote: Vote) -> bytes:
 
 
 def proposal_sign_bytes(chain_id: str, proposal: Proposal) -> bytes:
-    """What a signature over this proposal covers; the type is always 32."""
+    """Return a proposal's sign-bytes. The message type is always 32."""
     return delimited(
         int_field(1, MessageType.PROPOSAL)
         + sfixed64_field(2, proposal.height)
@@ -37,7 +37,7 @@ def proposal_sign_bytes(chain_id: str, proposal: Proposal) -> bytes:
 
 
 def extension_sign_bytes(chain_id: str, vote: Vote) -> bytes:
-    """What an extension signature covers (CometBFT v0.38 and later): the extension, height, round and chain."""
+    """Return a vote extension's sign-bytes (CometBFT v0.38 and later): extension, height, round and chain ID."""
     return delimited(
         bytes_field(1, vote.extension)
         + sfixed64_field(2, vote.height)
@@ -47,16 +47,16 @@ def extension_sign_bytes(chain_id: str, vote: Vote) -> bytes:
 
 
 def time_bytes(time: Time) -> bytes:
-    """A `google.protobuf.Timestamp`: seconds and nanoseconds, zeros left out."""
+    """Encode a `google.protobuf.Timestamp`, omitting zero fields."""
     return int_field(1, time.seconds) + int_field(2, time.nanos)
 
 
 def block_id_bytes(block_id: BlockID) -> bytes:
-    """A BlockID; its part set header is always written, even when empty. Canonical and plain form are the same."""
+    """Encode a `BlockID`, whose canonical and plain forms are identical. An empty part set header is included."""
     part_set_header = int_field(1, block_id.parts_total) + bytes_field(2, block_id.parts_hash)
     return bytes_field(1, block_id.hash) + length_field(2, part_set_header)
 
 
 def _canonical_block_id(number: int, block_id: BlockID) -> bytes:
-    """The canonical form leaves the whole field out for nil, where the plain message always carries it."""
+    """Encode a canonical block ID field. Unlike the plain message, the canonical form omits it for nil."""
     return b"" if block_id.is_nil else length_field(number, block_id_bytes(block_id))

@@ -1,7 +1,6 @@
-"""Several replicas of cmkms that sign for one chain as one: made, started, killed, paused and cut off from each other.
+"""Run a cluster of cmkms processes for one chain, and kill, pause or partition its replicas.
 
-It drives programs by their command line and reads their `/status`, as an operator with a script would; it decides
-nothing for them.
+Like an operator's script, this module uses only the command line and `/status`. It makes no decisions for the replicas.
 """
 
 from __future__ import annotations
@@ -28,9 +27,9 @@ _NOWHERE: Final = "127.0.0.77"
 
 
 class HomesBy(Enum):
-    """Which command makes the homes: `cmkms init` for each replica, or `cmkms cluster init` for all.
+    """How the homes are created: by `cmkms init` for each replica, or by one `cmkms cluster init`.
 
-    With `SHARES` the key is split among them.
+    `SHARES` also splits the key among the replicas.
     """
 
     INIT = "init"
@@ -39,14 +38,14 @@ class HomesBy(Enum):
 
 
 class CmkmsCluster:
-    """Replicas `node-0`, `node-1`, ... of one chain, each in a folder of its own name inside `directory`.
+    """Replicas `node-0`, `node-1`, ... of one chain, each in its own subdirectory of `directory`.
 
-    One replica alone is a cluster, too. With `peer_proxies` they reach each other through proxies, which are
-    `self.proxies`. As a context manager it ends every replica.
+    A single replica is also a valid cluster. With `peer_proxies`, peer traffic goes through `self.proxies`. When used
+    as a context manager, the cluster kills every replica on exit.
     """
 
     replica_type: ClassVar[type[CmkmsProcess]] = CmkmsProcess
-    """How a replica is made and run; tests of faults have types of their own."""
+    """The class that creates and runs a replica. Fault injection tests override it."""
 
     def __init__(
         self,
@@ -70,7 +69,7 @@ class CmkmsCluster:
         addresses = {member: replica.raft_addr for member, replica in self._replicas.items()}
         self._proxies = PeerProxies(addresses) if peer_proxies else None
         for replica in self._replicas.values() if peer_proxies else ():
-            # By a name: its own line may then have another address.
+            # With a host name here, the replica's own peer list entry may have a different address.
             replica.raft_addr = replica.raft_addr.replace("127.0.0.1", "localhost")
         for replica in self._replicas.values():
             replica.peers = self._peer_lines(replica.id)
@@ -83,10 +82,10 @@ class CmkmsCluster:
     ) -> None:
         self.close()
 
-    # ------------------------------------------------------------------------------------------------- making it
+    # ------------------------------------------------------------------------------------------------------------ setup
 
     def initialise(self, key_file: Path | None = None) -> bytes:
-        """Make every home, and give all of them one key; as `make_homes` and `give_key`."""
+        """Create every home, install the same key in each (or split it into shares), and return the public key."""
         if self._homes_by is HomesBy.SHARES:
             whole = CmkmsProcess(self.directory / "whole", self.chain_id, self._validator_addrs)
             pub_key = whole.initialise(key_file)
@@ -96,7 +95,7 @@ class CmkmsCluster:
         return self.give_key(key_file)
 
     def make_homes(self) -> None:
-        """Make every home. Raises SignerProcessError."""
+        """Create every home, raising `SignerProcessError` on failure."""
         if self._homes_by is HomesBy.CLUSTER_INIT:
             self._cluster_init()
         else:
@@ -104,9 +103,10 @@ class CmkmsCluster:
                 list(pool.map(CmkmsProcess.make_home, self._replicas.values()))
 
     def give_key(self, key_file: Path | None = None) -> bytes:
-        """Give every replica the consensus key of `key_file` (CometBFT's form), or a new one.
+        """Install a consensus key on every replica and return its 32-byte public key.
 
-        Returns the public key (32 bytes). Raises SignerProcessError.
+        The key is read from `key_file`, in CometBFT's format, or else generated. Raises `SignerProcessError` on
+        failure.
         """
         first, *others = self._replicas.values()
         if key_file is None:
@@ -119,9 +119,10 @@ class CmkmsCluster:
         return first.pub_key()
 
     def start_all(self, *, never_signed: Iterable[str] | None = None) -> None:
-        """Start every replica that does not run, without waiting.
+        """Start every stopped replica, without waiting.
 
-        At its first start each one says that the key has never signed, or only those named in `never_signed`.
+        By default, each replica gets `--never-signed` on its first start. If `never_signed` is given, only the replicas
+        it names get the flag.
         """
         told = None if never_signed is None else frozenset(never_signed)
         for replica in self._replicas.values():
@@ -129,10 +130,10 @@ class CmkmsCluster:
                 replica.start(never_signed=None if told is None else replica.id in told)
 
     def wait_ready(self, seconds: float) -> None:
-        """Wait until every living replica sees its peers that live, and all say that the cluster can sign.
+        """Wait until `ready` returns True.
 
         Raises:
-            SignerProcessError: not within `seconds`, or one of them ended; with what each waits for and its log's end.
+            SignerProcessError: If `seconds` elapse or a replica exits. The message includes the output of `logs`.
         """
         living = self.alive
         deadline = time.monotonic() + seconds
@@ -143,7 +144,7 @@ class CmkmsCluster:
             time.sleep(_POLL_SECONDS)
 
     def ready(self) -> bool:
-        """Whether every living replica sees its peers that live, and says that the cluster can sign."""
+        """Return True if all running replicas are connected to each other and report that they can sign."""
         alive = set(self.alive)
         statuses = self.statuses()
         return bool(alive) and all(
@@ -154,55 +155,55 @@ class CmkmsCluster:
         )
 
     def close(self) -> None:
-        """End every replica with SIGKILL, and the proxies. Harmless when repeated."""
+        """Kill every replica with SIGKILL and close the proxies. This is idempotent."""
         for replica in self._replicas.values():
             replica.kill()
         if self._proxies is not None:
             self._proxies.close()
 
-    # ------------------------------------------------------------------------------------------------- looking at it
+    # ------------------------------------------------------------------------------------------------------- inspection
 
     @property
     def proxies(self) -> PeerProxies:
-        """The network between the replicas. Raises SignerProcessError where the cluster was made without proxies."""
+        """The proxies between the replicas. Raises `SignerProcessError` unless `peer_proxies` was set."""
         if self._proxies is None:
             raise SignerProcessError("these replicas reach each other directly: make the cluster with peer_proxies")
         return self._proxies
 
     def replica(self, member: str) -> CmkmsProcess:
-        """One replica by its id."""
+        """Return the replica with this ID."""
         return self._replicas[member]
 
     @property
     def homes(self) -> dict[str, Path]:
-        """The home of each replica, by its id."""
+        """Each replica's home directory, by replica ID."""
         return {member: replica.home for member, replica in self._replicas.items()}
 
     @property
     def alive(self) -> tuple[str, ...]:
-        """The replicas whose processes run (or are paused)."""
+        """The IDs of the running replicas, including paused ones."""
         return tuple(member for member, replica in self._replicas.items() if replica.alive)
 
     def others(self, *members: str) -> tuple[str, ...]:
-        """All replicas but these."""
+        """Return the IDs of all replicas except `members`."""
         return tuple(member for member in self.members if member not in members)
 
     def statuses(self) -> dict[str, ReplicaStatus]:
-        """What each replica says of itself now; those that do not answer are left out."""
+        """Fetch the status of each running replica, omitting those that do not respond."""
         found = {member: replica.status() for member, replica in self._replicas.items() if replica.alive}
         return {member: status for member, status in found.items() if status is not None}
 
     def holder(self) -> str | None:
-        """Who leads by its own word; of two, the one of the later term."""
+        """Return the replica that claims to be the leader. If several do, the highest term wins."""
         leading = [status for status in self.statuses().values() if status.is_leader]
         return max(leading, key=lambda status: status.term).id if leading else None
 
     def connected_to(self, address: str) -> str | None:
-        """Which replica the node at this address is served by."""
+        """Return the replica that is connected to the node at `address`, if any."""
         return next((member for member, status in self.statuses().items() if status.serves(address)), None)
 
     def wait_holder(self, seconds: float, *, other_than: str | None = None) -> str:
-        """Wait until somebody (else) leads; returns its id. Raises SignerProcessError after `seconds`."""
+        """Wait for a leader other than `other_than` and return its ID, or raise `SignerProcessError` on timeout."""
         deadline = time.monotonic() + seconds
         while (holder := self.holder()) is None or holder == other_than:
             if time.monotonic() > deadline:
@@ -212,7 +213,7 @@ class CmkmsCluster:
         return holder
 
     def logs(self) -> str:
-        """What each replica waits for, and the end of its log."""
+        """Return the tail of each replica's log, together with what it is waiting for."""
         statuses: dict[str, ReplicaStatus] = {}
         with contextlib.suppress(ValueError):
             statuses = self.statuses()
@@ -223,40 +224,40 @@ class CmkmsCluster:
         return "\n".join(parts)
 
     def guard_files(self) -> dict[str, bytes | None]:
-        """What lies on each replica's disk for the chain, whether it runs or not; None where there is no guard."""
+        """Read each replica's guard file, whether or not it is running. A missing file maps to None."""
         paths = {member: replica.guard_file for member, replica in self._replicas.items()}
         return {member: path.read_bytes() if path.exists() else None for member, path in paths.items()}
 
     def check_guards(self, observations: Iterable[Observation]) -> list[str]:
-        """What is wrong with the guards after all that was observed; nothing if a majority stands where it has to."""
+        """Check that a majority of guards cover the highest observed signature, and return any problems."""
         return check_guards(self.guard_files(), observations)
 
-    # ------------------------------------------------------------------------------------------------- harming it
+    # -------------------------------------------------------------------------------------------------- fault injection
 
     def start(self, member: str) -> None:
-        """Start one replica again, without waiting."""
+        """Restart a replica, without waiting."""
         self._replicas[member].start()
 
     def kill(self, member: str) -> None:
-        """SIGKILL to one replica."""
+        """Send SIGKILL to a replica."""
         self._replicas[member].kill()
 
     def terminate(self, member: str) -> float:
-        """SIGTERM to one replica; returns the seconds until it had ended."""
+        """Send SIGTERM to a replica and return the seconds it took to exit."""
         return self._replicas[member].terminate()
 
     def pause(self, member: str) -> None:
-        """SIGSTOP to one replica: its sockets stay open and nobody answers."""
+        """Send SIGSTOP to a replica, which leaves its sockets open but unresponsive."""
         self._replicas[member].pause()
 
     def resume(self, member: str) -> None:
-        """SIGCONT to one replica."""
+        """Send SIGCONT to a replica."""
         self._replicas[member].resume()
 
-    # ------------------------------------------------------------------------------------------------- details
+    # ---------------------------------------------------------------------------------------------------------- helpers
 
     def _peer_lines(self, member: str) -> tuple[str, ...]:
-        """The `--peer` lines of one replica; none for a replica alone, nor where the configuration holds them."""
+        """Return a replica's `--peer` values, or none if it is standalone or its config already lists the peers."""
         if len(self.members) == 1 or (self._homes_by is not HomesBy.INIT and self._proxies is None):
             return ()
         return tuple(f"{other}={self._address(member, other)}" for other in self.members)
@@ -265,7 +266,7 @@ class CmkmsCluster:
         if self._proxies is None:
             return self._replicas[other].raft_addr
         if member == other:
-            # Replicas tell each other where they are found, and would pass the proxies by: nobody listens there.
+            # Replicas advertise their own addresses, which would let peers bypass the proxies, so use a dead address.
             return self._replicas[other].raft_addr.replace("localhost", _NOWHERE)
         return self._proxies.address(member, other)
 

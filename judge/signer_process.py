@@ -1,7 +1,7 @@
-"""A cmkms as its operator sees it: made by its command line in a directory of its own, started, killed, started again.
+"""Run cmkms as a subprocess, as an operator would: create its home, then start, kill and restart it.
 
-Demo, benchmarks and tests drive it, alone or as one replica of several (`signer_cluster.py`). It imports nothing of the
-signer: a process, its files and its HTTP address are all it has.
+The demo, benchmarks and tests use it standalone or as part of a cluster (see `signer_cluster.py`). It imports nothing
+from the signer and relies only on the process, its files and its HTTP endpoint.
 """
 
 from __future__ import annotations
@@ -45,16 +45,16 @@ _COMMAND_SECONDS: Final = 90.0
 _STOP_SECONDS: Final = 5.0
 _HTTP_SECONDS: Final = 1.0
 _STATUS_BYTES: Final = 1 << 20
-"""A status is some kilobytes long; what is longer is none."""
+"""Size limit for a status response. A real one is only a few kilobytes."""
 _LOG_TAIL_LINES: Final = 30
 _POLL_SECONDS: Final = 0.01
 _EXIT_POLL_SECONDS: Final = 0.002
 
 _HTTP: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-"""Whatever proxy this machine has for the world, a replica on the loopback is asked directly."""
+"""An opener that ignores the host's proxy settings, so that loopback requests go directly to the replica."""
 
 _reserved: list[socket.socket] = []
-"""Keeps the ports that were handed out."""
+"""Sockets that hold the ports returned by `free_port`."""
 
 
 @atexit.register
@@ -64,14 +64,14 @@ def _let_go() -> None:
 
 
 class SignerProcessError(RuntimeError):
-    """A command of cmkms failed, or the signer did not come up: holds what it said."""
+    """A cmkms command failed or the signer did not start. The message includes its output."""
 
 
 def reserved_port() -> socket.socket:
-    """A socket bound to a port of the loopback, which is free for a program that will listen there until it is closed.
+    """Return a socket that reserves a loopback port until it is closed.
 
-    It does not listen: the kernel gives the port to no connection and to no other search for a free one meanwhile, and
-    connecting there is refused. Whoever listens with SO_REUSEADDR, as servers do, may.
+    The socket is bound but not listening, so connections are refused and the kernel does not hand the port out as an
+    ephemeral one. A server can still listen on it with `SO_REUSEADDR`.
     """
     reserved = socket.socket()
     reserved.bind(("127.0.0.1", 0))
@@ -80,7 +80,7 @@ def reserved_port() -> socket.socket:
 
 
 def free_port() -> int:
-    """A `reserved_port` that nobody else is given while this process lives."""
+    """Return a loopback port that stays reserved for the life of this process."""
     reserved = reserved_port()
     _reserved.append(reserved)
     port: int = reserved.getsockname()[1]
@@ -88,27 +88,27 @@ def free_port() -> int:
 
 
 class RunningProgram(Protocol):
-    """A process as `subprocess.Popen` shows it."""
+    """The subset of `subprocess.Popen` that is needed to control a process."""
 
     @property
     def pid(self) -> int:
-        """Its process id."""
+        """The process ID."""
         ...
 
     def poll(self) -> int | None:
-        """Its exit code, negative for a signal; None while it runs."""
+        """Return the exit code (negative for a signal), or None if the process is still running."""
         ...
 
     def wait(self) -> int:
-        """Wait for its end; returns the exit code."""
+        """Wait for the process to exit and return its exit code."""
         ...
 
     def send_signal(self, sig: int, /) -> None:
-        """Send a signal, unless it has ended."""
+        """Send a signal, unless the process has exited."""
         ...
 
     def kill(self) -> None:
-        """As `send_signal`, with SIGKILL."""
+        """Send SIGKILL, unless the process has exited."""
         ...
 
 
@@ -119,8 +119,8 @@ def launch(
     errors: IO[bytes],
     more: Mapping[str, str] = _NOTHING,
 ) -> RunningProgram:
-    """Start a program with these arguments, and `more` in its environment. Tests put a faster way in its place."""
-    return subprocess.Popen(  # noqa: S603 - our own programs, by full lists of arguments
+    """Start a program with `more` added to its environment. Tests replace this with a faster launcher."""
+    return subprocess.Popen(  # noqa: S603 - trusted programs, and no shell
         [*program, *arguments],
         stdin=subprocess.DEVNULL,
         stdout=out,
@@ -131,12 +131,12 @@ def launch(
 
 
 def environment() -> dict[str, str]:
-    """Our environment, without the settings of a cmkms that may run on this machine."""
+    """Return the current environment without any cmkms settings."""
     return {name: value for name, value in os.environ.items() if not name.startswith(("CMKMS_", "COMETKMS_"))}
 
 
 def run_cmkms(*arguments: str, **more: str) -> str:
-    """Run a `cmkms` command to its end; returns what it printed. Raises SignerProcessError if it fails."""
+    """Run a `cmkms` command and return its stdout, raising `SignerProcessError` if it fails."""
     with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as errors:
         process = launch(CMKMS, arguments, out, errors, more)
         try:
@@ -151,11 +151,11 @@ def run_cmkms(*arguments: str, **more: str) -> str:
 
 
 class CmkmsProcess:
-    """One replica for one chain, with `home` and `cmkms.log` inside `directory`.
+    """One replica of one chain, with its `home` and `cmkms.log` in `directory`.
 
-    `peers` are the `--peer` lines that it is made and started with, its own among them; none leaves that to its
-    configuration, which is made for a replica alone. It is allowed unsafe file systems: tests and demos live in
-    temporary directories, which may forget. Never do that for a real validator.
+    `peers` holds the `--peer` values for `init` and `start`, including the replica's own. If it is empty, the config
+    file decides, and a new home is standalone. The replica runs with `--allow-unsafe` because tests and demos use
+    temporary directories, which may not be durable. Never do this for a real validator.
     """
 
     def __init__(
@@ -169,7 +169,7 @@ class CmkmsProcess:
         self.raft_addr = f"127.0.0.1:{free_port()}"
         self.peers: tuple[str, ...] = ()
         self.program: tuple[str, ...] = CMKMS
-        """What is started; tests of faults put a program before it that makes its world worse."""
+        """The command to run. Fault injection tests substitute a wrapper."""
         self._directory = directory
         self._validator_addrs = tuple(validator_addrs)
         self._process: RunningProgram | None = None
@@ -177,18 +177,19 @@ class CmkmsProcess:
 
     @property
     def key_file(self) -> Path:
-        """Where its consensus key is expected."""
+        """The path of the consensus key."""
         return self.home / "priv" / "priv_validator_key.json"
 
     @property
     def guard_file(self) -> Path:
-        """Where the guard of its chain lies."""
+        """The path of the chain's guard file."""
         return self.home / "data" / self.chain_id / "guard"
 
     def initialise(self, key_file: Path | None = None) -> bytes:
-        """Make the home, and a new consensus key, or take that of `key_file` (CometBFT's form) over.
+        """Create the home, install a consensus key and return its 32-byte public key.
 
-        Returns the public key (32 bytes). Raises SignerProcessError.
+        The key is read from `key_file`, in CometBFT's format, or else generated. Raises `SignerProcessError` on
+        failure.
         """
         self.make_home()
         if key_file is None:
@@ -198,7 +199,7 @@ class CmkmsProcess:
         return self.pub_key()
 
     def make_home(self) -> None:
-        """`cmkms init`, alone if there are no `peers`, else with their list. Raises SignerProcessError."""
+        """Run `cmkms init`, as a standalone replica if `peers` is empty. Raises `SignerProcessError` on failure."""
         self._directory.mkdir(parents=True, exist_ok=True)
         addresses = [part for address in self._validator_addrs for part in ("--validator-addr", address)]
         self.command(
@@ -213,13 +214,13 @@ class CmkmsProcess:
         self.key_file.write_bytes(key_file.read_bytes())
 
     def pub_key(self) -> bytes:
-        """The public half of the key in the home, 32 bytes."""
+        """Return the 32-byte public key from the key file in the home."""
         return base64.b64decode(json.loads(self.key_file.read_text())["pub_key"]["value"])
 
     def start(self, *, never_signed: bool | None = None) -> None:
-        """Start it, without waiting. The first start says that this key has never signed; later ones must not.
+        """Start the replica, without waiting.
 
-        `never_signed` says so, or not, against that rule.
+        By default, only the first start passes `--never-signed`. Set `never_signed` to override that.
         """
         if self.alive:
             raise SignerProcessError(f"{self.id} runs already")
@@ -233,7 +234,7 @@ class CmkmsProcess:
         self._activated = True
 
     def wait_healthy(self, seconds: float) -> None:
-        """Wait until `/healthz` answers. Raises SignerProcessError with the end of the log after `seconds`."""
+        """Wait for `/healthz` to succeed, or raise `SignerProcessError` with the log tail after `seconds`."""
         deadline = time.monotonic() + seconds
         while not self.healthy():
             if not self.alive or time.monotonic() > deadline:
@@ -241,59 +242,59 @@ class CmkmsProcess:
             time.sleep(_POLL_SECONDS)
 
     def healthy(self) -> bool:
-        """Whether `/healthz` answers ok now."""
+        """Return True if `/healthz` responds with `ok`."""
         return self._get("/healthz") == b"ok"
 
     def status(self) -> ReplicaStatus | None:
-        """What `/status` says now; None where nobody answers within a second.
+        """Fetch `/status`, or return None if there is no response within a second.
 
         Raises:
-            ValueError: the answer is no status.
+            ValueError: If the response is not a valid status.
         """
         body = self._get("/status")
         return None if body is None else parse_status(body)
 
     @property
     def alive(self) -> bool:
-        """Whether the process runs, or is paused."""
+        """Whether the process is running or paused."""
         return self._process is not None and self._process.poll() is None
 
     @property
     def pid(self) -> int:
-        """Its process id. Raises SignerProcessError when it was never started."""
+        """The process ID. Raises `SignerProcessError` if the replica was never started."""
         if self._process is None:
             raise SignerProcessError(f"{self.id} was never started")
         return self._process.pid
 
     @property
     def exit_code(self) -> int | None:
-        """How its last process ended, negative for a signal; None while it runs or if it never did."""
+        """The last exit code (negative for a signal), or None if the replica is running or was never started."""
         return None if self._process is None else self._process.poll()
 
     def kill(self) -> None:
-        """End it as a crash would: SIGKILL."""
+        """Simulate a crash with SIGKILL."""
         self._end(signal.SIGKILL)
 
     def terminate(self) -> float:
-        """End it in good order: SIGTERM, and SIGKILL after five seconds. Returns the seconds it took."""
+        """Shut down gracefully with SIGTERM (SIGKILL after five seconds) and return the seconds it took."""
         return self._end(signal.SIGTERM)
 
     def pause(self) -> None:
-        """Stop it in the middle of whatever it does, its sockets open: SIGSTOP."""
+        """Freeze the process with SIGSTOP, leaving its sockets open."""
         os.kill(self.pid, signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Let it go on after `pause`: SIGCONT."""
+        """Resume a paused process with SIGCONT."""
         if self.alive:
             os.kill(self.pid, signal.SIGCONT)
 
     def log_tail(self) -> str:
-        """The end of its log."""
+        """Return the last lines of the log."""
         lines = self.log_file.read_text(errors="replace").splitlines() if self.log_file.exists() else []
         return "\n".join(lines[-_LOG_TAIL_LINES:])
 
     def command(self, *arguments: str) -> str:
-        """Run a `cmkms` command to its end; returns what it printed. Raises SignerProcessError if it fails."""
+        """Run a `cmkms` command and return its stdout, raising `SignerProcessError` if it fails."""
         return run_cmkms(*arguments)
 
     def _peer_flags(self) -> tuple[str, ...]:
@@ -305,7 +306,7 @@ class CmkmsProcess:
             _HTTP.open(f"http://{self.http_addr}{path}", timeout=_HTTP_SECONDS) as answer,
         ):
             body = bytes(answer.read(_STATUS_BYTES))
-            # A replica that dies as it answers leaves a body cut short, of which reading by size says nothing.
+            # If the replica dies mid-response, `read(n)` returns a truncated body without raising an error.
             return None if answer.length else body
         return None
 
@@ -314,7 +315,7 @@ class CmkmsProcess:
 
     def _end(self, number: signal.Signals) -> float:
         begun = time.monotonic()
-        process = self._process  # it may be started again in the meantime, by another thread
+        process = self._process  # another thread may restart the replica
         if process is None:
             return 0.0
         if process.poll() is None:

@@ -1,7 +1,7 @@
-"""Non-blocking sockets awaited one operation at a time, with what the kernel says passed on unchanged.
+"""Async operations on non-blocking sockets, with no read-ahead and with kernel errors passed through.
 
-A reader that is not asked for reads nothing: that is how a node fails to notice that its signer has gone, and the
-simulated node must fail to notice it in the same way.
+A real node reads only when it expects a reply, which is why it can fail to notice that its signer has gone. The
+simulated node must have the same blind spot.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ _BACKLOG: Final = 128
 _RECEIVE_BYTES: Final = 65536
 
 _CREDENTIALS: Final = struct.Struct("3i")
-"""`struct ucred` of Linux: process, user, group."""
+"""Linux's `struct ucred`: PID, UID and GID."""
 
 
 @dataclass(frozen=True, slots=True)
 class ListenAddress:
-    """Where a node listens for its signer: a host and port, or the path of a Unix socket."""
+    """A node's privval listen address: a host and port, or the path of a Unix socket."""
 
     host: str = ""
     port: int = 0
@@ -35,10 +35,10 @@ class ListenAddress:
 
     @classmethod
     def parse(cls, text: str) -> ListenAddress:
-        """Read `tcp://host:port`, `unix:///path` or a bare `host:port`, as `priv_validator_laddr` is read.
+        """Parse `tcp://host:port`, `unix:///path` or a bare `host:port`, like `priv_validator_laddr`.
 
         Raises:
-            ValueError: neither of these.
+            ValueError: If `text` has none of these forms.
         """
         scheme, separator, rest = text.partition("://")
         if not separator:
@@ -55,7 +55,7 @@ class ListenAddress:
 
 
 def listen(address: ListenAddress) -> socket.socket:
-    """A listening socket, non-blocking. A stale Unix socket is removed first, as an operator has to."""
+    """Return a non-blocking listening socket. A stale Unix socket is removed first, as an operator would do."""
     if address.path:
         path = Path(address.path)
         if path.exists() and stat.S_ISSOCK(path.stat().st_mode):
@@ -75,7 +75,7 @@ def listen(address: ListenAddress) -> socket.socket:
 
 
 async def accept(listener: socket.socket, seconds: float) -> socket.socket:
-    """The next connection of the backlog. Raises TimeoutError after `seconds`."""
+    """Accept the next connection, or raise `TimeoutError` after `seconds`."""
     async with asyncio.timeout(seconds):
         while True:
             try:
@@ -90,7 +90,7 @@ async def accept(listener: socket.socket, seconds: float) -> socket.socket:
 
 
 async def receive(connection: socket.socket, seconds: float) -> bytes:
-    """What has arrived; empty at the end of the stream. Raises TimeoutError and OSError."""
+    """Wait for data and return it, or empty bytes at EOF. Raises `TimeoutError` or `OSError`."""
     async with asyncio.timeout(seconds):
         while True:
             try:
@@ -100,7 +100,7 @@ async def receive(connection: socket.socket, seconds: float) -> bytes:
 
 
 def arrived(connection: socket.socket) -> bytes:
-    """What lies in the kernel's buffer now, without waiting; errors and the end of the stream are no matter."""
+    """Drain the kernel's receive buffer without waiting, ignoring errors and EOF."""
     data = b""
     with contextlib.suppress(OSError):
         while more := connection.recv(_RECEIVE_BYTES):
@@ -109,14 +109,14 @@ def arrived(connection: socket.socket) -> bytes:
 
 
 def peer_pid(connection: socket.socket) -> int:
-    """The process that dialled a Unix socket, as the kernel noted it then (SO_PEERCRED)."""
+    """Return the PID of the process that connected to a Unix socket (`SO_PEERCRED`)."""
     noted = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     pid: int = _CREDENTIALS.unpack(noted)[0]
     return pid
 
 
 async def send_all(connection: socket.socket, data: bytes, seconds: float) -> None:
-    """Send every byte, with at most `seconds` between two that get through. Raises TimeoutError and OSError."""
+    """Send all of `data`, raising `TimeoutError` if the connection stalls for `seconds`."""
     view = memoryview(data)
     while view:
         async with asyncio.timeout(seconds):

@@ -1,6 +1,7 @@
-"""Votes, proposals, block ids and times as the validator's side knows them.
+"""Value types for votes, proposals, block IDs and timestamps.
 
-Plain values with plain integers, so that a judge can also hold what no honest peer would send. No encoding here.
+Fields are unvalidated, so that they can also represent messages that no honest peer would send. The encodings are in
+`wire.py` and `signbytes.py`.
 """
 
 from __future__ import annotations
@@ -15,11 +16,11 @@ __all__ = ["HRS", "NIL_BLOCK", "NO_POL", "ZERO_TIME", "BlockID", "MessageType", 
 NANOS_PER_SECOND: Final = 1_000_000_000
 
 NO_POL: Final = -1
-"""Proof-of-lock round of a proposal that has none (CometBFT `types/proposal.go`)."""
+"""The proof-of-lock round of a proposal without a lock (CometBFT `types/proposal.go`)."""
 
 
 class MessageType(IntEnum):
-    """SignedMsgType of CometBFT (`proto/tendermint/types/types.proto`)."""
+    """CometBFT's `SignedMsgType` (`proto/tendermint/types/types.proto`)."""
 
     UNKNOWN = 0
     PREVOTE = 1
@@ -31,13 +32,13 @@ _STEPS: Final = {MessageType.PROPOSAL: 1, MessageType.PREVOTE: 2, MessageType.PR
 
 
 def step_of(message_type: int) -> int:
-    """The step a type is signed at: 1 propose, 2 prevote, 3 precommit; 0 for anything else (`privval/file.go`)."""
+    """Return the step for a message type: 1 proposal, 2 prevote, 3 precommit, otherwise 0 (`privval/file.go`)."""
     return next((step for known, step in _STEPS.items() if known == message_type), 0)
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class HRS:
-    """Height, round and step: the place at which a key signs once. Ordered as the chain goes on."""
+    """A height, round and step, ordered as in consensus. A key may sign only one message per HRS."""
 
     height: int
     round: int
@@ -49,33 +50,33 @@ class HRS:
 
 @dataclass(frozen=True, slots=True)
 class Time:
-    """A moment in Unix seconds and nanoseconds, as `google.protobuf.Timestamp` carries it."""
+    """A Unix time in seconds and nanoseconds, like `google.protobuf.Timestamp`."""
 
     seconds: int = 0
     nanos: int = 0
 
     @classmethod
     def now(cls) -> Time:
-        """The wall clock of this machine."""
+        """Return the current wall-clock time."""
         return cls.from_nanos(time.time_ns())
 
     @classmethod
     def from_nanos(cls, nanos: int) -> Time:
-        """The moment that lies `nanos` nanoseconds after the Unix epoch."""
+        """Return the time `nanos` nanoseconds after the Unix epoch."""
         return cls(*divmod(nanos, NANOS_PER_SECOND))
 
     def later(self, nanos: int) -> Time:
-        """The moment `nanos` nanoseconds after this one."""
+        """Return the time `nanos` nanoseconds after this one."""
         return Time.from_nanos(self.seconds * NANOS_PER_SECOND + self.nanos + nanos)
 
 
 ZERO_TIME: Final = Time(-62135596800, 0)
-"""Go's zero time, 0001-01-01: what a Go decoder makes of an absent timestamp."""
+"""Go's zero time (0001-01-01), which a Go decoder produces for a missing timestamp."""
 
 
 @dataclass(frozen=True, slots=True)
 class BlockID:
-    """A block's hash and the header of its part set. All empty: a vote for nil."""
+    """A block hash and part set header. All fields are empty in a nil vote."""
 
     hash: bytes = b""
     parts_total: int = 0
@@ -83,7 +84,7 @@ class BlockID:
 
     @property
     def is_nil(self) -> bool:
-        """Whether this names no block at all (CometBFT `BlockID.IsZero`)."""
+        """Whether this is the nil block ID (CometBFT's `BlockID.IsZero`)."""
         return not self.hash and not self.parts_total and not self.parts_hash
 
 
@@ -92,7 +93,7 @@ NIL_BLOCK: Final = BlockID()
 
 @dataclass(frozen=True, slots=True)
 class Vote:
-    """A prevote or precommit, with what a node sends along and what a signer fills in."""
+    """A prevote or precommit, including the signature fields that the signer fills in."""
 
     type: int
     height: int
@@ -107,13 +108,13 @@ class Vote:
 
     @property
     def hrs(self) -> HRS:
-        """Where this vote is signed."""
+        """The vote's height, round and step."""
         return HRS(self.height, self.round, step_of(self.type))
 
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """A proposal of a block. `pol_round` is -1 where there is no proof of lock."""
+    """A block proposal. `pol_round` is -1 if there is no proof of lock."""
 
     height: int
     round: int
@@ -125,5 +126,5 @@ class Proposal:
 
     @property
     def hrs(self) -> HRS:
-        """Where this proposal is signed: the forced type makes it step 1 whatever `type` says."""
+        """The proposal's HRS. The step is always 1, because the sign-bytes ignore `type`."""
         return HRS(self.height, self.round, _STEPS[MessageType.PROPOSAL])

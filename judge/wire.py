@@ -1,6 +1,7 @@
-"""The eight messages of `tendermint.privval` (CometBFT v0.34 to v0.40): requests encoded, replies decoded.
+"""Codec for the eight `tendermint.privval` messages (CometBFT v0.34 to v0.40).
 
-The other two directions exist as well, for signers that tests build to be judged. Framing lives with the connection.
+A node encodes requests and decodes replies. The opposite directions are for reading recorded requests and for the fake
+signers in tests. Framing is left to the connection.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ __all__ = [
 
 
 class Kind(IntEnum):
-    """Tags of the outer oneof (`proto/tendermint/privval/types.proto`). A reply's tag is its request's plus one."""
+    """Request tags in the outer oneof (`proto/tendermint/privval/types.proto`). Add one for the reply's tag."""
 
     PUB_KEY = 1
     SIGN_VOTE = 3
@@ -45,14 +46,14 @@ class Kind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class PubKeyRequest:
-    """Asks for the consensus public key."""
+    """A request for the consensus public key."""
 
     chain_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class SignVoteRequest:
-    """Asks for a prevote or precommit. `skip_extension_signing` is a field of v1 and v2 nodes only."""
+    """A request to sign a prevote or precommit. Only v1 and v2 nodes send `skip_extension_signing`."""
 
     chain_id: str
     vote: Vote
@@ -61,7 +62,7 @@ class SignVoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class SignProposalRequest:
-    """Asks for a proposal."""
+    """A request to sign a proposal."""
 
     chain_id: str
     proposal: Proposal
@@ -69,12 +70,12 @@ class SignProposalRequest:
 
 @dataclass(frozen=True, slots=True)
 class PingRequest:
-    """Asks whether the signer is alive."""
+    """A keepalive request."""
 
 
 @dataclass(frozen=True, slots=True)
 class PubKeyReply:
-    """The public key in the form of v0.34-v0.40 (`pub_key`) and in that of v1 and v2 (the other two fields)."""
+    """The public key, in the v0.34 to v0.40 format (`pub_key`) and the v1 and v2 format (the other fields)."""
 
     pub_key: bytes
     v1_pub_key: bytes = b""
@@ -83,26 +84,26 @@ class PubKeyReply:
 
 @dataclass(frozen=True, slots=True)
 class VoteReply:
-    """A vote as the signer gives it back, with its signatures and, perhaps, an earlier time."""
+    """A signed vote, whose timestamp may be earlier than the requested one."""
 
     vote: Vote
 
 
 @dataclass(frozen=True, slots=True)
 class ProposalReply:
-    """A proposal as the signer gives it back."""
+    """A signed proposal."""
 
     proposal: Proposal
 
 
 @dataclass(frozen=True, slots=True)
 class PingReply:
-    """The signer is alive."""
+    """The reply to a keepalive request."""
 
 
 @dataclass(frozen=True, slots=True)
 class ErrorReply:
-    """A RemoteSignerError inside a reply of the given kind. `leaked` is a signature in it, where none may be."""
+    """A reply of type `kind` that carries a `RemoteSignerError`. `leaked` holds any signature wrongly included."""
 
     kind: Kind
     code: int
@@ -114,20 +115,20 @@ Request: TypeAlias = PubKeyRequest | SignVoteRequest | SignProposalRequest | Pin
 Reply: TypeAlias = PubKeyReply | VoteReply | ProposalReply | PingReply | ErrorReply
 
 ED25519_TAG: Final = 1
-"""Oneof tag of an Ed25519 key in `tendermint.crypto.PublicKey`."""
+"""The oneof tag for an Ed25519 key in `tendermint.crypto.PublicKey`."""
 
 _ERROR_FIELD: Final = 2
-"""Where each reply keeps its RemoteSignerError."""
+"""The field number of the `RemoteSignerError` in a reply."""
 
 _VOTE_SIGNATURE: Final = 8
 _PROPOSAL_SIGNATURE: Final = 7
 
 _SKIP_FIELD: Final = 3
-"""`skip_extension_signing` of v1 and v2 nodes."""
+"""The field number of `skip_extension_signing`, which v1 and v2 nodes send."""
 
 
 def encode_request(request: Request) -> bytes:
-    """A request as a node sends it, undelimited."""
+    """Encode a request as a node does, without the length prefix."""
     match request:
         case PubKeyRequest(chain_id):
             return length_field(Kind.PUB_KEY, bytes_field(1, chain_id.encode()))
@@ -142,7 +143,7 @@ def encode_request(request: Request) -> bytes:
 
 
 def decode_request(message: bytes) -> Request:
-    """Read a request the way a signer would. For the signers that tests build; raises BadReplyError."""
+    """Decode a request as a signer does, raising `BadReplyError` if it is invalid."""
     tag, body = _only_field(message)
     parts = {field.number: field for field in fields(body)}
     match tag:
@@ -159,7 +160,7 @@ def decode_request(message: bytes) -> Request:
 
 
 def encode_reply(reply: Reply) -> bytes:
-    """A reply as a signer of v0.34 to v0.40 sends it, undelimited. For the signers that tests build."""
+    """Encode a reply for a v0.34 to v0.40 node, without the length prefix. Used by the fake signers in tests."""
     match reply:
         case PubKeyReply(pub_key, v1_pub_key, v1_key_type):
             body = length_field(1, bytes_field(ED25519_TAG, pub_key))
@@ -179,10 +180,10 @@ def encode_reply(reply: Reply) -> bytes:
 
 
 def decode_reply(message: bytes) -> Reply:
-    """Read a reply as a node of v0.34 to v0.40 does, and the v1 fields of a public key beside.
+    """Decode a reply as a v0.34 to v0.40 node does, plus the v1 public key fields.
 
     Raises:
-        BadReplyError: not exactly one known reply, or broken encoding.
+        BadReplyError: If the message is malformed or is not exactly one known reply.
     """
     tag, body = _only_field(message)
     parts = {field.number: field for field in fields(body)}
@@ -204,7 +205,7 @@ def decode_reply(message: bytes) -> Reply:
 
 
 def _leaked(tag: int, body: bytes) -> bytes:
-    """Any signature inside the vote or proposal of an error reply."""
+    """Return any signatures in the vote or proposal of an error reply."""
     if tag == Kind.SIGN_VOTE + 1:
         vote = _decode_vote(body)
         return vote.signature + vote.extension_signature
@@ -295,7 +296,7 @@ def _number(parts: dict[int, Field], number: int, bits: int = 64) -> int:
 
 
 def _decode_time(parts: dict[int, Field], number: int) -> Time:
-    """An absent time is Go's zero time, year 1; an empty one is the Unix epoch."""
+    """Decode a timestamp. A missing one is Go's zero time (year 1), and an empty one is the Unix epoch."""
     if number not in parts:
         return ZERO_TIME
     inner = {field.number: field for field in fields(parts[number].raw())}

@@ -1,7 +1,8 @@
-"""A recorder between a real node and its signers: they dial it, it dials the node, and it writes down what passes.
+"""A recording proxy between a real node and its signers.
 
-It passes on every byte as it comes, decides nothing and answers nothing by itself. Both ends take it for the other, so
-it reads SecretConnections in plain: something for tests, never for the node of a real validator.
+Signers connect to the proxy, which connects to the node and forwards every byte unchanged. It never replies on its own.
+Because it terminates the SecretConnection on both sides and sees the plaintext, use it only for tests and never with a
+real validator.
 """
 
 from __future__ import annotations
@@ -35,26 +36,26 @@ from judge.wire import PubKeyReply, SignProposalRequest, SignVoteRequest, decode
 __all__ = ["Wiretap", "main"]
 
 _FOR_EVER: Final = 86_400.0
-"""Seconds without a byte before a connection is given up. A signer in a node's backlog waits as long as it likes."""
+"""Idle timeout in seconds. It is long because a signer may wait in a node's backlog indefinitely."""
 
 _LATE_SECONDS: Final = 1.0
-"""How long a signer is listened to when its node has hung up: what it was about to say is written down, too."""
+"""How long to keep reading from a signer after the node disconnects, so that late replies are recorded."""
 
 _REDIAL_SECONDS: Final = 0.05
-"""A node that does not listen yet, or anew after a restart, is dialled so often."""
+"""Retry interval for connecting to a node that is starting or restarting."""
 
 _MESSAGE_LIMIT: Final = 1 << 20
-"""What says that it is longer is no message of privval: nothing behind it can be told apart."""
+"""A larger length prefix cannot be a privval message, and means that framing has been lost."""
 
 _LINGER_RESET: Final = struct.pack("ii", 1, 0)
-"""SO_LINGER on, for no time: closing sends RST, as the death of either party would."""
+"""`SO_LINGER` with a zero timeout, which makes `close` send an RST, as if the process had died."""
 
 
 class Wiretap:
-    """Listens for signers at `listen` and dials the node at `node` once for each of them.
+    """Accepts signers on `listen` and opens one connection to `node` for each.
 
-    `pub_key` is the key that the validator is known by; left out, the first one that a signer names is taken for it.
-    `witness` is told every sign request and what came of it, as the witness of a simulated node is.
+    `pub_key` is the validator's known public key, and defaults to the first key that a signer reports. As with a
+    simulated node, `witness` is called with every sign request and its outcome.
     """
 
     def __init__(
@@ -72,11 +73,11 @@ class Wiretap:
 
     @property
     def address(self) -> str:
-        """Where signers have to dial, with the port that the kernel gave."""
+        """The address that signers must dial, including the assigned port."""
         return str(self._wanted)
 
     async def start(self) -> None:
-        """Begin to listen."""
+        """Start listening."""
         self._listener = sockets.listen(self._wanted)
         if not self._wanted.path:
             host, port = self._listener.getsockname()[:2]
@@ -84,7 +85,7 @@ class Wiretap:
         self._spawn(self._accept(self._listener))
 
     async def stop(self) -> None:
-        """Close every connection. Raises what the witness could not take: the recording is not whole then."""
+        """Close all connections. If `witness` raised an exception, re-raise it, because the recording is incomplete."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -101,10 +102,10 @@ class Wiretap:
         await self.stop()
 
     def tell(self, observation: Observation) -> None:
-        """Hand something to the witness, and keep its trouble for `stop`."""
+        """Pass an observation to `witness`, saving any exception for `stop`."""
         try:
             self._witness(observation)
-        except Exception as error:  # noqa: BLE001 - whatever it is, signers and node are not to notice
+        except Exception as error:  # noqa: BLE001 - a recording error must not affect the traffic
             self._trouble = self._trouble or error
 
     def _spawn(self, work: Coroutine[object, object, None]) -> None:
@@ -119,7 +120,7 @@ class Wiretap:
             self._spawn(self._serve(sock, self.connections))
 
     async def _serve(self, sock: socket.socket, number: int) -> None:
-        """One signer: as in a node's backlog it waits without a word until the node accepts its connection."""
+        """Proxy one signer. As in a node's backlog, it receives nothing until the node accepts the connection."""
         signer = _Side(sock, encrypted=not self._wanted.path)
         pid = sockets.peer_pid(sock) if self._wanted.path else 0
         with (
@@ -135,7 +136,7 @@ class Wiretap:
         loop = asyncio.get_running_loop()
         while True:
             sock = socket.socket(socket.AF_UNIX if self._node.path else _family(self._node.host))
-            sock.setblocking(False)  # noqa: FBT003 - the name of the method says what is true
+            sock.setblocking(False)  # noqa: FBT003 - the method name explains the flag
             try:
                 await loop.sock_connect(sock, self._node.path or (self._node.host, self._node.port))
             except OSError:
@@ -148,7 +149,7 @@ class Wiretap:
 
 
 class _Side:
-    """One end of a relayed connection: plain bytes in and out."""
+    """One side of a proxied connection, read and written as plaintext."""
 
     def __init__(self, sock: socket.socket, *, encrypted: bool) -> None:
         self._sock = sock
@@ -169,7 +170,7 @@ class _Side:
             await sockets.send_all(self._sock, self._secret.feed(data), _FOR_EVER)
 
     async def read(self) -> bytes:
-        """What comes next; empty at the end of the stream."""
+        """Return the next plaintext, or empty bytes at EOF."""
         while not (plain := self._opened()):
             data = await sockets.receive(self._sock, _FOR_EVER)
             if not data or self._secret is None:
@@ -178,7 +179,7 @@ class _Side:
         return plain
 
     def arrived(self) -> bytes:
-        """What has come and nobody has read yet."""
+        """Return any unread plaintext without waiting."""
         data = sockets.arrived(self._sock)
         if self._secret is None:
             return data
@@ -190,12 +191,12 @@ class _Side:
         await sockets.send_all(self._sock, self._secret.seal(plain) if self._secret else plain, _FOR_EVER)
 
     def end(self) -> None:
-        """Nothing more is sent."""
+        """Shut down the sending side of the socket."""
         with contextlib.suppress(OSError):
             self._sock.shutdown(socket.SHUT_WR)
 
     def close(self) -> None:
-        """With RST: whoever ended in order has ended before."""
+        """Close with an RST. In a clean shutdown, `end` has already sent a FIN."""
         with contextlib.suppress(OSError):
             self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)
         self._sock.close()
@@ -209,7 +210,7 @@ class _Side:
 
 
 class _End(Enum):
-    """How one direction came to its end."""
+    """How one direction of a connection was closed."""
 
     IN_ORDER = "in order"
     BROKEN = "broken"
@@ -223,9 +224,9 @@ class _Asked:
 
 
 class _Conversation:
-    """What passes between one signer and the node: requests one way, replies the other, in the same order.
+    """Pairs the node's requests with one signer's replies, in order.
 
-    A reply that nobody asked for is written down as one more to the request before it.
+    An unsolicited reply is recorded as an additional reply to the previous request.
     """
 
     def __init__(self, wiretap: Wiretap, connection: int, replica: str) -> None:
@@ -238,7 +239,7 @@ class _Conversation:
         self._last: _Asked | None = None
 
     async def relay(self, node: _Side, signer: _Side) -> None:
-        """Pass everything on until one side has ended, and then what the signer still says."""
+        """Forward traffic until one side closes, then record any late replies from the signer."""
         asking = asyncio.create_task(_pump(node, signer, self._from_node))
         answering = asyncio.create_task(_pump(signer, node, self._from_signer))
         try:
@@ -247,7 +248,7 @@ class _Conversation:
                 signer.end()
                 await asyncio.wait({answering}, timeout=_LATE_SECONDS)
             elif answering.result() is _End.IN_ORDER:
-                await asking  # as long as the node does not notice
+                await asking  # until the node notices
         finally:
             asking.cancel()
             answering.cancel()
@@ -297,7 +298,7 @@ class _Conversation:
 
 
 async def _pump(source: _Side, target: _Side, heard: Callable[[bytes], None]) -> _End:
-    """Note and pass on what comes, and at last an end in order."""
+    """Record and forward data, and finally forward a clean EOF."""
     try:
         while plain := await source.read():
             heard(plain)
@@ -309,7 +310,7 @@ async def _pump(source: _Side, target: _Side, heard: Callable[[bytes], None]) ->
 
 
 def _messages(buffer: bytearray) -> list[bytes]:
-    """Take every whole message out of a buffer; where no length can be, all that is there is one."""
+    """Pop all complete messages from `buffer`. After an invalid length prefix, the rest counts as one message."""
     found: list[bytes] = []
     while buffer:
         try:
