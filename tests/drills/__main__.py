@@ -1,6 +1,6 @@
-"""Run operator procedures one after another on real processes, and check the cluster after each.
+"""Run sequences of operator procedures against real processes, checking the cluster after each step.
 
-Without steps, it runs every procedure alone and all ordered pairs.
+If no steps are given, every procedure runs on its own and in every ordered pair.
 """
 
 import argparse
@@ -29,7 +29,7 @@ from tests.support import child_processes, releases
 
 _REPOSITORY = Path(__file__).resolve().parents[2]
 _SLICE_SIZE = 14
-"""Drills in one turn of CI: about two minutes on two cores."""
+"""Drills per CI run, which take about two minutes on two cores."""
 
 
 def _parse_arguments():
@@ -152,7 +152,7 @@ def _run(plan, setting, shrinks):
         return reports[candidate].is_failure
 
     shortest = plans.shrink(reached, fails)
-    # A cluster that started on an earlier release needs its upgrade step for that.
+    # A cluster that started on an earlier release needs the full plan, which includes its upgrade step.
     return reports.get(shortest) or replace(report, plan=plan if plan.first_release else reached)
 
 
@@ -212,7 +212,7 @@ def _has_key_states(source):
 
 
 def _probe(source):
-    """Ask in another process, because the workers are forked from this one and must not share its launcher."""
+    """Probe in a subprocess, because the workers are forked from this process and must not share its launcher."""
     with ProcessPoolExecutor(1, get_context("fork"), _prepare_worker) as pool:
         return pool.submit(_has_key_states, source).result()
 

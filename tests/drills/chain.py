@@ -1,4 +1,4 @@
-"""A simulated chain with four validators of equal power, so it makes blocks with or without ours."""
+"""A simulated chain with four validators of equal power, which produces blocks with or without ours."""
 
 import asyncio
 import contextlib
@@ -33,7 +33,7 @@ class Block:
 
 
 class Chain:
-    """Blocks, the validator set at each height, and our validator's messages at the current height."""
+    """The blocks, the validator set at each height, and our validator's messages at the current height."""
 
     def __init__(self, chain_id):
         self.id = chain_id
@@ -69,22 +69,22 @@ class Chain:
         return self.validator_at(self.height)
 
     def update_validator(self, address):
-        """Include a key rotation in the current block, or a jailing if `address` is None. Return when it applies."""
+        """Rotate the key to `address`, or jail the validator if it is None, and return the effective height."""
         self._validators[self.height + _UPDATE_DELAY] = address
         return self.height + _UPDATE_DELAY
 
     def jump(self, heights):
-        """Move on as if this many blocks had been made without our validator."""
+        """Skip ahead as if `heights` blocks had been produced without our validator."""
         self.height += heights
         self._commit(None)
 
     def block(self, height):
-        """Return a committed block. Those before the simulation or within a jump have no precommit of ours."""
+        """Return a committed block. Blocks before the simulation or within a jump lack our precommit."""
         block = self._blocks[bisect_left(self._blocks, height, key=lambda block: block.height)]
         return block if block.height == height else Block(height, block.time, None)
 
     def receive(self, message):
-        """Accept a signed vote or proposal of our validator, unless it is too late."""
+        """Accept a signed vote or proposal from our validator, unless it is too late."""
         if message.height == self.height:
             self.messages.setdefault(message.type, message)
 
@@ -93,7 +93,7 @@ class Chain:
             self._node_done.set()
 
     async def reach(self, height):
-        """Wait for this height at the current pace."""
+        """Wait for the chain to reach `height`, without speeding it up."""
         while self.height < height:
             await self._committed.wait()
 

@@ -1,4 +1,4 @@
-"""The promises that must hold after every step."""
+"""The invariants that must hold after every step of a drill."""
 
 import asyncio
 import contextlib
@@ -9,14 +9,14 @@ from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, require, until
 from tests.drills.terminal import together
 
 _STREAK = 3
-"""Consecutive blocks with our precommit that count as signing. Isolated misses are normal on a busy machine."""
+"""Consecutive blocks that must contain our precommit. Isolated misses are normal on a busy host."""
 _SELF_HEALING_SECONDS = DEADLINE_SECONDS / 5
-"""How long the operator lets a degraded cluster recover by itself before following the advice in its status."""
+"""How long the operator lets a degraded cluster recover on its own before following the advice in its status."""
 _DRASTIC_ADVICE = re.compile(r"cmkms (cluster (add|begin|remove|renew-guard)|guard replace)")
 
 
 def check_safety(site):
-    """Nothing was double-signed, no process has crashed, and no log has a traceback."""
+    """Check that nothing was double-signed, no process crashed and no log contains a traceback."""
     for network in site.networks:
         node = network.node
         require(not node.conflicts, f"DOUBLE-SIGN on {network.id} at {[str(vote.hrs) for vote in node.conflicts]}")
@@ -52,7 +52,7 @@ async def _check_streak(site, network, when):
 
 
 async def settle(site):
-    """Wait until every replica reports the cluster that the layout describes, following its advice if necessary."""
+    """Wait until every replica's status matches the layout, following its advice if necessary."""
 
     async def problem():
         for machine in site.machines:
@@ -63,7 +63,7 @@ async def settle(site):
     try:
         await until(problem, _SELF_HEALING_SECONDS)
     except DrillError:
-        # The advice may fail because the cluster is about to heal by itself. Only the outcome counts.
+        # The advice may fail because the cluster is about to recover on its own. Only the outcome matters.
         with contextlib.suppress(DrillError):
             await _follow_advice(site)
         await until(problem)
@@ -75,7 +75,7 @@ async def _follow_advice(site):
             asked_at = time.monotonic()
             printed = (await site.terminal.attempt(machine, "status")).out
             advice = "\n".join(re.findall(r"^What to do.*", printed, re.MULTILINE))
-            # No step loses a guard or stops the signing without repairing it, so such advice reveals a fault.
+            # Every step that loses a guard or stops signing also repairs it, so drastic advice indicates a bug.
             if not _DRASTIC_ADVICE.search(advice) and await site.terminal.follow(advice, machine, asked_at):
                 return
 
@@ -102,7 +102,7 @@ async def _discrepancy(site, machine):
 
 def _key_state_discrepancy(site, states):
     expected = [(site.main.key, "signing"), (site.pending, "pending")]
-    # A machine that joined later need not hold a discarded key until the chain uses it.
+    # A replica that joined later need not hold a discarded key until the chain uses it.
     if site.discarded and site.discarded.address in states:
         expected.append((site.discarded, "discarded"))
     for key, state in expected:
@@ -132,7 +132,7 @@ async def serving_machine(site, network):
 
 
 async def check_each_replica_serves(site):
-    """Blocks are signed whichever replica the node is connected to."""
+    """Check that blocks are signed no matter which replica the node is connected to."""
     direct = [network for network in site.networks if not (network is site.main and site.layout.relay)]
     await together(_check_each_serves(site, network) for network in direct)
 
@@ -156,7 +156,7 @@ async def _check_each_serves(site, network):
 
 
 async def check_failover(site):
-    """If the status says that replicas can fail, any of them can. `settle` has compared that number with the layout."""
+    """Check that signing survives as many replica failures as the status claims, whichever replicas fail."""
     tolerated, machines = site.layout.fault_tolerance, site.machines
     for first in range(0, len(machines), tolerated) if tolerated else ():
         victims = (machines * 2)[first : first + tolerated]
@@ -168,7 +168,7 @@ async def check_failover(site):
 
 
 async def check_cold_start(site):
-    """No key in use is lost: it can be read on each machine, and signs after all of them were rebooted."""
+    """Check that every key in use is readable on each host and still signs after all hosts reboot."""
     await together(_check_keys(site, machine) for machine in site.machines)
     await together(machine.power_off() for machine in site.machines)
     await site.start_all()
@@ -178,7 +178,7 @@ async def check_cold_start(site):
 
 
 async def _check_keys(site, machine):
-    """Remove the copies that `key check` calls unused, so that the reboot also tests that advice."""
+    """Run `key check` and remove the copies that it reports as unused, so that the reboot tests that advice."""
     result = await site.terminal.attempt(machine, "key", "check")
     for name in re.findall(rf": rm {re.escape(str(machine.home))}/(\S+)$", result.text, re.MULTILINE):
         (machine.home / name).unlink()
@@ -187,7 +187,7 @@ async def _check_keys(site, machine):
 
 
 async def check_running(site):
-    """The checks that restart nothing, and so leave the replicas' memory as the step left it."""
+    """Run the checks that need no restart, and so preserve the replicas' in-memory state."""
     site.main.node.challenge()
     await check_signing(site, "afterwards")
     await settle(site)

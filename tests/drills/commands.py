@@ -1,4 +1,4 @@
-"""The commands that need no drill, each with the reason. Every other command must be declared by a procedure."""
+"""Commands that are exempt from drills, with reasons. Every other command must be declared by a procedure."""
 
 READ_ONLY = {
     "chain list": "lists the chains of a running replica",
@@ -30,4 +30,4 @@ OUT_OF_SCOPE = {
     "kms-server": "serves application secrets and never touches a consensus key; see tests/secrets",
     "kms-client": "fetches application secrets and never touches a consensus key; see tests/secrets",
 }
-"""A group's name covers all its commands."""
+"""Commands that drills do not cover. The name of a command group includes all of its subcommands."""

@@ -1,4 +1,4 @@
-"""Runs one plan on real processes."""
+"""Run a single drill plan against real processes."""
 
 import asyncio
 import random
@@ -49,11 +49,11 @@ class Report:
 
 @dataclass(frozen=True)
 class Setting:
-    """What all drills of a run share."""
+    """Settings shared by all drills in a run."""
 
     directory: Path
     sources: dict
-    """The source directory of each earlier commit, and of the version under test at the empty string."""
+    """Source directories by commit. The empty string maps to the version under test."""
     keeps_all: bool = False
 
 
@@ -69,7 +69,7 @@ def run(plan, setting):
         verdict, detail = Verdict.SKIPPED, str(reason)
     except DrillError as fault:
         verdict, detail = Verdict.FAILED, f"{drill.phase}: {fault}"
-    except Exception:  # noqa: BLE001 - one broken drill must not end a long run
+    except Exception:  # noqa: BLE001 - one broken drill must not abort a long run
         verdict, detail = Verdict.BROKEN, f"{drill.phase}: {traceback.format_exc(limit=-3)}"
     report = Report(plan, verdict, detail, time.monotonic() - began, drill.steps_begun, directory)
     if report.is_failure or setting.keeps_all:
@@ -101,7 +101,7 @@ class _Drill:
                 await self._take(site, text)
                 if plan.thorough and self.steps_begun < len(plan.steps):
                     await self._check_failures(site, text)
-            # A key that may still be registered is in use, too.
+            # A key that may yet be registered on the chain must work too.
             if site.pending or site.discarded:
                 await self._take(site, "transaction" if site.pending else "late-transaction", "final ")
             await self._check_failures(site, "the last step")
@@ -140,7 +140,7 @@ class _Drill:
 
         self._enter(site, f"checks after {prefix}{text}")
         await checks.check_running(site)
-        # A standalone replica has no peer from which it could get a newer key back.
+        # A standalone replica has no peer from which to recover a newer key.
         is_outdated = step.reconfigures or (after.replicas == 1 and not step.is_event)
         _take_snapshots(site, [one for one in site.machines if is_outdated or not one.snapshot.exists()])
 

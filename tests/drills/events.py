@@ -1,4 +1,4 @@
-"""What happens to a cluster between procedures, or in the middle of one."""
+"""Faults and other events that hit a cluster between procedures or in the middle of one."""
 
 import asyncio
 import contextlib
@@ -11,9 +11,9 @@ from tests.drills.steps import STEPS, Need, sets, step
 
 INTERRUPT = "interrupt"
 DURING = (INTERRUPT, "kill", "reboot", "restore", "node-restart", "sentry-silent", "sentry-behind")
-"""The events that can strike during a procedure, as in `rotate+kill`."""
+"""The events that can occur during a procedure, as in `rotate+kill`."""
 RESTORE_DURING = ("prepare", "rotate", "rotate-shares", "renew", "handover")
-"""During other procedures, a restore would undo the operator's work on that machine or cost a second guard."""
+"""Procedures that tolerate a restore. In others, it would undo the operator's work or cost a second guard."""
 
 _SOUND_SENTRIES = Need(lambda layout: not layout.faulty_sentry, "one sentry has failed already")
 _RESTORABLE = Need(
@@ -34,7 +34,7 @@ async def kill(site, machine=None):
 
 @step(is_event=True)
 async def reboot(site, machine=None):
-    """A machine loses power and comes back."""
+    """A host loses power and boots again."""
     machine = machine or site.any_machine()
     await machine.power_off()
     await machine.start()
@@ -47,7 +47,7 @@ async def _roll_back(machine):
 
 
 async def _recover_from_restore(site, machine):
-    """Check that the restore does no harm by itself, and then renew the guards as the manual says."""
+    """Check that the restore alone is harmless, then renew the guards as the manual describes."""
     await check_signing(site, f"after {machine.name} was restored")
     # The restored replica may decline to serve the node, but if it serves, blocks must be signed.
     for _ in site.machines:
@@ -66,7 +66,7 @@ async def _recover_from_restore(site, machine):
 
 
 async def _update_peers_if_asked(site, machine):
-    """A snapshot from before a membership change may reach too few of the current members."""
+    """Update the peer list if needed: a snapshot that predates a membership change may list too few members."""
 
     async def unknown_members():
         status = await machine.chain_status(site.main.id) or {}
@@ -84,7 +84,7 @@ async def _update_peers_if_asked(site, machine):
 
 @step(is_event=True, needs=(_RESTORABLE,), may_discard=True)
 async def restore(site):
-    """A machine comes back from its snapshot, which dates from the last time that an operator reconfigured it."""
+    """A host is restored from the snapshot taken when an operator last reconfigured it."""
     machine = site.any_machine()
     await _roll_back(machine)
     await _recover_from_restore(site, machine)
@@ -92,7 +92,7 @@ async def restore(site):
 
 @step(is_event=True, reconfigures=True)
 async def snapshot(site):
-    """Every machine gets a new snapshot."""
+    """A new snapshot is taken of every host."""
 
 
 @step(is_event=True)
@@ -126,10 +126,10 @@ async def sentry_recovers(site):
 
 
 class Disturbance:
-    """An event that strikes while a command runs.
+    """An event that occurs while a command is running.
 
-    The seed chooses the moment: either after a delay, or just after a replica has written one of its first files, which
-    is when a procedure is half done. In the latter case, that replica is the victim.
+    The seed chooses the moment: either after a delay, or just after one of the first few file writes on any replica,
+    when the procedure is half done. In the latter case, the replica that wrote is the victim.
     """
 
     def __init__(self, site, command, event):
@@ -159,13 +159,13 @@ class Disturbance:
         self.is_over.set()
 
     async def repair(self):
-        """Do what the event requires of the operator once the command has ended. Return whether there was anything."""
+        """Perform any recovery that the event requires after the command exits, and return True if there was any."""
         if self._restored:
             await _recover_from_restore(self._site, self._restored)
         return bool(self._restored)
 
     async def _await_writes(self, process, writes):
-        """Return the machine on which that many changes were seen, unless the command ends first."""
+        """Wait for `writes` file changes and return the host of the last one, or None if the command exits first."""
         seen = {machine: _modification_times(machine) for machine in self._site.machines}
         while process.poll() is None:
             await asyncio.sleep(_POLL_SECONDS)

@@ -1,4 +1,4 @@
-"""Creates clusters and machines with the commands of the manual."""
+"""Set up clusters and hosts using the commands in the manual."""
 
 import json
 import re
@@ -42,7 +42,7 @@ async def _generated_key(site):
 
 
 async def activate(site, network, *flags):
-    # The chain has run on without this key, which draws a warning about a stated starting point.
+    # The chain has advanced without this key, so stating a starting height triggers a warning.
     consent = ["--yes", "--confirm", network.id] if flags else ["--yes"]
     words = ("cluster", "begin", network.id, *flags, *consent)
     await site.terminal.run(site.any_machine(), *words, done="is active already. Continue only if")
@@ -54,7 +54,7 @@ def chain_flags(site, name=None):
 
 
 async def create_homes(site, key, *, by_import=False):
-    """Replace the machines in service with new ones that hold `key`, or that will generate a key in shares."""
+    """Replace the hosts in service with new ones that hold `key`, or that will generate a key by DKG."""
     out, run = site.new_path("homes"), site.terminal.run
     names = [machine.name for machine in site.machines] or [f"kms-{n}" for n in range(site.layout.replicas)]
     machines = [site.new_machine(name, out) for name in names]
@@ -80,7 +80,7 @@ async def _read_fingerprint(site, machine):
 
 
 async def _name_for_new_machine(site, sponsor):
-    """A release without key states needs the numbered name of a rotated key, which its `key show` prints."""
+    """Return the chain name for `init`. Releases without key states need a rotated key's numbered key ID."""
     if site.program.has_key_states:
         return site.main.id
     listing = (await site.terminal.run(sponsor, "key", "show")).out
@@ -103,7 +103,7 @@ async def _initialise(site, machine, sponsor):
 
 
 async def prepare_joining(site, new, sponsor):
-    """Set up and start machines as in "A new machine". With a whole key, they know only `sponsor`."""
+    """Set up and start new hosts as the manual describes. With a whole key, their only peer is `sponsor`."""
     key, layout = site.main.key, site.layout
     await together(_initialise(site, machine, sponsor) for machine in new)
     if layout.in_shares and len(new) > 1:
@@ -152,7 +152,7 @@ async def place_of(site, machine, key):
 
 
 async def restart_in_turn(site, while_stopped=None, machines=None):
-    """Restart one replica after the other, running the coroutine function `while_stopped` on each."""
+    """Perform a rolling restart, awaiting `while_stopped` for each replica while it is down."""
     for machine in machines or site.machines:
         await machine.stop()
         if while_stopped:

@@ -1,4 +1,4 @@
-"""Consensus keys as the operator handles them: key files, offline copies, and the stores that KEYS describes."""
+"""Consensus keys as the operator handles them: key files, offline copies and the key stores in docs/KEYS.md."""
 
 import json
 from base64 import b64decode, b64encode
@@ -21,7 +21,7 @@ _NONCE_BYTES = 12
 class Key:
     public: bytes
     offline_copy: Path | None = None
-    """None for a key that exists only in shares."""
+    """The path of the offline copy, or None for a key that exists only in shares."""
 
     @property
     def address(self):
@@ -44,7 +44,7 @@ def generate_key(directory):
 
 
 def keep_offline(directory, document):
-    """Store the content of a priv_validator_key.json as an offline copy."""
+    """Store the contents of a priv_validator_key.json as an offline copy."""
     public = b64decode(document["pub_key"]["value"])
     path = directory / f"{address_of(public)}.json"
     path.touch(0o600)
@@ -60,7 +60,7 @@ def custody_of(place):
 
 
 def read_key(place, vault):
-    """Read a whole key from its place without cmkms, as the manual shows."""
+    """Read a whole key from its key store without using cmkms, as the manual describes."""
     name = place.partition(":")[2]
     match custody_of(place):
         case Custody.VAULT:
@@ -111,7 +111,7 @@ class Vault:
         return self._server.do("GET", name.replace("/", "/data/", 1))["data"]["data"]
 
     def unused_place(self):
-        """Return the manual's place for a key, or a variant if an earlier cluster of the drill has used it."""
+        """Return the key location used in the manual, or a variant if an earlier cluster in the drill took it."""
         status, listing = self._server.ask("GET", "secret/metadata?list=true")
         names = listing["data"]["keys"] if status == 200 else []
         return "vault:secret/validator" + (f"_{len(names)}" if "validator" in names else "")

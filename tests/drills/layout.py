@@ -24,17 +24,17 @@ class Layout:
     threshold: int = 0
     """The threshold that an operator chose; 0 for the default."""
     pending: Custody | None = None
-    """The custody of the key that awaits its transaction."""
+    """Where the key that is waiting for its rotation transaction is stored."""
     discarded: Custody | None = None
-    """The custody of the latest discarded key, as long as its transaction can still reach the chain."""
+    """Where the latest discarded key is stored, while its transaction can still reach the chain."""
     relay: bool = False
     second_chain: bool = False
     combined: bool = False
-    """The key was rebuilt from shares, so its seed is unknown."""
+    """Whether the key was reconstructed from shares, in which case its seed is unknown."""
     faulty_sentry: bool = False
     steps_taken: int = 0
     awaits_upgrade: bool = False
-    """The cluster runs an earlier release, which a later step replaces with the version under test."""
+    """Whether the cluster runs an earlier release, which a later step upgrades to the version under test."""
     has_key_states: bool = True
     """Whether the release under test reports key states and can abort a rotation."""
 
@@ -48,7 +48,7 @@ class Layout:
 
     @property
     def quorum(self):
-        """How many replicas a signature of the first chain needs. The default for shares is two thirds."""
+        """The number of replicas needed to sign for the first chain. For shares, the default is two thirds."""
         return (self.threshold or -(-2 * self.replicas // 3)) if self.in_shares else self.majority
 
     @property

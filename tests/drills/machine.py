@@ -1,4 +1,4 @@
-"""The machines of a drill: a home directory, a loopback address and a cmkms service."""
+"""The simulated hosts of a drill, each with a home directory, a loopback address and a cmkms service."""
 
 import asyncio
 import json
@@ -12,7 +12,7 @@ from tests.drills.outcomes import DEADLINE_SECONDS, DrillError, require, until
 from tests.drills.program import exit_status
 
 _RAFT_PORT, _HTTP_PORT, _RELAY_PORT = 19430, 18080, 26661
-_SHARED_MEMORY = Path("/dev/shm")  # noqa: S108 - where replicas keep the notes that a reboot clears
+_SHARED_MEMORY = Path("/dev/shm")  # noqa: S108 - holds the liveness markers, which a reboot clears
 
 
 class Service:
@@ -28,7 +28,7 @@ class Service:
 
     @property
     def is_started(self):
-        """Whether it should be running."""
+        """Whether the service is supposed to be running."""
         return self._process is not None
 
     async def _start(self, *words):
@@ -59,13 +59,13 @@ class Service:
             raise DrillError(f"{self.name} exited with status {status}: {self.log.read_text().splitlines()[-1:]}")
 
     async def status(self):
-        """Return the JSON of /status, or None if there is none at the moment."""
+        """Return the parsed `/status` response, or None if it is unavailable."""
         self.require_alive()
         code, body = await self.get("/status")
         return json.loads(body) if code == 200 else None
 
     async def get(self, path):
-        """Return the status code and body of an HTTP request; code 0 if it fails."""
+        """Return the status code and body of an HTTP request. The code is 0 if the request fails."""
         try:
             async with asyncio.timeout(DEADLINE_SECONDS):
                 reader, writer = await asyncio.open_connection(self.host, _HTTP_PORT)
@@ -91,7 +91,7 @@ class Relay(Service):
 
 
 class Machine(Service):
-    """The machine of one replica."""
+    """The host of one replica."""
 
     def __init__(self, name, home, host, program):
         super().__init__(name, home, host, program)
@@ -122,7 +122,7 @@ class Machine(Service):
         self._notes |= {_SHARED_MEMORY / f"cmkms-{watermark.nonce.hex()}" for watermark in watermarks}
 
     async def power_off(self):
-        """Kill the replica, and clear what its machine had in memory."""
+        """Kill the replica and clear its liveness markers, as a power failure would."""
         await self.kill()
         for note in self._notes:
             note.unlink(missing_ok=True)
@@ -132,7 +132,7 @@ class Machine(Service):
         return {chain["chain_id"]: chain for chain in status["chains"]}
 
     async def chain_status(self, chain_id):
-        """Return a chain's part of the status, or None."""
+        """Return one chain's section of the status, or None."""
         return (await self.chain_statuses()).get(chain_id)
 
     def take_snapshot(self):
@@ -165,7 +165,7 @@ class Machine(Service):
         draft.replace(self._config)
 
     def configure(self, table, key, value):
-        """Add a setting to a table of config.toml, unless it is there."""
+        """Add a setting to a table in config.toml, unless it is already present."""
         content = self._config.read_text()
         if re.search(rf"^{key} =", content, re.MULTILINE):
             return

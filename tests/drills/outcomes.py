@@ -1,16 +1,16 @@
-"""The ways in which a drill ends early, and the deadline that turns waiting into a failure."""
+"""Exceptions that end a drill early, and polling with a deadline."""
 
 import asyncio
 
 from tests.support.timeouts import within
 
 DEADLINE_SECONDS = within(10.0)
-"""Upper bound for anything that takes a few seconds on an idle machine."""
+"""Timeout for anything that takes a few seconds on an idle host."""
 _POLL_SECONDS = 0.05
 
 
 class DrillError(Exception):
-    """The product broke a promise."""
+    """cmkms violated one of its guarantees."""
 
 
 class NotApplicableError(Exception):
@@ -23,7 +23,7 @@ def require(condition, problem):
 
 
 async def until(find_problem, seconds=DEADLINE_SECONDS):
-    """Poll the coroutine function `find_problem` until it finds none. At the deadline, fail with the last one."""
+    """Poll `find_problem` until it returns nothing. At the deadline, fail with the last problem it returned."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + seconds
     while problem := await find_problem():

@@ -1,4 +1,4 @@
-"""Which sequences to run: all ordered pairs, a slice of them, random ones, and shorter versions of a failing one."""
+"""Generate drill plans: all ordered pairs, CI shards, random sequences and shrunken versions of failures."""
 
 import random
 import zlib
@@ -21,7 +21,7 @@ class Plan:
     start: str
     steps: tuple
     seed: int = 0
-    """Chooses the replicas that are affected, and the moment of an event."""
+    """Determines which replicas are affected and when an event occurs."""
     thorough: bool = False
     """Whether the checks that kill replicas follow every step, not only the last."""
 
@@ -34,11 +34,11 @@ class Plan:
 
     @property
     def first_release(self):
-        """The commit that the cluster starts on; empty for the version under test."""
+        """The commit that the cluster starts on, or empty for the version under test."""
         return next(filter(None, (parse_step(text)[0].upgrades_from for text in self.steps)), "")
 
     def obstacle(self, *, has_key_states=True):
-        """Return why the manual rules this sequence out; empty if it does not."""
+        """Return the reason the manual rules out this sequence, or an empty string if it is allowed."""
         if sum(bool(parse_step(text)[0].upgrades_from) for text in self.steps) > 1:
             return "the cluster has been upgraded already"
         is_old = bool(self.first_release)
@@ -52,7 +52,7 @@ class Plan:
 
 
 def parse_step(text):
-    """Return the step, and the name of the event during it or an empty string. Raises ValueError."""
+    """Return the step and the name of the event during it, if any. Raises `ValueError` for an invalid step."""
     name, _, during = text.partition("+")
     if name not in STEPS:
         raise ValueError(f"{name}: no such step; see --list")
@@ -73,13 +73,13 @@ def layout_after(text, layout, *, has_key_states):
 
 
 def pairs(starts, names):
-    """Return each step alone and all ordered pairs. The seed differs by sequence, which varies the replicas chosen."""
+    """Return plans for each single step and each ordered pair, with seeds that vary the replicas affected."""
     sequences = [*product(names), *product(names, repeat=2)]
     return [Plan(start, steps, zlib.crc32(" ".join(steps).encode()) % 1000) for steps in sequences for start in starts]
 
 
 def slice_of(plans, turn, size):
-    """Return `size` plans in a fixed shuffled order, such that consecutive turns work through all of them."""
+    """Return `size` plans from a fixed shuffle, such that consecutive values of `turn` cover all of them."""
     shuffled = sorted(plans, key=lambda plan: zlib.crc32(str(plan).encode()))
     return [shuffled[(turn * size + index) % len(shuffled)] for index in range(min(size, len(shuffled)))]
 

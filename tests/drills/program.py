@@ -1,4 +1,4 @@
-"""One version of cmkms, run by fork from its own copy of the source."""
+"""Run one version of cmkms through a fork server, from a private copy of its source."""
 
 import asyncio
 import os
@@ -18,12 +18,12 @@ class Program:
         self._help = {}
 
     def launch(self, words, out, errors, directory):
-        """Start a process. Its environment is minimal, so it finds no settings, proxy or key store of this machine."""
+        """Start a process with a minimal environment, isolated from the host's settings, proxies and key stores."""
         variables = {"PATH": os.environ["PATH"], "HOME": str(directory), "LANG": "C.UTF-8", "NO_COLOR": "1"}
         return self._server.start([str(word) for word in words], out, errors, variables, directory)
 
     def options(self, command):
-        """Return the options that `--help` lists for a command; none if this version lacks the command."""
+        """Return the options that `--help` lists for a command, or none if this version lacks the command."""
         return frozenset(re.findall(r"^  (--[a-z-]+)", self.help(command), re.MULTILINE))
 
     def help(self, command):
@@ -50,6 +50,6 @@ def program_at(source):
 
 
 async def exit_status(process):
-    while (status := process.poll()) is None:  # noqa: ASYNC110 - another process is its parent
+    while (status := process.poll()) is None:  # noqa: ASYNC110 - it is not our child, so we must poll
         await asyncio.sleep(_POLL_SECONDS)
     return status

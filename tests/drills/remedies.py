@@ -1,4 +1,4 @@
-"""Extracts from a message the commands that it tells the operator to run, and where."""
+"""Extract the commands that a message tells the operator to run, and the replicas to run them on."""
 
 import re
 import shlex

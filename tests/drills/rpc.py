@@ -1,4 +1,4 @@
-"""The RPC endpoint of a node of the simulated chain, in CometBFT's JSON format."""
+"""A fake CometBFT RPC endpoint for the simulated chain."""
 
 import asyncio
 import contextlib
@@ -14,7 +14,7 @@ from tests.drills.chain import OTHER_VALIDATORS
 
 _PORT = 26657
 _LATENCY_SECONDS = 0.015
-"""A round trip to another site. Without it, a replica that asks the RPC is as quick as one that does not."""
+"""The round trip to another site. Without it, waiting for an RPC response would cost a replica nothing."""
 _ABSENT = {"block_id_flag": 1, "validator_address": "", "timestamp": "0001-01-01T00:00:00Z", "signature": None}
 
 
@@ -24,11 +24,11 @@ class RpcNode:
     def __init__(self, chain, host, *, is_validator=False):
         self.url = f"http://{host}:{_PORT}"
         self.is_silent = False
-        """It accepts connections and never responds."""
+        """Whether it accepts connections but never responds."""
         self.is_down = False
-        """It closes connections without a response."""
+        """Whether it closes connections without responding."""
         self.stuck_at = None
-        """The height at which it stopped syncing. It does not know that it is behind."""
+        """The height at which it stopped syncing, if any. It does not report that it is behind."""
         self._chain = chain
         self._host = host
         self._is_validator = is_validator

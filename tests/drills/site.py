@@ -1,4 +1,4 @@
-"""Everything that one drill runs on: machines, chains, nodes, and what the operator knows about the keys."""
+"""The environment of one drill: hosts, chains, nodes and the operator's record of the keys."""
 
 import asyncio
 import random
@@ -19,7 +19,7 @@ _RESERVATION_PORT = 19429
 
 
 class Network:
-    """One chain with its sentries, our node, and the key that signs there."""
+    """A chain with its sentries, our node and the key that signs for it."""
 
     def __init__(self, site, chain_id):
         self.chain = Chain(chain_id)
@@ -42,7 +42,7 @@ class Network:
             await endpoint.start()
 
     async def launch(self, key):
-        """Start the chain with `key` in its genesis, and our node."""
+        """Start the chain with `key` in its genesis, then start our node."""
         self.key = key
         self.chain.reset(key.address, self.chain.height)
         self.chain.start()
@@ -56,7 +56,7 @@ class Network:
 
 
 class Site:
-    """`program` is the version that new machines get, and `target` the version under test."""
+    """The environment of one drill. New hosts run `program`, and `target` is the version under test."""
 
     def __init__(self, directory, layout, program, target):
         self.directory = directory
@@ -70,7 +70,7 @@ class Site:
         self.pending = None
         self.discarded = None
         self.used_addresses = set()
-        """Every key that `key rotate` has offered or that has signed."""
+        """The address of every key that has signed or that `key rotate` has offered."""
         self._began = time.monotonic()
         self._services = []
         self._serial = count(1)
@@ -96,13 +96,13 @@ class Site:
         return self.directory / f"{next(self._serial)}-{name}"
 
     def new_machine(self, name, parent, host=None):
-        """Return a machine whose home will be created below `parent`. It is not in service yet."""
+        """Return a host whose home will be created under `parent`. It is not in service yet."""
         self._services.append(Machine(name, parent / name, host or self.new_host(), self.program))
         return self._services[-1]
 
     @property
     def services(self):
-        """Every machine that the drill has used, and the relay."""
+        """Every host that the drill has used, plus the relay."""
         return [*self._services, self.relay]
 
     @cached_property
@@ -114,7 +114,7 @@ class Site:
 
     @property
     def chain_argument(self):
-        """The first chain's id where commands need it, which is when there are several chains."""
+        """The first chain's ID as an argument list, or an empty list if it is the only chain."""
         return [self.main.id] if len(self.networks) > 1 else []
 
     @property

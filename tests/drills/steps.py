@@ -1,4 +1,4 @@
-"""The registry of procedures and events, with the conditions under which the manual allows each."""
+"""The registry of procedures and events, with the preconditions that the manual sets for each."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -23,25 +23,25 @@ KEY_STATES = Need(lambda layout: layout.has_key_states, "this release cannot dis
 
 @dataclass(frozen=True)
 class Step:
-    """A procedure of the manual, or an event that happens to the cluster."""
+    """A procedure from the manual, or an event that happens to the cluster."""
 
     name: str
     perform: Callable
     is_event: bool = False
     commands: tuple = ()
-    """The state-changing commands that it always runs. An event during the procedure strikes at the first."""
+    """The state-changing commands that it always runs. A concurrent event hits the first one."""
     needs: tuple = ()
     then: Callable[[Layout], Layout] = lambda layout: layout
     is_rare: bool = False
     reconfigures: bool = False
-    """The operator changes the machines, so earlier snapshots no longer describe them and are replaced."""
+    """Whether it reconfigures the hosts, so that their snapshots must be retaken."""
     may_discard: bool = False
-    """It gives the same replicas a new roster. The manual leaves open whether that discards a pending key."""
+    """Whether it gives the same replicas a new roster. The manual allows this to discard a pending key."""
     upgrades_from: str = ""
     """The commit that the cluster runs until this step."""
 
     def layout_after(self, layout):
-        """Raises NotApplicableError if the manual rules the step out."""
+        """Return the layout after this step, or raise `NotApplicableError` if the manual rules it out."""
         for need in self.needs:
             if not need.holds(layout):
                 raise NotApplicableError(f"{self.name}: {need.otherwise}")

@@ -1,4 +1,4 @@
-"""Runs commands as an operator does: it reads refusals, follows their remedies, and tries again."""
+"""Run commands as an operator would: read each refusal, apply the suggested remedy and retry."""
 
 import asyncio
 import contextlib
@@ -15,14 +15,14 @@ from tests.drills.remedies import remedies_in
 from tests.support.timeouts import within
 
 _MAX_REMEDY_ROUNDS = 3
-"""One refusal may uncover the next, for example on a second machine."""
+"""Fixing one refusal may reveal another, for example on a second host."""
 _PROMPT_SECONDS = DEADLINE_SECONDS / 2
 """A refusal that takes longer is a timeout in disguise."""
 _NEXT_MACHINE_SECONDS = within(1.0)
 _TYPING_SECONDS = 0.5
 """No operator repeats a command before the replicas have had time to exchange a heartbeat."""
 _RUN_AGAIN = re.compile(r"[Rr]un ((the command|this command|this|it) again|the same command on)")
-"""A remedy only in a prompt refusal, and only if it works. `run_on` is running the same command elsewhere."""
+"""Advice to retry, which is acceptable only if the refusal was prompt and the retry succeeds."""
 
 
 @dataclass(frozen=True)
@@ -50,7 +50,7 @@ class Result:
 
 
 async def together(coroutines):
-    """Run coroutines concurrently. The first failure cancels the others and is raised as it is."""
+    """Run coroutines concurrently. The first failure cancels the others and is re-raised unwrapped."""
     try:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(coroutine) for coroutine in coroutines]
@@ -60,7 +60,7 @@ async def together(coroutines):
 
 
 async def in_turn(coroutines):
-    """Run commands as one operator does: go to the next machine when a command has ended, or waits for the others."""
+    """Run commands as a single operator would, moving to the next host once a command exits or blocks."""
     finished = [asyncio.Event() for _ in coroutines]
 
     async def take_turn(index, coroutine):
@@ -76,22 +76,22 @@ async def in_turn(coroutines):
 
 
 class Terminal:
-    """Runs commands on the machines of a site. Where `machine` is None, they run on the operator's workstation."""
+    """Runs commands on a site's hosts, or on the operator's workstation if `machine` is None."""
 
     def __init__(self, site):
         self._site = site
         self.ran = set()
         """The commands that were run during the current step."""
         self.disturbance = None
-        """The event that strikes during the current step's main command."""
+        """The event that occurs during the current step's main command."""
         self._struck = None
         self._following = asyncio.Lock()
         self._followed_at = {}
 
     async def run(self, machine, *words, done=None):
-        """Run a command that must succeed, if need be after the remedy that it names.
+        """Run a command that must succeed, applying the remedies that it suggests if necessary.
 
-        `done` matches the refusal with which a repeated command reports that its first run had finished the work.
+        `done` is a pattern for the refusal that a retry prints if the first attempt had already completed the work.
         """
         disturbance = self.disturbance
         if disturbance and disturbance.command == self._program(machine).command_in(words):
@@ -101,7 +101,7 @@ class Terminal:
         else:
             was_calm = self._struck is None or self._struck.is_over.is_set()
             result = await self._execute(machine, words)
-            # The event also hits the commands that run on other machines at the same time.
+            # The event also affects commands that are running on other hosts at the same time.
             if is_repeated := result.status and not was_calm:
                 await self._struck.is_over.wait()
         if is_repeated:
@@ -125,7 +125,7 @@ class Terminal:
         return await together(self.run(machine, *words, done=done) for machine in machines)
 
     async def attempt(self, machine, *words):
-        """Run a command that may refuse, provided that it does so at once."""
+        """Run a command that is allowed to refuse, provided that it does so promptly."""
         result = await self._execute(machine, words)
         if result.status:
             self._require_prompt(result)
@@ -137,9 +137,9 @@ class Terminal:
         require(re.search(because, result.refusal, re.IGNORECASE), f"/{because}/ is not mentioned: {result}")
 
     async def follow(self, message, here, since):
-        """Run the commands that a message names, and return whether it names any.
+        """Run the commands that a message suggests, and return True if there were any.
 
-        Several machines may print the same remedy, so it is skipped if it has been run `since` that moment.
+        Several hosts may print the same remedy, so one that has already run after the time `since` is skipped.
         """
         machines = {machine.name: machine for machine in (*self._site.machines, here)}
         remedies = remedies_in(message, here.name, list(machines))

@@ -1,4 +1,4 @@
-"""Every command that changes state has a drill, and the drills stay outside the package."""
+"""Check that every state-changing command has a drill, and that drills treat cmkms as a black box."""
 
 import ast
 from pathlib import Path
@@ -13,7 +13,7 @@ DRILLED = {command for step in STEPS.values() for command in step.commands}
 EXEMPT = READ_ONLY.keys() | OUT_OF_SCOPE.keys()
 
 
-def test_every_command_has_a_drill_or_a_reason_for_having_none():
+def test_every_command_is_drilled_or_exempt():
     uncovered = {name for name in COMMANDS - DRILLED if EXEMPT.isdisjoint({name, name.split()[0]})}
     assert uncovered == set(), "add a procedure that runs these, or list them in tests/drills/commands.py"
 

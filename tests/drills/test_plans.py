@@ -1,4 +1,4 @@
-"""Choosing and shrinking sequences, without starting a process."""
+"""Tests for generating and shrinking drill plans, which start no processes."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Sequences that once failed in a way that only real processes show."""
+"""Regression drills for bugs that appear only with real processes."""
 
 import subprocess
 import sys
@@ -15,7 +15,7 @@ import pytest
         pytest.param("--start relay --seed 0 refused-rotation", id="relay-with-former-members"),
     ],
 )
-def test_a_sequence_passes(sequence, request):
+def test_regression_sequence_passes(sequence, request):
     command = [sys.executable, "-m", "tests.drills", *sequence.split()]
     result = subprocess.run(command, cwd=request.config.rootpath, capture_output=True, text=True, check=False)
     assert result.stdout.splitlines()[-1].startswith("1 passed, 0 failed"), result.stdout

@@ -1,4 +1,4 @@
-"""Reading a refusal as an operator does: which command to run, and on which replica."""
+"""Tests for extracting remedies from refusals: which command to run, and on which replica."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Our validator's node: it follows the simulated chain and requests signatures as CometBFT does."""
+"""Our validator's node, which follows the simulated chain and requests signatures as CometBFT does."""
 
 import asyncio
 from dataclasses import replace
@@ -15,10 +15,10 @@ _RESTART_SECONDS = 0.1
 
 
 class Validator:
-    """A supervised node, with the oracle that judges every response to it.
+    """A supervised node whose signer responses are all checked by an oracle.
 
-    After each change of signer, the node also requests its last vote again for a different block, as a node does that
-    lost its write-ahead log. Without such requests, even a signer with no guard would never double-sign.
+    After each change of signer, the node also requests its last vote again for a different block, as if it had lost its
+    write-ahead log. Without such requests, even a signer with no guard would never double-sign.
     """
 
     def __init__(self, chain, host, note):
@@ -59,7 +59,7 @@ class Validator:
             task.result()
 
     async def next_signer(self):
-        """Begin again with the replica that has waited longest. To that replica, the node has just started."""
+        """Switch to the replica that has waited longest, which sees this as a node startup."""
         await self._end_task()
         await self._node.endpoint.hang_up()
         self._task = asyncio.create_task(self._run())
@@ -74,7 +74,7 @@ class Validator:
         return await reply
 
     def forget_history(self):
-        """After a testnet reset, the same heights are signed again on purpose."""
+        """Clear the signing history, because a testnet reset legitimately signs the same heights again."""
         self.oracle, self.last_vote = Oracle(None, extensions=False), None
 
     def _observe(self, observation):
@@ -92,7 +92,7 @@ class Validator:
                 message, reply = self._raw_requests.pop()
                 reply.set_result(await self._request(self._node.raw(message)))
             await self.chain.reach(height + 1)
-            # The node asks for the key after every block, also while it catches up. After a jump it syncs blocks.
+            # The node requests the key after every block, even while catching up. After a jump, it uses block sync.
             height = height + 1 if self.chain.height - height < 100 else self.chain.height
             if answer := await self._request(self._node.pub_key()):
                 key = answer.reply.pub_key

@@ -1,4 +1,4 @@
-"""The procedures of OPERATING, KEYS and MIGRATING. Importing the package registers them."""
+"""The operator procedures in OPERATING.md, KEYS.md and MIGRATING.md. Importing the package registers them."""
 
 from tests.drills.procedures import chains, custody, maintenance, membership, migration, rotation, shares
 

@@ -1,4 +1,4 @@
-"""Signing for a second chain, and OPERATING's rare cases in which a chain's heights change abruptly."""
+"""Procedures from OPERATING.md: adding a second chain, testnet resets, lost guards and height jumps."""
 
 from tests.drills.checks import check_safety
 from tests.drills.homes import activate, add_chain_to
@@ -19,7 +19,7 @@ async def _add(site, chain_id, key):
     await add_chain_to(site, site.machines, network)
 
     async def problem():
-        # A replica that was starting during the command finds the chain when it next reads its configuration.
+        # A replica that was starting during the command picks up the chain at its next config reload.
         lacking = [machine.name for machine in site.machines if not await machine.chain_status(chain_id)]
         return f"{chain_id} is not served by {lacking}" if lacking else ""
 
@@ -48,7 +48,7 @@ async def add_consumer(site):
 
 @step("chain remove", "chain add", needs=(Need(lambda layout: layout.second_chain, "there is only one chain"),))
 async def readd_chain(site):
-    """Remove the second chain from one machine, and add it again."""
+    """Remove the second chain from one host and add it again."""
     machine, network = site.any_machine(), site.networks[1]
     await site.terminal.run(machine, "chain", "remove", network.id, "--yes", done="has no chain")
     await add_chain_to(site, [machine], network)
@@ -74,7 +74,7 @@ async def _restart_chain(site, lower_guards):
     may_discard=True,
 )
 async def reset(site):
-    """A testnet starts again at height 1 under the same chain id."""
+    """Reset a testnet to height 1 under the same chain ID."""
     words = ("cluster", "lower", "--to", "0", site.main.id, "--confirm", site.main.id)
     await _restart_chain(site, lambda: site.terminal.run_on(site.machines, *words, done="nothing to lower"))
 
@@ -84,7 +84,7 @@ _STANDALONE = Need(lambda layout: layout.replicas == 1, "this is for a standalon
 
 @step("guard replace", needs=(_STANDALONE,), reconfigures=True, may_discard=True)
 async def reset_standalone(site):
-    """A standalone replica's testnet starts again at height 1."""
+    """Reset a standalone replica's testnet to height 1."""
     (machine,) = site.machines
 
     async def lower_guard():
@@ -98,7 +98,7 @@ async def reset_standalone(site):
 
 @step("guard replace", needs=(_STANDALONE,), reconfigures=True, may_discard=True)
 async def lost_guard(site):
-    """A standalone replica loses its guards, and continues above the newest block."""
+    """Replace a standalone replica's lost guards, and continue above the latest block."""
     (machine,) = site.machines
     await machine.power_off()
     for guard in machine.home.glob("data/**/guard"):
@@ -113,7 +113,7 @@ async def lost_guard(site):
 
 @step("chain allow-height", needs=(UPGRADED,), is_rare=True, reconfigures=True)
 async def allow_height(site):
-    """The chain is more than ten million blocks above the last signed height."""
+    """Allow a jump of more than ten million blocks above the last signed height."""
     main = site.main
     await main.node.stop()
     main.chain.jump(_BEYOND_THE_LIMIT)

@@ -1,4 +1,4 @@
-"""KEYS: moving a whole key into an encrypted file or into Vault."""
+"""Procedures from KEYS.md: moving a whole key into an encrypted file or into Vault."""
 
 from dataclasses import replace
 
@@ -38,7 +38,7 @@ async def _move(site, target):
     reconfigures=True,
 )
 async def encrypt(site):
-    """Move the key into an encrypted file on every machine."""
+    """Move the key into an encrypted file on every host."""
     await _move(site, "encrypted-file:priv/validator.key")
 
 

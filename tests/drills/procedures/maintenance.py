@@ -1,4 +1,4 @@
-"""OPERATING: "Restart and upgrade", and moving to the relay and back."""
+"""Procedures from OPERATING.md: rolling restarts, upgrades, and moving to and from the relay."""
 
 import json
 import re
@@ -27,7 +27,7 @@ async def restart(site):
 
 @step("cluster handover", needs=(CLUSTER,))
 async def handover(site):
-    """Make another replica the leader."""
+    """Transfer leadership to another replica."""
     await site.terminal.run(site.any_machine(), "cluster", "handover")
 
 
@@ -50,7 +50,7 @@ async def _upgrade(site):
     reconfigures=True,
 )
 async def upgrade(site):
-    """Upgrade from the last release, one machine after the other."""
+    """Perform a rolling upgrade from the last release."""
     await _upgrade(site)
 
 
@@ -60,7 +60,7 @@ async def upgrade(site):
     reconfigures=True,
 )
 async def upgrade_build(site):
-    """Upgrade from the last build without key states, on which the preceding step runs."""
+    """Upgrade from the last build without key states, which runs the preceding step."""
     await _upgrade(site)
 
 
@@ -92,7 +92,7 @@ async def relay(site):
 
 @step(needs=(Need(lambda layout: layout.relay, "there is no relay"),), then=sets(relay=False), reconfigures=True)
 async def leave_relay(site):
-    """Move back from the relay."""
+    """Move from the relay back to direct connections."""
     *others, last = site.machines
     await _point_at(site, others, site.signer_address, site.main.node.address)
     await site.relay.stop()
@@ -101,7 +101,7 @@ async def leave_relay(site):
 
 @step(is_rare=True)
 async def raw_bytes(site):
-    """Enable Celestia's raw bytes, have the key in use sign some, and disable them again."""
+    """Enable raw bytes signing for Celestia, sign some with the current key, and disable it again."""
     fields = ((0x0A, site.main.id.encode()), (0x12, b"a compact block"), (0x1A, b"compactBlock"))
     request = delimited(b"".join(bytes([tag]) + delimited(value) for tag, value in fields))
 

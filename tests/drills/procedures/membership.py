@@ -1,4 +1,4 @@
-"""OPERATING and KEYS: "Replace, add or remove a replica", and "Backups"."""
+"""Procedures from OPERATING.md and KEYS.md: replacing, adding and removing replicas, and restoring backups."""
 
 import dataclasses
 import shutil
@@ -24,12 +24,12 @@ def _smaller(replicas):
 
 
 def _approvers(site, sponsor):
-    """With shares, every replica that stays approves a change; otherwise one does."""
+    """Return the replicas that must approve a change: all remaining ones with shares, otherwise only `sponsor`."""
     return list(site.machines) if site.layout.in_shares else [sponsor]
 
 
 async def renew_guard(site, machine):
-    """Run `cluster renew-guard` on the replica's own machine and then, with shares, on the others."""
+    """Run `cluster renew-guard` on the affected host and then, with shares, on the others."""
     words = ("cluster", "renew-guard", machine.name, "--yes")
 
     order = sorted(_approvers(site, machine), key=lambda approver: approver is not machine)
@@ -46,7 +46,7 @@ async def _join(site, new):
 
 @step("cluster add", "init", needs=(SPARE,), then=discarding)
 async def replace(site):
-    """Lose a machine with its disk, and add a new one under the same id."""
+    """Lose a host and its disk, and add a new one under the same replica ID."""
     lost = site.any_machine()
     site.machines.remove(lost)
     await lost.power_off()
@@ -92,7 +92,7 @@ async def shrink(site):
 
 @step("cluster renew-guard", needs=(SPARE,), may_discard=True)
 async def backup(site):
-    """Restore a replica from a current backup, which leaves out data/."""
+    """Restore a replica from a current backup, which excludes data/."""
     restored = site.any_machine()
     await restored.power_off()
     shutil.rmtree(restored.home / "data")
@@ -102,7 +102,7 @@ async def backup(site):
 
 @step("cluster add", needs=(CLUSTER,), is_rare=True, reconfigures=True, may_discard=True)
 async def readdress(site):
-    """Give a machine a new address."""
+    """Move a replica to a new address."""
     moved, sponsor = site.random.sample(site.machines, 2)
     await moved.stop()
     old, moved.host = moved.raft_address, site.new_host()

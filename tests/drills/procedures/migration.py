@@ -1,4 +1,4 @@
-"""MIGRATING, and the cases of OPERATING and KEYS in which the key moves to another signer or to new homes."""
+"""Procedures that move the key to another signer or to new homes, mostly from MIGRATING.md."""
 
 import json
 import re
@@ -25,7 +25,7 @@ def _in_new_homes(**changes):
 
 
 async def _export(site, signer="tmkms"):
-    """Stop the node and export the last signed height. Return the state file."""
+    """Stop the node, export the last signed height and return the path of the state file."""
     node, path = site.main.node, site.new_path("state.json")
     await node.stop()
     words = ("state", "export", *site.chain_argument, "--to", signer, "--out", path)
@@ -42,7 +42,7 @@ async def _reclaim(site):
 
 
 async def _move_to_new_homes(site, key, *begin_flags, by_import=False):
-    """Retire every machine, and activate all chains on new ones."""
+    """Retire every host and activate all chains on new ones."""
     await together(machine.power_off() for machine in site.machines)
     await create_homes(site, key, by_import=by_import)
     for network in site.networks[1:]:
@@ -59,7 +59,7 @@ async def _move_to_new_homes(site, key, *begin_flags, by_import=False):
 
 @step("state export", "cluster begin")
 async def export(site):
-    """Export the state for another signer, and reclaim the key before that signer starts. Twice in a row."""
+    """Export the state and reclaim the key before another signer starts, twice in a row."""
     # Earlier releases undo an export that directly follows a reclaim.
     for _ in range(2 if site.layout.has_key_states else 1):
         await _export(site)
@@ -69,7 +69,7 @@ async def export(site):
 
 @step("state export", "cluster begin", "state import", needs=(WHOLE_KEY, _SEEDED_KEY), is_rare=True)
 async def other_signer(site):
-    """The key signs in another signer for some blocks, and then returns."""
+    """Sign a few blocks with another signer, then move the key back."""
     main, path = site.main, await _export(site)
     for _ in range(3):
         height, voter = main.chain.height, bytes.fromhex(main.key.address)
@@ -88,20 +88,20 @@ async def other_signer(site):
 
 @step("cluster begin", "import", "state export", needs=(WHOLE_KEY,), then=_in_new_homes(), is_rare=True)
 async def import_(site):
-    """Leave for a node that signs by itself, and migrate from its key and state file to new homes."""
+    """Export to a node's built-in signer, then import its key and state file into new homes."""
     path = await _export(site, "cometbft")
     await _move_to_new_homes(site, site.main.key, "--from", path, by_import=True)
 
 
 @step("cluster begin", needs=(WHOLE_KEY,), then=_in_new_homes(), is_rare=True)
 async def lost_majority(site):
-    """A majority of the guards is lost for good, so the offline copy of the key gets new homes."""
+    """Recover from the permanent loss of a majority of guards, using the offline key and new homes."""
     await _move_to_new_homes(site, site.main.key)
 
 
 @step("cluster begin", "init", "key generate", then=_in_new_homes(combined=False), is_rare=True)
 async def foreign_key(site):
-    """The validator gets a key that was generated elsewhere, which needs new homes."""
+    """Switch to a key that was generated elsewhere, which requires new homes."""
     workstation = site.new_machine("workstation", site.directory)
     workstation.home = site.new_path("workstation")
     flags = ("--chain-id", site.main.id, "--validator-addr", site.main.node.address)
@@ -131,7 +131,7 @@ async def _combine(site, machines, *flags):
     is_rare=True,
 )
 async def leave_shares(site):
-    """Rebuild the whole key from a threshold of homes, and continue with it in new homes."""
+    """Reconstruct the whole key from a threshold of homes, and continue with it in new homes."""
     path = await _export(site, "cometbft")
     await site.stop_all()
     key = await _combine(site, site.random.sample(site.machines, site.layout.quorum))
@@ -147,7 +147,7 @@ async def leave_shares(site):
     is_rare=True,
 )
 async def recover(site):
-    """Set up a recovery key, lose all homes but one, and rebuild the key from it."""
+    """Set up a recovery key, lose all homes but one, and reconstruct the key from that one."""
     path = site.new_path("recovery.key")
     printed = await site.terminal.run(None, "shares", "recovery-key", "--out", path)
     public = re.search("[0-9a-f]{64}", printed.out)[0]

@@ -1,4 +1,4 @@
-"""KEYS: "A new key for a running validator"."""
+"""Procedures from KEYS.md: rotating the consensus key of a running validator."""
 
 from base64 import b64decode
 from dataclasses import replace
@@ -31,7 +31,7 @@ def _rotate_command(site, *flags):
 
 
 async def _prepare(site, custody):
-    """Create the key or show the pending one, and copy it offline."""
+    """Create the new key, or look up the pending one, and make an offline copy."""
     machine = site.any_machine()
     flags = ["--shares"] if custody is Custody.SHARES and not site.layout.in_shares else []
     printed = (await site.terminal.run(machine, *_rotate_command(site, *flags))).json()
@@ -63,7 +63,7 @@ async def _await_rotation_text(site, text):
 
 
 async def _switch_to(site, key):
-    """Put the transaction on the chain, and delete the old key once it has retired."""
+    """Submit the rotation transaction, and delete the old key once it is retired."""
     main, old = site.main, site.main.key
     height = main.chain.update_validator(key.address)
     site.note(f"the transaction is sent: {key.address} votes from height {height}")
@@ -100,7 +100,7 @@ async def prepare(site):
 
 @step("key delete-retired", needs=(_PENDING,), then=_switched_to(lambda layout: layout.pending))
 async def transaction(site):
-    """Send the transaction of the pending key."""
+    """Send the rotation transaction for the pending key."""
     await _await_rotation_text(site, "is ready")
     await _switch_to(site, site.pending)
 
@@ -135,7 +135,7 @@ async def abort(site):
 
 @step("key delete-retired", needs=(_DISCARDED,), then=_switched_to(lambda layout: layout.discarded))
 async def late_transaction(site):
-    """The transaction of a discarded key was already on its way, and reaches the chain."""
+    """Let a discarded key's transaction, which was already in flight, reach the chain."""
     superseded = site.pending
     await _switch_to(site, site.discarded)
     machine = site.any_machine()
@@ -145,7 +145,7 @@ async def late_transaction(site):
 
 @step("key delete-retired", needs=(KEY_STATES, _DISCARDED), then=sets(discarded=None))
 async def delete_discarded(site):
-    """Delete discarded keys, whose transactions were never sent."""
+    """Delete discarded keys whose transactions were never sent."""
     holders = [one for one in site.machines if "discarded" in (await key_states(site, one)).values()]
     require(holders, f"no replica has kept the discarded key {site.discarded.address}")
     keepers = [network.id for network in site.networks[1:] if network.key.address in site.used_addresses]
@@ -178,7 +178,7 @@ async def refused_rotation(site):
 
 
 async def _refuse_behind_outdated_relay(site, machine, command):
-    """The relay still lists so many former members that the current ones are no majority."""
+    """Check that rotation is refused if the current members are not a majority of the relay's replica list."""
     former = [SimpleNamespace(name=f"former-{n}", fingerprint=f"{n:064x}") for n in range(len(site.machines))]
     await site.restart_relay([*site.machines, *former])
 

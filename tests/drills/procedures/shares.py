@@ -1,4 +1,4 @@
-"""KEYS: "Key shares"."""
+"""Procedures from KEYS.md: splitting a key, resharing, changing the threshold and sealing key shares."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -22,7 +22,7 @@ def _other_threshold(layout):
 
 
 def _all_in_shares(layout):
-    """A split covers every key that may still come to sign."""
+    """Return the layout after a split, which covers every key that may still sign."""
     shares = Custody.SHARES
     return replace(layout, custody=shares, pending=layout.pending and shares, discarded=layout.discarded and shares)
 
@@ -67,7 +67,7 @@ async def threshold(site):
     is_rare=True,
 )
 async def delete_old_shares(site):
-    """Delete the shares from before the last change."""
+    """Delete the shares that predate the last change."""
     await site.terminal.run_on(site.machines, "shares", "delete-old", *site.chain_argument)
 
 
@@ -94,7 +94,7 @@ async def seal(site):
     may_discard=True,
 )
 async def rename_chain(site):
-    """Follow a chain upgrade that changes the chain id, which voids any transaction on its way."""
+    """Follow a chain upgrade that changes the chain ID, which voids any transaction in flight."""
     main, old = site.main, site.main.id
     await main.node.stop()
     await site.stop_all()
