@@ -1,4 +1,4 @@
-"""Settings of hypothesis and of child processes for all tests. Markers and time limits are in pyproject.toml."""
+"""Hypothesis profiles and child process setup for all tests. Markers and timeouts are in pyproject.toml."""
 
 import gc
 import os
@@ -11,42 +11,42 @@ from hypothesis import settings
 from judge import signer_process
 from tests.support import child_processes, fork_server
 
-# A deadline in milliseconds measures the machine and not the code, so only the time limit of a test counts. The blob
-# lets a failure from another machine be repeated here.
+# Per-example deadlines measure the host rather than the code, so rely on the test timeout instead. The blob makes a
+# failure on another host reproducible.
 settings.register_profile("cmkms", deadline=None, print_blob=True)
-# CI always draws the same examples, so that a change does not fail because of chance. Developers' runs search on.
+# CI always draws the same examples, so that a change cannot fail by chance. Local runs keep exploring new ones.
 settings.register_profile("ci", parent=settings.get_profile("cmkms"), derandomize=True)
 settings.load_profile("ci" if os.environ.get("CI") else "cmkms")
 
-# Tests start hundreds of processes, which share the compiled modules.
+# Tests start hundreds of processes, so let them share compiled bytecode.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
-# A relay asks its node's RPC at the default port, where another program may listen.
+# By default a relay queries its node's RPC on the standard port, where an unrelated program may be listening.
 os.environ.setdefault("CMKMS_NODE_RPC", "none")
 
 # A shell starts background jobs with SIGINT ignored, and children inherit that. Some tests send it.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# nohup does the same with SIGHUP. A signal with a handler is not ignored in children, even if the handler does nothing.
+# nohup does the same with SIGHUP. Installing a handler, even a no-op, restores the default action in children.
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
     signal.signal(signal.SIGHUP, lambda _number, _frame: None)
 
-# A test that exceeds its time limit leaves no servers behind.
+# Make sure that a test that times out leaves no servers behind.
 child_processes.take_all_along()
 
-# Tests start replicas and commands from a process that has loaded the modules.
+# Fork replicas and commands from a process that has already imported the modules.
 signer_process.launch = fork_server.launch
 
 TURNS = 10
-"""After this many CI runs, every long test has run once."""
+"""The number of CI runs that it takes to run every long test once."""
 _SPREAD_OVER_TURNS = {"test_key_rotation.py", "test_what_a_guard_forgot.py"}
-"""Files that take too long for one turn, and need only the default node."""
+"""Files that are too slow for a single CI run and need only the default node."""
 
 
 @pytest.fixture(autouse=True)
 def usual_umask():
-    """Commands that handle keys make new files private, also if a test runs them in this process."""
+    """Reset the umask, which key-handling commands tighten when a test runs them in this process."""
     os.umask(0o022)
 
 
@@ -56,7 +56,7 @@ def pytest_addoption(parser):
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config, items):
-    """Select the tests of this turn. Tests that build nodes or releases are selected by file, to build only once."""
+    """Select the shard given by `--turn`. Tests that build nodes or releases are sharded by file, to build once."""
     turn = config.getoption("turn")
     if turn is None:
         return
@@ -72,7 +72,7 @@ def pytest_collection_modifyitems(config, items):
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_collection():
-    """Collect without the garbage collector, which would visit thousands of tests repeatedly: a quarter faster."""
+    """Disable the garbage collector during collection, where rescanning thousands of tests costs about 25%."""
     gc.disable()
     try:
         return (yield)

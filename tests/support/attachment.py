@@ -1,4 +1,4 @@
-"""A running cmkms, one replica or several, attached to simulated nodes, with an oracle that sees every answer."""
+"""Run real cmkms replicas against simulated nodes, with an oracle that checks every response."""
 
 from __future__ import annotations
 
@@ -21,29 +21,29 @@ from tests.support.timeouts import within
 
 CHAIN = "acceptance-1"
 
-# Where a node listens, by transport; {} is a directory of the test's own.
+# A node's listen address for each transport. {} stands for the test's directory.
 TRANSPORTS = MappingProxyType({"tcp": "tcp://127.0.0.1:0", "unix": "unix://{}/node.sock"})
 
-# The signers that make the same promises: their transport and the number of replicas.
+# The deployments that must behave identically, as (transport, number of replicas).
 SIGNERS = MappingProxyType({"alone, tcp": ("tcp", 1), "three replicas, unix": ("unix", 3)})
 
-# Seconds from the start of the signer to its first answer. One second by design; the rest is for a busy machine.
+# Timeout for a signer's first response after startup. It should take one second; the rest allows for a busy host.
 UP_SECONDS = 15.0
 
-# Seconds from the first start of a cluster to its first answer, and from the return of a replica to full strength.
+# Timeout for a new cluster's first response, and for full recovery after a replica restarts.
 CLUSTER_UP_SECONDS = 60.0
 
-# A moment that no wall clock of today shows: what is signed is what was asked.
+# A timestamp far from the current time, which proves that the requested timestamp is the one signed.
 SOME_TIME = Time(1_600_000_000, 123_456_789)
 
 _POLL_SECONDS = 0.02
 _STATUS_SECONDS = within(1.0)
-"""Within which a replica's status shows whether it serves a node."""
+"""Time allowed for a replica's status to show whether it serves a node."""
 
 
 @dataclass
 class Attachment:
-    """One cmkms and the nodes it dials; `nodes[0]` has been served already."""
+    """A cmkms cluster and the nodes that it dials. `nodes[0]` has already been served."""
 
     cluster: CmkmsCluster
     nodes: list[SimulatedNode]
@@ -56,9 +56,10 @@ class Attachment:
         return self.nodes[0]
 
     async def next_height(self):
-        """A height above everything that any test has asked this signer for; ten of its own for each.
+        """Reserve ten heights above all those requested so far, and return the first.
 
-        The chain went on meanwhile, so the height before is skipped.
+        The jump looks as if the chain had advanced, so the preceding height is requested first to absorb the guard's
+        skip.
         """
         height = next(self.heights)
         with suppress(RemoteSignerError):
@@ -66,21 +67,21 @@ class Attachment:
         return height
 
     def reached(self, height):
-        """A test has gone beyond its ten heights, up to this one."""
+        """Record that a test went beyond its ten heights, up to `height`."""
         self.heights = count(height + 10, 10)
 
     async def holder(self):
-        """Who holds the lease; waits until somebody does."""
+        """Wait for a leader and return its ID."""
         return await asyncio.to_thread(self.cluster.wait_holder, UP_SECONDS)
 
     async def served_by(self):
-        """Which replica the first node speaks with; waits until there is one."""
+        """Wait until a replica serves the first node, and return its ID."""
         return await self.eventually(lambda: self.cluster.connected_to(self.node.address), "the node is served")
 
     async def serve_by(self, wanted):
-        """Hang up until a replica that is `wanted` serves the first node; returns its id.
+        """Reconnect the first node until a replica that satisfies `wanted` serves it, and return that replica's ID.
 
-        Whoever was hung up on may be the first to come back: it dials again after a pause of its own, as all do.
+        The replica that was just dropped may be the first to reconnect, since each redials after its own delay.
         """
         for _ in range(8 * len(self.cluster.members)):
             serving = await self.served_by()
@@ -98,12 +99,12 @@ class Attachment:
         return self.cluster.connected_to(self.node.address) not in {member, None}
 
     async def at_full_strength(self):
-        """Start every replica that does not run, and wait until all see each other and can sign."""
+        """Start any stopped replicas, and wait until all are connected and can sign."""
         await asyncio.to_thread(self.cluster.start_all)
         await asyncio.to_thread(self.cluster.wait_ready, CLUSTER_UP_SECONDS)
 
     async def eventually(self, holds, what):
-        """Wait until something holds that the replicas' statuses tell; returns it as text."""
+        """Poll `holds` until it returns a truthy value, and return that value as a string."""
         try:
             return await self._until(holds, UP_SECONDS)
         except TimeoutError:
@@ -120,7 +121,7 @@ class Attachment:
 
 @asynccontextmanager
 async def attached(directory, *addresses, replicas=1):
-    """Start nodes and cmkms, hand over once every node is served, end both, and ask the oracle."""
+    """Start the nodes and cmkms, and yield once every node is served. On exit, stop both and check the oracle."""
     oracle = Oracle([CHAIN])
     async with AsyncExitStack() as stack:
         nodes = [

@@ -1,9 +1,8 @@
-"""Builds the pinned versions of CometBFT's programs once, into a cache, and finds the other programs there.
+"""Build pinned CometBFT binaries on demand into a cache, and locate other prebuilt programs there.
 
-Those take minutes to build, so no test does that: `make chains` builds the Cosmos SDK and gno.land nodes.
-
-A version is identified by its tag alone, since v0.40.0 reports 0.39.0. If Go or its registry is missing, this raises
-`Unavailable` with a reason. Any other failure of a build is an error.
+The Cosmos SDK and gno.land nodes take minutes to build, so tests never do that; run `make chains` instead. Versions are
+identified by tag only, because v0.40.0 reports itself as 0.39.0. If Go or its module proxy is unavailable,
+`Unavailable` is raised with the reason. Any other build failure is an error.
 """
 
 from __future__ import annotations
@@ -18,16 +17,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-# The cache: one folder per program and tag. The variable names another folder with the same layout.
+# The cache has one directory per program and tag. This variable overrides its location.
 _CACHE_VARIABLE = "CMKMS_TEST_CACHE"
 _DEFAULT_CACHE = Path(__file__).resolve().parents[2] / ".cache" / "go-bin"
 
-# Seconds. A build of v0.40.0 without a cache downloads and compiles for about two minutes on two cores.
-# The Cosmos SDK takes five.
+# An uncached build of v0.40.0 takes about two minutes on two cores, and the Cosmos SDK takes five.
 _BUILD_SECONDS = 1200
 _MINID_SOURCE = Path(__file__).parents[1] / "realnode" / "minid"
 
-# Messages of the go command when the toolchain or the network is at fault, and not the build.
+# Output from `go` that indicates a toolchain or network problem rather than a broken build.
 _ENVIRONMENT_AT_FAULT = (
     "connection refused",
     "connection reset",
@@ -43,7 +41,7 @@ _ENVIRONMENT_AT_FAULT = (
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """A main package of CometBFT at one tag."""
+    """A CometBFT main package at a specific tag."""
 
     name: str
     tag: str
@@ -53,17 +51,17 @@ class Program:
 
     @property
     def install(self):
-        """The command that installs it. Always by tag: v1.0.1 is retracted, yet sorts above every v0."""
+        """The install command. It always names a tag, because v1.0.1 is retracted but sorts above every v0."""
         return f"go install github.com/cometbft/cometbft/cmd/{self}"
 
     def build(self, target):
-        """Put the executable into the directory `target`."""
+        """Build the executable into the directory `target`."""
         _go(self, *self.install.split()[1:], target=target)
 
 
 @dataclass(frozen=True, slots=True)
 class Chain(Program):
-    """The node of a whole chain, which only `make chains` builds."""
+    """A full chain's node, which only `make chains` builds."""
 
     install = "make chains"
 
@@ -78,7 +76,7 @@ class Minid(Chain):
 
 @dataclass(frozen=True, slots=True)
 class Gnoland(Chain):
-    """gno.land's node. It loads the standard library from its source tree, so `root` beside it has a copy."""
+    """The gno.land node. It loads its standard library from source, so a copy is kept next to it in `root`."""
 
     def build(self, target):
         module = "github.com/gnolang/gno"
@@ -91,11 +89,11 @@ class Gnoland(Chain):
 
 @dataclass(frozen=True, slots=True)
 class Crate(Program):
-    """A program from crates.io, with the feature for keys in a file. The tests never build it."""
+    """A program from crates.io, built with the `softsign` feature. The tests never build it."""
 
     @property
     def install(self):
-        """The command that installs it where the tests expect it; takes a quarter of an hour."""
+        """The command that installs it where the tests expect it, which takes about 15 minutes."""
         root = _cache() / str(self)
         return f"cargo install {self.name} --version {self.tag} --features softsign --locked --root {root}"
 
@@ -111,12 +109,17 @@ MINID = Minid("minid", hashlib.sha256(_MINID_FILES).hexdigest()[:12])
 GNOLAND = Gnoland("gnoland", "v1.7.1")
 
 
-class Unavailable(Exception):  # noqa: N818 - a state of this machine, not a fault
-    """This machine cannot provide the program; the text contains the reason."""
+class Unavailable(Exception):  # noqa: N818 - a property of the host, not an error
+    """This host cannot provide the program. The message gives the reason."""
 
 
 def binary(program):
-    """Return the path of the executable; build it if necessary. Raises `Unavailable`, or RuntimeError if it fails."""
+    """Return the path of the executable, building it if necessary.
+
+    Raises:
+        Unavailable: If it cannot be built on this host, or must be built in advance.
+        RuntimeError: If the build fails.
+    """
     if built(program):
         return _path(program)
     if isinstance(program, Crate | Chain):
@@ -148,7 +151,7 @@ def _path(program):
 
 @contextmanager
 def _only_one_builder(program):
-    """Lock the build, so that a second test run on this checkout waits for it."""
+    """Lock the build, so that a concurrent test run in this checkout waits for it."""
     cache = _cache()
     cache.mkdir(parents=True, exist_ok=True)
     with (cache / f"{program}.lock").open("w") as lock:
@@ -160,7 +163,7 @@ def _build(program):
     with tempfile.TemporaryDirectory(dir=_cache(), prefix=f"{program}.") as scratch:
         (target := Path(scratch) / "built").mkdir()
         program.build(target)
-        # The rename is atomic, so nobody finds half an executable.
+        # The rename is atomic, so a partially built executable is never visible.
         target.replace(_path(program).parent)
 
 

@@ -1,10 +1,10 @@
-"""Count function calls, which measures cost independently of the load on the machine."""
+"""Count function calls, as a measure of cost that does not depend on system load."""
 
 import cProfile
 
 
 def count_calls(work):
-    """Return how many functions `work` calls, built-in ones included."""
+    """Return the number of function calls that `work` makes, including calls to built-ins."""
     profile = cProfile.Profile()
     profile.runcall(work)
     return sum(entry.callcount for entry in profile.getstats())

@@ -1,4 +1,4 @@
-"""Certificates of a private authority, for TLS servers on this machine."""
+"""Self-signed certificates for local TLS test servers."""
 
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
@@ -10,7 +10,7 @@ from cryptography.x509.oid import NameOID
 
 
 def certify(folder, *hosts):
-    """Write `ca.pem` for clients and `server.pem`, which includes its key; return both paths."""
+    """Write `ca.pem` for clients and `server.pem`, which includes the private key, and return both paths."""
     key, name = Ed25519PrivateKey.generate(), x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "of tests")])
     now, day = datetime.now(UTC), timedelta(days=1)
     names = x509.SubjectAlternativeName([x509.IPAddress(ip_address(host)) for host in hosts])

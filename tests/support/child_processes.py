@@ -1,6 +1,6 @@
-"""Ends all child processes when a time limit or a signal ends the test run.
+"""Kill all child processes when a timeout or signal aborts the test run.
 
-Fixtures do not clean up then, and servers would keep running and keep their ports.
+Fixtures are not torn down in that case, so servers would otherwise keep running and hold on to their ports.
 """
 
 import os
@@ -12,13 +12,13 @@ _exit = os._exit
 
 
 def take_all_along():
-    """End all descendants of this process when it calls `os._exit`, as pytest-timeout does."""
+    """Kill all descendants of this process on SIGTERM or `os._exit`, which pytest-timeout calls."""
     os._exit = _end_all
     signal.signal(signal.SIGTERM, lambda number, _frame: _end_all(128 + number))
 
 
 def _end_all(code):
-    # A stopped process starts no others during the search.
+    # Stop each process first, so that it cannot spawn new ones during the scan.
     stopped = set()
     while found := _descendants(os.getpid()) - stopped:
         _send(signal.SIGSTOP, found)
@@ -34,11 +34,11 @@ def _send(number, pids):
 
 
 def _descendants(pid):
-    """Return all descendants of this process."""
+    """Return the PIDs of all descendants of `pid`."""
     parents = {}
     for path in Path("/proc").glob("[0-9]*/stat"):
         with suppress(OSError):
-            # The name may contain anything; state and parent follow it.
+            # The process name may contain any character. The state and parent PID follow its closing parenthesis.
             parents[int(path.parent.name)] = int(path.read_text().rpartition(")")[2].split()[1])
     found, below = set(), {pid}
     while below := {child for child, parent in parents.items() if parent in below}:

@@ -1,4 +1,4 @@
-"""Every command of the program with a line to type, found by walking the program itself."""
+"""Generate a runnable command line for every cmkms command by walking the command tree."""
 
 import re
 from dataclasses import dataclass
@@ -7,7 +7,7 @@ from pathlib import Path
 from tests.support.command_tree import tree
 
 SHOWS = ("Show", "Print", "Check", "Read", "Wait", "Explain")
-"""How the help of a command begins that changes nothing."""
+"""The words that start the help text of a read-only command."""
 
 GIVEN = {
     "file": "{here}/state.json",
@@ -22,17 +22,17 @@ GIVEN = {
     "to": "file:priv/moved.json",
     "url": "http://127.0.0.1:{port}",
 }
-"""What stands for a required parameter, by its name. Any other gets something of its type."""
+"""Values for required parameters, by name. Other parameters get a value based on their type."""
 BY_TYPE = {"integer": "2", "float": "0", "path": "{here}/file", "boolean": ""}
 
 SERVE = {"start", "relay"}
 ALWAYS = {"--timeout": "0", "--http-addr": "127.0.0.1:{port}"}
-"""So that nothing waits, and no port of somebody else is taken or asked."""
+"""Options that keep a command from waiting, or from using a port that belongs to another program."""
 
 
 @dataclass(frozen=True)
 class Command:
-    """A command, and the lines in which it is typed; they still have {home} and the like."""
+    """A command and its argument lists, which still contain placeholders such as {home}."""
 
     name: str
     shows: bool
@@ -40,7 +40,7 @@ class Command:
 
 
 def every_command():
-    """Return all commands but those of key servers, which would ask any program at the ports of their trial."""
+    """Return all commands except the key server's, whose trial ports may belong to another program."""
     found = [
         Command(name, (command.help or "").startswith(SHOWS), tuple(_ways(command, name)))
         for name, command, _ in tree()
@@ -61,7 +61,7 @@ def _ways(command, name):
             )
             line += [value] if parameter.param_type_name == "argument" else [parameter.opts[0], value]
     for flag in flags & ALWAYS.keys():
-        # `status` would ask there, and not the replica of this home.
+        # Given `--http-addr`, `status` would query that address instead of this home's replica.
         if flag != "--http-addr" or name in SERVE:
             line += [flag, ALWAYS[flag]]
     yield line
@@ -76,13 +76,13 @@ PLACEHOLDER = re.compile(r"\b[A-Z][A-Z_]+\b|\.\.\.")
 
 
 def named_in(text):
-    """Return the commands that a message names, but for those with a placeholder and those for another user."""
+    """Return the commands that a message suggests, except those with placeholders or for another user."""
     found = (match[1] or match[2] for match in COMMAND.finditer(text))
     return [line.strip() for line in found if not PLACEHOLDER.search(re.sub(r"/\S+", "", line))]
 
 
 def secrets_in(folder):
-    """Return all below a folder that nobody may read on a screen."""
+    """Return the private keys and shards stored under `folder`, which must never appear in output."""
     found = set()
     for path in (path for path in Path(folder).rglob("*") if path.is_file()):
         text = path.read_bytes().decode(errors="replace")

@@ -1,4 +1,4 @@
-"""The tree of cmkms commands, and whether it would accept a command line."""
+"""Inspect the tree of cmkms commands, and check whether a command line would be accepted."""
 
 import re
 from functools import cache
@@ -11,25 +11,25 @@ from cmkms.cli import app
 
 
 def find_command(words):
-    """Walk the words down the tree of commands; raises ValueError with the word that is no command."""
+    """Return the command that `words` name and the remaining words, or raise `ValueError` for an unknown one."""
     return _find_command(*words)
 
 
 @cache
 def _find_command(*words):
-    """Cached, because the documents repeat themselves, and typer builds a command anew for every lookup."""
+    """Look up a command, caching the result because Typer rebuilds the tree for every lookup."""
     command, words = typer.main.get_command(app), list(words)
     while isinstance(command, TyperGroup) and words and re.match(r"[a-z]", words[0]):
         if words[0] not in command.commands:
             raise ValueError(f"cmkms has no command {words[0]!r} here; it has: {[*command.commands]}")
-        # The root loads its commands when they are asked for.
+        # The root group loads its commands lazily.
         _, command, words = command.resolve_command(typer.Context(command), words)
     assert isinstance(command, TyperCommand | TyperGroup)
     return command, words
 
 
 def tree(command=None, name="", *, listed=True):
-    """Yield each command with its name, and whether `--help` leads to it."""
+    """Yield each command's name, the command itself and whether `--help` lists it."""
     command = command or typer.main.get_command(app)
     for below in getattr(command, "commands", ()):
         _, found, _ = command.resolve_command(typer.Context(command), [below])
@@ -39,7 +39,7 @@ def tree(command=None, name="", *, listed=True):
 
 
 def complaint(words):
-    """Say why cmkms would refuse this command line (`words` without the program's name); empty if it would not."""
+    """Return the reason cmkms would reject these arguments, or an empty string if it would accept them."""
     try:
         command, rest = find_command(words)
     except ValueError as error:
@@ -49,7 +49,7 @@ def complaint(words):
     parser = command.make_parser(typer.Context(command, info_name=command.name))
     try:
         values, surplus, _ = parser.parse_args(list(rest))
-    except Exception as error:  # noqa: BLE001 - typer brings its own click, whose errors have no public name
+    except Exception as error:  # noqa: BLE001 - Typer vendors Click, whose exceptions have no public name
         return str(error)
     if surplus:
         return f"too many arguments: {surplus}"

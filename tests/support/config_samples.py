@@ -1,4 +1,4 @@
-"""Valid configuration files."""
+"""Valid sample configuration files."""
 
 GOOD = """
 id = "node-0"

@@ -1,4 +1,4 @@
-"""Run a dealing session between replicas in memory."""
+"""Run a DKG or resharing session between replicas in memory."""
 
 import itertools
 from collections import deque
@@ -8,7 +8,7 @@ from cmkms.signing.shares.group import ED25519
 
 
 def run(plan, epochs=None, tamper=lambda _sender, _to, data: data):
-    """Deliver all messages of a session; return the outcomes by id."""
+    """Deliver all of a session's messages, and return the outcomes by replica ID."""
     ids = {party.id for party in (*plan.members, *plan.dealers)}
     sessions = {name: DealingSession(ED25519, plan, name, (epochs or {}).get(name)) for name in sorted(ids)}
     said = dict.fromkeys(itertools.permutations(ids, 2), 0)
@@ -19,6 +19,6 @@ def run(plan, epochs=None, tamper=lambda _sender, _to, data: data):
             for data in sessions[sender].outbox.get(to, [])[said[sender, to] :]:
                 said[sender, to] += 1
                 wire.append(data)
-                for _ in range(2):  # a message may come again
+                for _ in range(2):  # messages may be delivered more than once
                     sessions[to].receive(sender, tamper(sender, to, data))
     return {name: session.outcome for name, session in sessions.items()}

@@ -1,8 +1,7 @@
-"""Starts `cmkms` by fork from a process that has loaded its modules, which saves a second of imports.
+"""Start `cmkms` by forking a process that has already imported its modules, which saves about a second each time.
 
-The whole command line of cmkms runs, in its own process. It may be told to die at a certain disk operation, or to lose
-its writes. As a program, this file is the process that forks; as a module, it is the client that asks it through a
-socket, and `launch` replaces the one of `judge.signer_process`.
+The real command line runs in its own process, optionally with injected crashes or lost writes. Run as a program, this
+file is the fork server. Imported as a module, it is the client, whose `launch` replaces `judge.signer_process.launch`.
 """
 
 import atexit
@@ -34,12 +33,12 @@ _LATE = (
     "encodings.idna",
     "rich.table",
 )
-"""Modules that a replica or a command loads later."""
+"""Modules that replicas or commands import lazily."""
 _REQUEST_BYTES = 1 << 17
 _status = []
-"""In a forked process: the status with which its command has ended."""
+"""In a forked process, the command's exit status once it has finished."""
 _skips_teardown = [False]
-"""In a forked process: whether `_exit_without_teardown` applies."""
+"""In a forked process, whether `_exit_without_teardown` applies."""
 _REPOSITORY = Path(__file__).resolve().parents[2]
 
 
@@ -51,14 +50,14 @@ def launch(
     more=MappingProxyType({}),
     **harm,
 ):
-    """See `judge.signer_process.launch`. Other programs, and interpreters with options, are started normally."""
+    """Like `judge.signer_process.launch`, but fork if the program is plain cmkms with no `PYTHON*` variables."""
     if program != CMKMS or any(name.startswith("PYTHON") for name in more):
         return _launch_anew(program, arguments, out, errors, more)
     return _server().start(arguments, out, errors, environment() | more, Path.cwd(), harm)
 
 
 class ForkServer:
-    """The client of the process that forks. `source` is a directory with another version of the package to run."""
+    """A client for the fork server. `source` is an optional directory with another version of cmkms to run."""
 
     def __init__(self, source=None):
         self._lock = threading.Lock()
@@ -90,7 +89,7 @@ _one_server = threading.Lock()
 
 
 def _server():
-    """Return the only client: the processes have one parent, and only that can wait for them."""
+    """Return the shared client. All processes have the same parent, which is the only one that can reap them."""
     with _one_server:
         return _begin()
 
@@ -99,9 +98,7 @@ _begin = cache(ForkServer)
 
 
 class _Child:
-    """A forked process, with the interface of `subprocess.Popen`. Its pid is not reused before somebody waits for
-    it.
-    """
+    """A forked process with the `subprocess.Popen` interface. Its PID is not reused until it is reaped."""
 
     def __init__(self, server, pid):
         self._server = server
@@ -131,14 +128,12 @@ class _Child:
 
 
 class Nursling(CmkmsProcess):
-    """A replica that can be given faults from its first line on."""
+    """A replica that supports disk fault injection from the moment it starts."""
 
     dies_at = 0
-    """The disk operation at which its next process kills itself: before or after a write, a sync or a rename. 0:
-    none.
-    """
+    """When its next process kills itself, counting points before and after each disk operation. 0 means never."""
     forgets_after = 0
-    """A broken disk: this many writes to existing files are kept, and all later ones are lost. 0: no fault."""
+    """How many writes to existing files succeed before the rest are silently dropped. 0 disables this."""
 
     def _launch(self, arguments, log):
         harm = {"dies_at": self.dies_at, "forgets_after": self.forgets_after}
@@ -146,7 +141,7 @@ class Nursling(CmkmsProcess):
 
 
 class NurslingCluster(CmkmsCluster):
-    """A cluster of such replicas."""
+    """A cluster whose replicas support disk fault injection."""
 
     replica_type = Nursling
 
@@ -170,7 +165,7 @@ def _serve(asked):
 
 
 def _become(request, descriptors):
-    """Become `cmkms` with these arguments, in its own process group, as under a service manager."""
+    """Run `cmkms` in the forked child, in its own process group as under a service manager."""
     os.setpgid(0, 0)
     os.chdir(request["directory"])
     os.environ.clear()
@@ -182,7 +177,7 @@ def _become(request, descriptors):
     _lose_writes(request["harm"].get("forgets_after", 0))
     _skips_teardown[0] |= request["harm"].get("skips_teardown", False)
     sys.argv[:] = ["cmkms", *request["start"]]
-    from cmkms.__main__ import main  # noqa: PLC0415 - only the fork server has use for it
+    from cmkms.__main__ import main  # noqa: PLC0415 - only the fork server needs it
 
     try:
         main()
@@ -193,9 +188,10 @@ def _become(request, descriptors):
 
 
 def _exit_without_teardown():
-    """Skip the teardown of the modules, which would copy every page that this process shares with its parent.
+    """Skip module teardown, which would copy every page that this process shares with its parent.
 
-    That is two thirds of a short command's time. Most tests keep the teardown, to see the warnings that it prints.
+    Teardown accounts for two thirds of a short command's run time. Most tests keep it, to see the warnings that it
+    prints.
     """
     if _skips_teardown[0] and _status and isinstance(_status[0], int | None):
         with suppress(OSError, ValueError):
@@ -205,7 +201,7 @@ def _exit_without_teardown():
 
 
 def _shorten_life(moment):
-    """End by SIGKILL at this moment, counted before and after each disk operation."""
+    """Arrange for SIGKILL at the given point, counting before and after each disk operation."""
     moments = count(1)
 
     def pass_one():
@@ -235,7 +231,7 @@ if __name__ == "__main__":
     if source := sys.argv[2:]:
         sys.path[:0] = source
         _skips_teardown[0] = True
-    atexit.register(_exit_without_teardown)  # Registered first, so it runs after all other handlers.
+    atexit.register(_exit_without_teardown)  # registered first, so it runs after all other handlers
     from cmkms import cli
 
     commands = (module.name for module in pkgutil.walk_packages(cli.__path__, "cmkms.cli."))
@@ -247,11 +243,11 @@ if __name__ == "__main__":
         *commands,
         *_LATE,
     ):
-        with suppress(ModuleNotFoundError):  # Another version may lay its modules out differently.
+        with suppress(ModuleNotFoundError):  # another version may have a different module layout
             import_module(name)
     with suppress(ImportError, AttributeError):
         page = import_module("cmkms.monitoring.http.page")
-        page.load_template(Path(page.__file__).with_name("page.html"))  # Saves each replica from compiling it.
+        page.load_template(Path(page.__file__).with_name("page.html"))  # so each replica need not compile it
         import_module("cmkms.problems.manual").sections()
     gc.freeze()
     _serve(socket.socket(fileno=int(sys.argv[1])))

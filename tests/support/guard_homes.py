@@ -1,4 +1,4 @@
-"""The guard of a single replica, activated as by an operator, without the rest of the replica."""
+"""Open and activate a standalone guard as an operator would, without the rest of the replica."""
 
 from msgspec.structs import replace
 
@@ -15,7 +15,7 @@ from cmkms.replica.home.guard_opening import SYSTEM_CLOCKS, open_guard
 from cmkms.replica.membership.activation_rules import Announce, Arm, Bind, next_step
 
 ACTIVATED, UNBORN, JOINS = "activated", "unborn", "joins"
-"""How the guard is opened: activated, waiting for its activation, or for a membership change."""
+"""The states of an opened guard: active, awaiting activation, or awaiting a membership change."""
 
 
 def kind_of(guard):
@@ -24,12 +24,12 @@ def kind_of(guard):
 
 
 def roster_in(guard):
-    """The id of the guard's roster; NO_ROSTER if the record cannot be read."""
+    """Return the ID of the guard's roster, or `NO_ROSTER` if its record is unreadable."""
     return NO_ROSTER if guard.record is None else guard.record.roster_id
 
 
 def vote_of(files, members, others):
-    """Return the record of a guard that signed with `members`, and has voted for `others` as the next ones."""
+    """Return the promise record of a guard that has voted to change the membership from `members` to `others`."""
     roster = Roster(files.key_id, files.key_hash, 1, NO_ROSTER.hash, members, len(members) // 2 + 1)
     ballot, begins, needed = 2, Watermark(NEVER), len(others) // 2 + 1
     next_one = Roster(files.key_id, files.key_hash, 2, roster.id.hash, others, needed, begins)
@@ -37,13 +37,13 @@ def vote_of(files, members, others):
 
 
 def all_bound(guard, members=(), above=UNKNOWN):
-    """Return what the members report for an activation once all of them are bound."""
+    """Return the statuses that the members report once all of them are bound to an activation."""
     mine = guard.claim(guard.record.chain_id, guard.record.key_hash)
     return [replace(mine, nonce=member.nonce, beyond=above) for member in members or guard.members]
 
 
 def have_voted(guard, closed):
-    """Write this promise and vote into a guard, without any check."""
+    """Store a promise and vote in a guard, bypassing all checks."""
     guard._keep(closed)
 
 
@@ -56,7 +56,7 @@ def open_alone(
     word=UNKNOWN,
     tell=lambda _: None,
 ):
-    """Open the guard, and activate it at `word`, or at what its home knows, unless it has never signed."""
+    """Open the guard and activate it if needed: as never signed, at `word`, or at the home's last known signature."""
     guard = open_guard(files, disk, OFFLINE, tell, clocks=clocks)
     try:
         if kind_of(guard) == UNBORN:
@@ -88,5 +88,5 @@ def _begin(guard, files, word):
 
 
 def open_offline(files, disk, **options):
-    """Open a guard as a command does, and ignore its notes."""
+    """Open a guard as an offline command does, discarding its notices."""
     return open_guard(files, disk, OFFLINE, lambda _note: None, **options)

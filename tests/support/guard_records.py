@@ -1,4 +1,4 @@
-"""The little world in which guards are tested: one chain, one key, blocks, and the messages that are signed in it."""
+"""Shared test data for guards: one chain, one key, blocks and their sign-bytes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ IDENTITY = hashlib.sha256(b"identity of node-0").digest()
 ROSTER = RosterId(1, hashlib.sha256(b"a generation").digest())
 NONCE = bytes(range(16))
 NOW = 1_800_000_000
-"""Unix seconds at which the tests' clock stands still."""
+"""The fixed Unix time of the test clock."""
 
 SIGNERS = Path(__file__).resolve().parents[1] / "data" / "signers"
 GOLDEN_CHAIN = "golden-1"
@@ -44,7 +44,7 @@ _GOLDEN = {
 
 
 def block(number):
-    """Block of that number; 0 is nil."""
+    """Return the block ID for `number`, where 0 is nil."""
     if number == 0:
         return NIL_BLOCK
     digest = hashlib.sha256(f"block {number}".encode()).digest()
@@ -81,7 +81,7 @@ CLOCKS = GuardClocks(wall=lambda: NOW, monotonic=lambda: 0.0)
 
 
 def make_guard_files(path, **more):
-    """Make an empty home at `path`, as `cmkms init` leaves it, and name its guard; takes what `guard_files_at` does."""
+    """Create an empty home as `cmkms init` does and return its `GuardFiles`. Options go to `guard_files_at`."""
     home = Home(path)
     for directory in (home.path, home.data_dir, home.priv_dir):
         directory.mkdir(mode=0o700, exist_ok=True)
@@ -89,7 +89,7 @@ def make_guard_files(path, **more):
 
 
 def guard_files_at(path, *, member="node-0", identity=IDENTITY, key=KEY, members=(), typed=frozenset()):
-    """Name the guard of a home, which need not be there; by default of a replica that signs alone."""
+    """Return the `GuardFiles` for a home, which need not exist. The replica is standalone by default."""
     home = Home(path)
     return GuardFiles(
         home=home,
@@ -105,16 +105,16 @@ def guard_files_at(path, *, member="node-0", identity=IDENTITY, key=KEY, members
 
 
 def signed(sign_bytes, key=KEY, *, roster_number=0):
-    """State of a signer that signed `sign_bytes` last; `roster_number` is known of what cmkms keeps for itself."""
+    """Return the state of a signer whose last message was `sign_bytes`. Only cmkms records `roster_number`."""
     return SignState(request(sign_bytes).hrs, sign_bytes, key.sign(sign_bytes), roster_number)
 
 
 def put_state(files, given):
-    """Lay a state file where activation looks for it."""
+    """Write a state file where activation looks for it."""
     files.state_file.write_bytes(render_state(given))
     return files.state_file
 
 
 def golden(name):
-    """State file that another signer has written."""
+    """Return the contents of a state file written by another signer."""
     return (SIGNERS / _GOLDEN[name]).read_bytes()

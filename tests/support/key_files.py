@@ -1,4 +1,4 @@
-"""Key files of each type, and damaged ones."""
+"""Helpers for writing valid and damaged key files of each type."""
 
 import base64
 import json

@@ -1,4 +1,4 @@
-"""Operators who share the master key, each asking the others what there is for it, as they do over HTTP."""
+"""An in-memory cluster of key servers that share the master key and poll each other, as they do over HTTP."""
 
 from cmkms.secrets.server.link import Link
 from cmkms.secrets.server.master_key import KEY_NAME, MasterKey
@@ -11,7 +11,10 @@ class QuickKey(MasterKey):
 
 
 class Operators(SharingCluster):
-    """`listed` is what everybody's file says; `lists` what that of some says instead. The curve is the quicker one."""
+    """Key servers that use Ed25519 for speed.
+
+    `listed` is the common server list, and `lists` overrides it per server.
+    """
 
     chain = KEY_NAME
 
@@ -43,7 +46,7 @@ class Operators(SharingCluster):
         return master
 
     def _ask(self, one, other):
-        """Return whether there was anything."""
+        """Have `one` poll `other`, and return True if it received any messages."""
         link = self._link_between(one, other)
         if other not in self.live or {one, other} in self.cut or self.random.random() < 0.001:
             link.reset()

@@ -1,20 +1,20 @@
-"""Child processes with their output in a file. They are killed by pid, and never left behind.
+"""Child processes that log to a file and are stopped by PID.
 
-Knows nothing of the program; nodes and signers are built on it.
+This module is independent of any particular program. The node and signer wrappers build on it.
 """
 
 import signal
 import subprocess
 
-# Seconds between SIGTERM and SIGKILL. v0.38 may wait for its signer while it stops.
+# Seconds between SIGTERM and SIGKILL. CometBFT v0.38 may wait for its signer during shutdown.
 _PATIENCE_AFTER_SIGTERM = 5.0
 
-# Lines of a log that are shown after a timeout.
+# The number of log lines to show after a timeout.
 _TAIL_LINES = 30
 
 
 class Child:
-    """A program that can be started, killed and started again. All its output goes to one log file."""
+    """A program that can be started, killed and restarted, with all output appended to one log file."""
 
     def __init__(self, argv, log, environment=None):
         self._argv = list(argv)
@@ -30,15 +30,15 @@ class Child:
             )
 
     def kill_9(self):
-        """Kill it with SIGKILL."""
+        """Send SIGKILL and wait for the process to exit."""
         self._end(signal.SIGKILL)
 
     def stop(self):
-        """Stop it with SIGTERM, and kill it if it does not end."""
+        """Send SIGTERM, followed by SIGKILL if the process does not exit in time."""
         self._end(signal.SIGTERM)
 
     def tail(self):
-        """Return the last lines of its log, below the name of the file."""
+        """Return the last lines of the log, under a header with the file name and exit status."""
         lines = self.log.read_text(errors="replace").splitlines() if self.log.exists() else []
         ended = None if self._process is None else self._process.poll()
         return "\n".join([f"--- {self.log.name} (exit status {ended}):", *lines[-_TAIL_LINES:]])

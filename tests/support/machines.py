@@ -1,6 +1,6 @@
-"""Machines for a test: network namespaces without a name, on one switch, with addresses that are not loopback.
+"""Simulated hosts with non-loopback addresses, built from anonymous network namespaces on one bridge.
 
-They are gone as soon as the processes that hold them are. The network of this machine is never touched.
+A namespace disappears when the process that holds it exits. The real host's network is never modified.
 """
 
 import contextlib
@@ -15,7 +15,7 @@ _CLONE_NEWNET = 0x40000000
 
 
 def why_none():
-    """What this machine lacks for them; empty if nothing."""
+    """Return the reason that network namespaces are unavailable, or an empty string if they work."""
     missing = [program for program in ("unshare", "nsenter", "ip") if shutil.which(program) is None]
     if missing:
         return f"needs {', '.join(missing)}"
@@ -25,13 +25,13 @@ def why_none():
 
 
 def inside(machine, *command):
-    """The command line that runs a command on a machine."""
+    """Return a command line that runs `command` on a simulated host."""
     return ["nsenter", f"--net=/proc/{machine}/ns/net", *command]
 
 
 @contextlib.contextmanager
 def machines(addresses):
-    """Make a machine for each address of one /24; each is named by a process id. The first one holds the switch."""
+    """Create a host for each address in one /24 and yield the PIDs that identify them. The first holds the bridge."""
     with contextlib.ExitStack() as stack:
         found = []
         for _ in addresses:
@@ -53,7 +53,7 @@ def machines(addresses):
 
 @contextlib.contextmanager
 def on(machine):
-    """Whatever this thread opens or starts meanwhile is on that machine."""
+    """Move this thread into a host's namespace, so that new sockets and processes belong to that host."""
     libc = ctypes.CDLL(None, use_errno=True)
     with contextlib.ExitStack() as files:
         here, there = (

@@ -1,6 +1,6 @@
-"""Reads out of the documents what can be checked: commands, inline commands, TOML, links and anchors.
+"""Extract the checkable parts of the documentation: commands, inline code, TOML, links and anchors.
 
-Owns the little Markdown that the documents use. It never runs anything.
+It parses only the subset of Markdown that the documents use, and never runs anything.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ REDIRECTIONS = frozenset({">", ">>", "<", ">&", "&>"})
 
 @dataclass(frozen=True, slots=True)
 class Fence:
-    """A fenced block: the language it names and its text."""
+    """A fenced code block, with its language and text."""
 
     language: str
     text: str
@@ -33,21 +33,22 @@ def repository():
 
 
 def documents():
-    """Return every document a reader is sent to: those at the root, in docs/, and the READMEs of folders."""
+    """Return all user-facing documents: those in the root, docs/ and configs/, and top-level directories' READMEs."""
     root = repository()
     patterns = ("*.md", "docs/**/*.md", "[!.]*/README.md", "configs/*/*.md")
     return sorted({path for pattern in patterns for path in root.glob(pattern)})
 
 
 def fences(text):
-    """Return the fenced blocks of a document, in order."""
+    """Return a document's fenced code blocks, in order."""
     return [Fence(match[3], match[4]) for match in FENCE.finditer(text)]
 
 
 def command_lines(fence):
     """Return the simple commands in a block as lists of words.
 
-    In `console` blocks a command follows a `$ ` or `# ` prompt, all else is output; in `sh` blocks each line is one.
+    In a `console` block, commands follow a `$ ` or `# ` prompt and everything else is output. In an `sh` block, each
+    line is a command.
     """
     joined = re.sub(r"\\\n[ \t]*(?:> )?", " ", fence.text)
     lines = [line.strip() for line in joined.splitlines()]
@@ -61,17 +62,17 @@ def command_lines(fence):
 
 
 def inline_code(text):
-    """Return what stands between single backticks outside of blocks."""
+    """Return the inline code spans outside fenced blocks."""
     return re.findall(r"(?<!`)`([^`\n]+)`(?!`)", FENCE.sub("", text))
 
 
 def links(text):
-    """Return the targets of all links and pictures outside of blocks and inline code."""
+    """Return the targets of all links and images outside fenced blocks and inline code."""
     return LINK.findall(re.sub(r"`[^`\n]+`", "", FENCE.sub("", text)))
 
 
 def anchors(text):
-    """Return the anchors a document has: its headings as GitHub names them, and explicit ones."""
+    """Return a document's anchors: GitHub's slugs for its headings, plus explicit HTML anchors."""
     outside = FENCE.sub("", text)
     found = set(HTML_ANCHOR.findall(outside))
     for heading in HEADING.findall(outside):
@@ -98,7 +99,7 @@ def _without_here_documents(lines):
 
 
 def _simple_commands(line):
-    """Split a line at pipes and the like; drop redirections, comments, and what stands before a command."""
+    """Split a line at shell operators, dropping redirections, comments and prefixes such as `sudo`."""
     lexer = shlex.shlex(re.sub(r"(^|\s)#\s.*$", "", line), posix=True, punctuation_chars=True)
     lexer.commenters = ""
     lexer.whitespace_split = True

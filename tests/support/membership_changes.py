@@ -1,6 +1,6 @@
-"""Common parts of the tests of changes of members: a lost guard, the operator's command, and the end of the change.
+"""Helpers for membership change tests: losing a guard, running the command and checking for completion.
 
-Also used with real nodes. It only uses the command line and `/status`.
+They use only the command line and `/status`, so they also work with real nodes.
 """
 
 import shutil
@@ -9,7 +9,7 @@ from judge.signer_process import run_cmkms
 
 
 def lose(cluster, member):
-    """Delete the disk with the guard. The identity and the key exist again. The replica must not run."""
+    """Delete a stopped replica's guard and activation marker, keeping its identity and key."""
     replica = cluster.replica(member)
     assert not replica.alive
     shutil.rmtree(replica.guard_file.parent)
@@ -17,19 +17,19 @@ def lose(cluster, member):
 
 
 def change(cluster, member, *arguments):
-    """Run `cmkms cluster change` on one replica. Returns its output. Raises SignerProcessError."""
+    """Run `cmkms cluster change` on one replica and return its output, raising `SignerProcessError` on failure."""
     home = str(cluster.replica(member).home)
     return run_cmkms("cluster", "change", "--home", home, "--yes", *arguments, cluster.chain_id)
 
 
 def all_connected(cluster):
-    """Whether every replica runs, and is connected to all others."""
+    """Return True if every replica is running and connected to all the others."""
     statuses = cluster.statuses().values()
     all_guards = len(statuses) == len(cluster.members)
     return all_guards and all(peer.connected for status in statuses for peer in status.peers)
 
 
 def all_armed(cluster):
-    """Whether every replica runs, with an armed guard."""
+    """Return True if every replica is running with an active guard."""
     states = [status.chains[0].guard_state for status in cluster.statuses().values()]
     return states == ["armed"] * len(cluster.members)

@@ -1,4 +1,4 @@
-"""A node's end of a connection, played by the test: it can be silent, send anything, hang up or reset."""
+"""A scriptable node end of a privval connection, which can stay silent, send arbitrary bytes, close or reset."""
 
 import socket
 import struct
@@ -13,11 +13,11 @@ from judge.wire import decode_reply, encode_request
 from tests.support.timeouts import within
 
 PATIENCE = within(5.0)
-"""Seconds that a test waits for an event; far more than it takes."""
+"""A generous timeout for expected events, in seconds."""
 
 
 class PeerGoneError(Exception):
-    """The signer has closed the connection; `reset` says how."""
+    """The signer closed the connection. `reset` is True for an RST."""
 
     def __init__(self, *, reset):
         super().__init__("reset" if reset else "closed in order")
@@ -25,7 +25,7 @@ class PeerGoneError(Exception):
 
 
 class Peer:
-    """One accepted connection of a signer."""
+    """An accepted connection from a signer."""
 
     def __init__(self, sock, *, plain):
         self.sock = sock
@@ -33,16 +33,16 @@ class Peer:
         self._plain = bytearray()
 
     def identify(self, identity):
-        """Use this node's identity in the next handshake."""
+        """Use `identity` as the node's key in the next handshake."""
         self._secret = SecretConnection(identity)
 
     @property
     def remote_key(self):
-        """The authenticated key of the signer."""
+        """The signer's authenticated key."""
         return None if self._secret is None else self._secret.remote_key
 
     async def handshake_and_ask(self, *requests):
-        """Send the proof of identity and requests in one piece, as no node does."""
+        """Send the authentication message and the requests in a single write, which a real node never does."""
         await self.send(self._secret.hello())
         proof = b""
         while not proof:
@@ -58,14 +58,14 @@ class Peer:
         return self
 
     async def send(self, data):
-        """Send bytes as they are. Raises PeerGoneError."""
+        """Send raw bytes, raising `PeerGoneError` if the connection is closed."""
         try:
             await sockets.send_all(self.sock, data, PATIENCE)
         except OSError as error:
             raise PeerGoneError(reset=True) from error
 
     async def receive(self):
-        """Return received bytes as they are. Raises PeerGoneError."""
+        """Receive raw bytes, raising `PeerGoneError` if the connection is closed."""
         try:
             data = await sockets.receive(self.sock, PATIENCE)
         except ConnectionResetError as error:
@@ -75,11 +75,11 @@ class Peer:
         return data
 
     async def write(self, data):
-        """Send bytes inside of the encryption, if there is any."""
+        """Send bytes, encrypting them if the connection is encrypted."""
         await self.send(data if self._secret is None else self._secret.seal(data))
 
     async def ask(self, *requests):
-        """Send requests in one piece, without waiting for answers."""
+        """Send requests in a single write, without waiting for responses."""
         await self.write(b"".join(delimited(encode_request(request)) for request in requests))
 
     async def answer(self):
@@ -101,7 +101,7 @@ class Peer:
                 self._secret.feed(data)
 
     async def has_answer(self, seconds):
-        """Whether anything arrives within `seconds`; that data is lost. Raises PeerGoneError."""
+        """Return True if any data arrives within `seconds`, and discard it. Raises `PeerGoneError` on a reset."""
         try:
             return bool(await sockets.receive(self.sock, seconds))
         except TimeoutError:
@@ -110,7 +110,7 @@ class Peer:
             raise PeerGoneError(reset=True) from error
 
     async def gone(self):
-        """Wait until the signer has closed the connection. Returns whether by a reset."""
+        """Wait for the signer to close the connection, and return True if it sent a reset."""
         while True:
             try:
                 await self.receive()
@@ -126,7 +126,7 @@ class Peer:
 
 
 class Listener:
-    """Where a signer dials: accepts only on request."""
+    """A listening socket for a signer to dial, which accepts connections only when asked to."""
 
     def __init__(self, where=None):
         self.where = where or sockets.ListenAddress("127.0.0.1", 0)
@@ -144,7 +144,7 @@ class Listener:
         return address_of(str(self.where))
 
     def take_little(self):
-        """Make the kernel's receive buffers of later connections as small as possible."""
+        """Minimize the kernel receive buffer of subsequent connections."""
         self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
 
     async def accept(self, seconds=PATIENCE):
@@ -153,11 +153,11 @@ class Listener:
         return peer
 
     async def meet(self):
-        """Accept a connection, and complete its handshake."""
+        """Accept a connection and complete the handshake."""
         return await (await self.accept()).handshake()
 
     def close(self):
-        """Close every socket at once, as a killed node does."""
+        """Close all sockets immediately, as a killed node would."""
         self._listener.close()
         for peer in self._peers:
             peer.close()
@@ -170,7 +170,7 @@ class Listener:
 
 
 def address_of(text):
-    """Return the address of a simulated node or a listener, as in the configuration."""
+    """Convert the address of a simulated node or listener to a `ValidatorAddress`."""
     where = sockets.ListenAddress.parse(text)
     if where.path:
         return ValidatorAddress(Scheme.UNIX, path=where.path)

@@ -1,4 +1,4 @@
-"""A stand-in for the RPC of a node, with its blocks and slashing figures."""
+"""A fake node RPC endpoint that serves blocks, validators and slashing data."""
 
 import json
 from base64 import b64encode
@@ -12,7 +12,7 @@ from tests.support.web_server import web
 OURS, OPERATOR = "AB" * 20, b"o" * 20
 
 PARAMS = message_field(1, varint_field(1, 10_000) + message_field(2, b"50000000000000000"))
-"""A window of 10,000 blocks, of which a twentieth must be signed."""
+"""Slashing parameters: a window of 10,000 blocks, of which 5% must be signed."""
 
 
 def signing_info(missed=12, until=0, *, tombstoned=False):
@@ -21,10 +21,10 @@ def signing_info(missed=12, until=0, *, tombstoned=False):
 
 @contextmanager
 def node(*, chain="c-1", address=OURS, signed=(), sync=None, validators=(OURS,), at=("127.0.0.1", 0), **application):
-    """Yield the RPC of a node at height 100.
+    """Yield an RPC client for a fake node at height 100.
 
-    `application` may have the signing `info`, the flag `is_jailed`, or a status and result for every `abci` query. The
-    requests are appended to its `calls`.
+    `application` may set the signing `info`, the `is_jailed` flag, an `abci` status and result to return for every ABCI
+    query, and a `calls` list that collects the requests.
     """
     info, abci, calls = application.get("info"), application.get("abci"), application.get("calls", [])
     store = {

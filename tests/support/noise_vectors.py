@@ -1,4 +1,4 @@
-"""A recorded Noise handshake with a node."""
+"""Test vectors from a recorded Noise handshake with a node."""
 
 import json
 from pathlib import Path

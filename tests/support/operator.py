@@ -1,4 +1,4 @@
-"""An operator who runs cmkms commands in this process, in a home of their own."""
+"""Run cmkms commands in-process against a dedicated home, as an operator would."""
 
 from __future__ import annotations
 
@@ -35,20 +35,20 @@ class Ran:
 
     @property
     def refused(self):
-        """Standard error, after a check that the exit code is 2."""
+        """Standard error, after asserting that the exit code is 2."""
         assert self.code == 2, self
         return self.err
 
     @property
     def failed(self):
-        """Standard error, after a check that the exit code is 1."""
+        """Standard error, after asserting that the exit code is 1."""
         assert self.code == 1, self
         return self.err
 
 
 @dataclass(frozen=True)
 class Operator:
-    """Types commands for one home."""
+    """Runs commands and edits files in one home."""
 
     home: Path
 
@@ -98,7 +98,7 @@ class Operator:
         return load_key(config, config.chains[0])
 
     def activate(self):
-        """Activate the guard as `start --never-signed`, and stop at once."""
+        """Activate the guard as `start --never-signed` would, then close it."""
         loaded = self.loaded()
         opened = open_alone(loaded.files, Disk(), never_signed=True)
         assert kind_of(opened) == ACTIVATED

@@ -1,4 +1,4 @@
-"""A replica on a real network on loopback, which records all events of its peer connections."""
+"""A stub replica that runs the real peer network over loopback and records all connection events."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.support.ports import free_port
 from tests.support.timeouts import eventually, within
 
 PATIENCE = within(5.0)
-"""Seconds that a test waits for an event; far more than it takes."""
+"""A generous timeout for expected events, in seconds."""
 IDS = ("node-0", "node-1", "node-2")
 HEARTBEAT = Status(0, "", (), 0, (), ())
 HOMES = Path(tempfile.mkdtemp(prefix="cmkms-peers-"))
@@ -43,14 +43,14 @@ def new_home():
 
 @dataclass
 class Replica:
-    """One member, and its events."""
+    """A cluster member that records the callbacks from its `PeerNetwork`."""
 
     me: str
     identity: Identity
     peers: tuple[Peer, ...]
     boot: bytes = field(default_factory=lambda: os.urandom(16))
     keys: tuple[Ed25519Key, ...] = ()
-    """The consensus keys, which certify members without a fingerprint."""
+    """The consensus keys, which authenticate members that have no pinned fingerprint."""
     home: Home = field(default_factory=new_home)
     ttl_ms: int = 400
     versions: tuple[int, int] = (1, 1)
@@ -62,13 +62,13 @@ class Replica:
     strangers: list[tuple[str, str]] = field(default_factory=list)
     twins: list[bytes] = field(default_factory=list)
     bugs: list[BaseException] = field(default_factory=list)
-    """Errors that ended it."""
+    """Fatal errors."""
     dropped: list[tuple[str, Exception]] = field(default_factory=list)
-    """Errors that dropped a message."""
+    """Errors that caused a message to be dropped."""
     answers: Callable[[str, Message], Message | None] = lambda _member, _message: None
     net: PeerNetwork | None = None
 
-    # ------------------------------------------------------------------------------------------------- PeerHandlers
+    # ----------------------------------------------------------------------------------------------------- PeerHandlers
 
     def hello(self):
         members = tuple(HelloMember(peer.id, peer.pin or "") for peer in self.peers)
@@ -101,7 +101,7 @@ class Replica:
         self.twins.append(boot)
         return ()
 
-    # -------------------------------------------------------------------------------------------------- PeerJournal
+    # ------------------------------------------------------------------------------------------------------ PeerJournal
 
     def connection(self, member, state, detail):
         self.connections.append((member, state, detail))
@@ -112,7 +112,7 @@ class Replica:
     def bug(self, member, error):
         self.dropped.append((member, error))
 
-    # --------------------------------------------------------------------------------------------------- the running
+    # ----------------------------------------------------------------------------------------------------- test helpers
 
     @property
     def address(self):
@@ -146,7 +146,7 @@ class Replica:
             self.net = None
 
     def restarted(self):
-        """The same member after a restart."""
+        """Return the same member as it would be after a restart."""
         return Replica(self.me, self.identity, self.peers, keys=self.keys, home=self.home, ttl_ms=self.ttl_ms)
 
     def connected(self):
@@ -156,7 +156,7 @@ class Replica:
         return self.events.count((event, member))
 
     def has_reported(self, text):
-        """Whether this text was reported for a member."""
+        """Return True if any connection event mentioned `text`."""
         return any(text in detail for _, _, detail in self.connections)
 
 
@@ -165,7 +165,7 @@ def identity():
 
 
 def cluster(size=2, *, pinned=True, host="127.0.0.1"):
-    """Return the replicas of one cluster, not started."""
+    """Return the replicas of a cluster, without starting them."""
     identities = {member: identity() for member in IDS[:size]}
     peers = tuple(
         Peer(member, HostPort(host, free_port()), identity.public_key.hex() if pinned else None)
@@ -176,13 +176,13 @@ def cluster(size=2, *, pinned=True, host="127.0.0.1"):
 
 
 def with_pin(peers, member, pin):
-    """Return the peer list with another fingerprint for this member."""
+    """Return the peer list with this member's fingerprint replaced."""
     return tuple(replace(peer, pin=pin) if peer.id == member else peer for peer in peers)
 
 
 @contextlib.asynccontextmanager
 async def running(*replicas):
-    """Start replicas, and stop them at the end. No bug may be found."""
+    """Run replicas for the duration of the context, and check that none had a fatal error."""
     try:
         for replica in replicas:
             await replica.start()
@@ -195,7 +195,7 @@ async def running(*replicas):
 
 @contextlib.asynccontextmanager
 async def meshed(*replicas):
-    """As `running`, after all have connected."""
+    """Like `running`, but wait until all replicas are connected to each other."""
     async with running(*replicas):
         await eventually(lambda: all(len(replica.connected()) == len(replicas) - 1 for replica in replicas))
         yield

@@ -1,4 +1,4 @@
-"""Free ports on the loopback interface."""
+"""Reserve free ports on the loopback interface."""
 
 from collections import deque
 
@@ -6,13 +6,13 @@ from judge.signer_process import reserved_port
 
 _reserved = deque()
 _MOST = 64
-"""How many ports are reserved at once: more than any test needs."""
+"""The number of ports that stay reserved, which is more than any one test needs."""
 
 
 def free_port():
-    """Return a port of 127.0.0.1 that stays reserved while a test runs.
+    """Return a port on 127.0.0.1 that stays reserved while the test runs.
 
-    Without a reservation, the kernel may give a free port to an outgoing connection before the test uses it.
+    Without a reservation, the kernel could assign the port to an outgoing connection before the test uses it.
     """
     sock = reserved_port()
     _reserved.append(sock)

@@ -1,4 +1,4 @@
-"""Records how the result of a campaign was made. Each campaign writes this into its file in docs/proof/."""
+"""The command and commit behind a campaign's results, which each campaign records in its file in docs/proof/."""
 
 import shlex
 import subprocess
@@ -14,7 +14,7 @@ _DIGITS = 12
 def _commit():
     if not (_REPOSITORY / ".git").exists():
         return __version__
-    # The code that a campaign runs. Its own result in docs/ is no change of the code.
+    # Consider only the code that a campaign runs, so that its own output in docs/ does not count as a change.
     command = ("git", "status", "--porcelain=v2", "--branch", "--", "cmkms", "tests")
     try:
         said = subprocess.run(command, cwd=_REPOSITORY, capture_output=True, text=True, check=True).stdout.splitlines()
@@ -25,6 +25,6 @@ def _commit():
 
 
 COMMAND = shlex.join([".venv/bin/python", *sys.orig_argv[1:]])
-"""The command line of this program, as it is typed in a fresh clone after `make venv`."""
+"""This program's command line, as it would be typed in a fresh clone after `make venv`."""
 COMMIT = _commit()
-"""The commit at the start, "and changes" if files differed from it; the version if there is no git."""
+"""The commit at startup, plus "and changes" if the tree was dirty, or the version if git is unavailable."""

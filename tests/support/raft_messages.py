@@ -1,4 +1,4 @@
-"""One sample of every election message."""
+"""A sample of every Raft message."""
 
 from cmkms.cluster.codec import (
     Acknowledge,

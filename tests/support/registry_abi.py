@@ -1,4 +1,4 @@
-"""Encodes the answers of the key servers' registry contract."""
+"""ABI-encode responses from the key servers' registry contract."""
 
 
 def word(number):
@@ -6,7 +6,7 @@ def word(number):
 
 
 def abi(operators):
-    """Write `(uint256, string, bytes32)[]` as Solidity does."""
+    """Encode `(uint256, string, bytes32)[]` as Solidity does."""
     entries = []
     for number, url, key in operators:
         text = url.encode()

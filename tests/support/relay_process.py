@@ -1,4 +1,4 @@
-"""A relay as its operator runs it: `cmkms relay`, between a node and its replicas."""
+"""Run `cmkms relay` as a real process between a node and its replicas."""
 
 import base64
 import json
@@ -14,7 +14,7 @@ from tests.support.timeouts import wait_until
 
 
 class Relay:
-    """A relay for the node that waits for its signer at `node`. `host`: this machine's address for the replicas."""
+    """A relay for the node that listens at `node`. Replicas reach it on `host`."""
 
     def __init__(self, directory, node, *, host="127.0.0.1"):
         self._node = node
@@ -25,12 +25,12 @@ class Relay:
             [sys.executable, "-m", "cmkms", "relay", "--home", self._home], directory / "relay.log", environment()
         )
         self.address = f"tcp://{self._listen}"
-        """The address for the replicas, with the relay's id once it has one."""
+        """The address that replicas dial, which includes the relay's ID after `initialise`."""
         self.noise_id = None
-        """The id by which a node at noise:// knows it, once it has one."""
+        """The ID by which a `noise://` node knows the relay, set by `initialise`."""
 
     def initialise(self, homes):
-        """Create its home for the replicas with these homes, by id."""
+        """Create the relay's home. `homes` maps each replica ID to that replica's home."""
         replicas = [part for name, home in homes.items() for part in ("--replica", f"{name}#{_pin(home)}")]
         key = json.loads((next(iter(homes.values())) / "priv" / "priv_validator_key.json").read_text())
         said = run_cmkms(
@@ -45,14 +45,14 @@ class Relay:
         self._child.start()
 
     def ready(self):
-        """Return whether it is connected to the node and a replica."""
+        """Return True if the relay is connected to the node and to a replica."""
         try:
             return httpx.get(f"http://{self._http}/readyz").status_code == 200
         except httpx.TransportError:
             return False
 
     def first(self):
-        """Return the replica that answers the node."""
+        """Return the ID of the replica that is serving the node, if any."""
         replicas = httpx.get(f"http://{self._http}/status").json()["replicas"]
         return next((replica["id"] for replica in replicas if replica["answers"]), None)
 
@@ -70,6 +70,6 @@ class Relay:
 
 
 def _pin(home):
-    """Return what `cmkms identity show` prints behind the #."""
+    """Return the fingerprint that `cmkms identity show` prints after the #."""
     identity = json.loads((home / "priv" / "identity_key.json").read_text())
     return base64.b64decode(identity["priv_key"]["value"])[32:].hex()

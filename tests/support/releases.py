@@ -1,4 +1,4 @@
-"""The package of an earlier release, from the git history."""
+"""Extract earlier releases from the git history, for upgrade tests."""
 
 import os
 import subprocess
@@ -9,15 +9,16 @@ import pytest
 
 _REPOSITORY = Path(__file__).resolve().parents[2]
 NOW = (sys.executable, "-m", "cmkms")
-"""The command of this checkout."""
+"""The command that runs this checkout."""
 LAST_RELEASE = "6bf9bd4"
 """The commit that operators upgrade from."""
 
 
 def unpack(commit, folder):
-    """Unpack the package of this commit into a folder, with the manual, to which it has links.
+    """Extract a commit's package into `folder`, along with the docs that it links to.
 
-    A shallow clone has no history. The test is skipped there, but fails in CI, which has to test upgrades.
+    If the commit is missing, as in a shallow clone, the test is skipped. In CI it fails instead, because upgrades must
+    be tested there.
     """
     packed = subprocess.run(
         ["git", "archive", commit, "cmkms", "docs"], cwd=_REPOSITORY, capture_output=True, check=False
@@ -29,7 +30,7 @@ def unpack(commit, folder):
 
 
 def command_of(commit, source):
-    """Return the command of an earlier release, which runs from its own source in this folder."""
+    """Extract an earlier release into `source` and return the command that runs it."""
     unpack(commit, source)
     run = "import sys; sys.path.insert(0, sys.argv.pop(1)); from cmkms.__main__ import main; main()"
     return sys.executable, "-c", run, str(source)

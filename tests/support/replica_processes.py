@@ -1,4 +1,4 @@
-"""Common parts of the tests with three processes: homes, logs and requests."""
+"""Helpers for tests that run a cluster of real processes: homes, logs and sign requests."""
 
 import asyncio
 import json
@@ -13,7 +13,7 @@ from tests.support.timeouts import within
 CHAIN = "testnet-1"
 
 READY = 60.0
-"""Seconds for three processes to start and agree. A quiet machine needs two."""
+"""Timeout for three processes to start and become ready. An idle host takes two seconds."""
 
 
 _PATIENCE = within(10.0)
@@ -28,7 +28,7 @@ def make_cluster(
     peer_proxies=False,
     replicas=3,
 ):
-    """Make so many homes with one key that dial these addresses, or each its `own`. Nothing runs yet."""
+    """Create a stopped cluster whose replicas dial `addresses`, or their individual address in `own`."""
     cluster = CmkmsCluster(directory, CHAIN, addresses, replicas=replicas, peer_proxies=peer_proxies)
     for member, address in (own or {}).items():
         cluster.replica(member)._validator_addrs = (address,)
@@ -41,14 +41,14 @@ def make_cluster(
 
 
 def events(replica):
-    """Every line of its log, of all its processes. A line without JSON is a stack trace or a print."""
+    """Parse a replica's whole log, across restarts. A line that is not JSON, such as a traceback, raises an error."""
     text = replica.log_file.read_text(encoding="utf-8", errors="replace") if replica.log_file.exists() else ""
     lines = text.splitlines() if text.endswith("\n") else text.splitlines()[:-1]
     return [json.loads(line) for line in lines]
 
 
 def warnings(replica, *words):
-    """The warnings in its log that contain all these words."""
+    """Return the log events at warning level or above that contain all of `words`."""
     return [
         event
         for event in events(replica)
@@ -57,7 +57,7 @@ def warnings(replica, *words):
 
 
 async def eventually(holds, what, seconds=_PATIENCE):
-    """Wait until a condition is true that may ask a process. Raises AssertionError with `what()`."""
+    """Poll a blocking condition until it is true, or raise `AssertionError` with the text from `what()`."""
     deadline = time.monotonic() + seconds
     while not await asyncio.to_thread(holds):
         assert time.monotonic() < deadline, f"not within {seconds:g} s:\n{await asyncio.to_thread(what)}"
@@ -65,13 +65,13 @@ async def eventually(holds, what, seconds=_PATIENCE):
 
 
 def vote(height, round_=0, *, seconds=0, block=0):
-    """A prevote. `seconds` changes its timestamp, `block` its block."""
+    """Return a prevote. Vary `seconds` for a different timestamp and `block` for a different block."""
     moment = Time(1_700_000_000 + seconds)
     return Vote(MessageType.PREVOTE, height, round_, block_id(height, round_, block), moment, bytes(20))
 
 
 async def signed(node, wanted):
-    """Repeat a request on any connection until it is signed. Raises RemoteSignerError for a refusal."""
+    """Retry a request until it is signed, raising `RemoteSignerError` if it is refused."""
     while True:
         try:
             await node.sign_vote(wanted)

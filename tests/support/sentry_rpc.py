@@ -1,4 +1,4 @@
-"""A stand-in for the RPC of a sentry during a key rotation."""
+"""A fake sentry RPC endpoint for key rotation tests."""
 
 import json
 
@@ -9,7 +9,7 @@ HEIGHT = 9
 
 
 def sentry(voters, validator=KEY.address):
-    """Return the RPC of a sentry on a chain that is halted at `HEIGHT`, where these addresses have prevoted."""
+    """Serve the RPC of a sentry on a chain that is halted at `HEIGHT`, where `voters` have prevoted."""
 
     def answer(_method, path, _body):
         at = {"height": str(HEIGHT), "round": 0}

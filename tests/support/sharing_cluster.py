@@ -1,6 +1,4 @@
-"""Replicas that share a key, with messages in memory that can be lost, and disks that outlive processes. Time is a
-number.
-"""
+"""An in-memory cluster for DKG and resharing tests, with lossy links, persistent disks and virtual time."""
 
 import itertools
 import random
@@ -20,10 +18,13 @@ START = 1_800_000_000
 
 
 class SharingCluster:
-    """`homes`: directories by replica id. `lists`: the peer list of each, if not all members.
+    """Replicas that run only `Sharing`. All randomness comes from `seed`.
 
-    `identities`: the key by which a replica is connected, if not its first one. `typed`: the key in the peer list of a
-    starting replica, if not that one. All random events come from `seed`.
+    Attributes:
+        homes: Each replica's home, by replica ID.
+        lists: Per-replica peer lists, which default to all members.
+        identities: Overrides for the identity key that a replica connects with.
+        typed: Overrides for the identity key that starting replicas have for a peer in their lists.
     """
 
     chain = CHAIN
@@ -42,7 +43,7 @@ class SharingCluster:
         self.live = {}
         self.keys_learnt = defaultdict(list)
         self.dealings = defaultdict(list)
-        """What each replica has reported about the sessions in which it dealt."""
+        """Each replica's reports of the sessions in which it was a dealer."""
         self.wires = {}
         self.cut = set()
         for home in self.homes.values():
@@ -69,7 +70,7 @@ class SharingCluster:
                 self._link(name, other)
 
     def up(self):
-        """Start all members, and wait until they have made a key."""
+        """Start all members and wait until they have generated a key."""
         self.start()
         self.until(self.settled)
         return self
@@ -80,7 +81,7 @@ class SharingCluster:
                 self._unlink(one, other)
 
     def write_list(self, replicas, members):
-        """Restart these replicas with this peer list."""
+        """Restart these replicas with `members` as their peer list."""
         for name in replicas:
             self.kill(name)
             self.lists[name] = tuple(members)
@@ -88,12 +89,12 @@ class SharingCluster:
         self.run(0.2)
 
     def type_key(self, key, *replicas):
-        """Type the public key on later machines, before their first start."""
+        """Configure the public key on hosts that join later, before their first start."""
         for name in replicas:
             write_key_marker(self.homes[name], self.chain, KeyMarker(key))
 
     def have_sign_together(self, threshold, seconds=60.0):
-        """Run `cmkms shares threshold` everywhere, and `delete-old` if needed."""
+        """Run `cmkms shares threshold` on every replica, followed by `delete-old` if needed."""
         for sharing in self.live.values():
             sharing.set_threshold(threshold, "a test says so")
         self.until(lambda: all(sharing.current.threshold == threshold for sharing in self.live.values()), seconds)
@@ -114,7 +115,7 @@ class SharingCluster:
         self.start(*(name for name in self.members if name not in self.live))
 
     def run(self, seconds, each=lambda: None):
-        """Let time pass. Messages of different links overtake each other."""
+        """Advance time, delivering messages in a random order across links."""
         for _ in range(round(seconds / BEAT)):
             self.now += BEAT
             for sharing in list(self.live.values()):
@@ -131,10 +132,10 @@ class SharingCluster:
             seconds -= BEAT
             assert seconds > 0, {name: sharing.why for name, sharing in self.live.items()}
 
-    # ------------------------------------------------------------------------------------------------------ what is so
+    # ------------------------------------------------------------------------------------------------------- inspection
 
     def settled(self, *members):
-        """Whether exactly these replicas use one epoch, and have no other."""
+        """Return True if exactly these replicas hold shares, all from the same single epoch."""
         epochs = {name: sharing._store.epochs for name, sharing in self.live.items()}
         ids = {name: [epoch.id for epoch in held] for name, held in epochs.items()}
         having = [name for name, held in ids.items() if held]
@@ -150,7 +151,7 @@ class SharingCluster:
         return ShareStore(self.homes[name], self.chain, KeyMarker()).epochs
 
     def on_disks(self):
-        """All shares on all machines, by epoch."""
+        """Return the shares stored on all hosts, by epoch and replica."""
         found = {}
         for name in self.homes:
             for epoch in self.stored(name):
@@ -158,7 +159,7 @@ class SharingCluster:
         return found
 
     def recoverable(self):
-        """The public keys whose secret enough machines still have together, computed from the shares."""
+        """Return the public keys whose private key can still be reconstructed from the stored shares."""
         keys = set()
         for epochs in self.on_disks().values():
             some = next(iter(epochs.values()))
@@ -168,7 +169,7 @@ class SharingCluster:
                 keys.add(some.group_key)
         return keys
 
-    # --------------------------------------------------------------------------------------------------------- inside
+    # -------------------------------------------------------------------------------------------------------- internals
 
     def _open(self, name, store, ports):
         listed = {other: self.typed.get(other, other.encode()) for other in self.lists.get(name, self.members)}

@@ -1,4 +1,4 @@
-"""The texts in the source of the product: what its messages, its help and its comments say."""
+"""Extract the strings from the cmkms source: messages, help texts and docstrings."""
 
 import ast
 import gc
@@ -9,12 +9,12 @@ from pathlib import Path
 from tests.support.markdown import repository
 
 ANY = "\N{HORIZONTAL ELLIPSIS}"
-"""Stands for what a message is filled with."""
+"""The placeholder for an interpolated value in a message."""
 FORMER_EVENTS = Path("cmkms/monitoring/compat.py")
 
 
 def text_of(node):
-    """Return a text of the source with `…` for what is filled in; None for anything else."""
+    """Return the text of a string literal with `…` for interpolated values, or None for any other node."""
     match node:
         case ast.Constant(value=str(text)):
             return text
@@ -25,9 +25,9 @@ def text_of(node):
 
 @cache
 def sources():
-    """Return each file of the product with all nodes of its syntax tree."""
+    """Return each source file's path and all the nodes of its syntax tree."""
     paths = sorted((repository() / "cmkms").rglob("*.py"))
-    gc.disable()  # The collector would otherwise traverse these long-lived nodes again and again.
+    gc.disable()  # otherwise the collector repeatedly traverses these long-lived nodes
     try:
         return [(path.relative_to(repository()), [*ast.walk(ast.parse(path.read_text()))]) for path in paths]
     finally:
@@ -37,15 +37,15 @@ def sources():
 
 @cache
 def texts():
-    """Return every text of the product."""
+    """Return every string in the source."""
     return [text for _, nodes in sources() for node in nodes if (text := text_of(node))]
 
 
 @cache
 def messages():
-    """Return the texts of several words that are no comments, nor former names of events."""
+    """Return all multiword strings, except docstrings and former event names."""
     nodes = [node for path, found in sources() if path != FORMER_EVENTS for node in found]
     others = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
     others |= {id(part) for node in nodes if isinstance(node, ast.JoinedStr) for part in node.values}
     found = [text for node in nodes if id(node) not in others and " " in (text := text_of(node) or "").strip()]
-    return [re.sub(r"\{[^{}]*\}", ANY, text) for text in found]  # The parameters of a problem are not shown by name.
+    return [re.sub(r"\{[^{}]*\}", ANY, text) for text in found]  # a problem's parameter names are never displayed

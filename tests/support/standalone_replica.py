@@ -1,4 +1,4 @@
-"""`python -m cmkms start` as a process of the tests: its home, log, signals and end."""
+"""Run a standalone `cmkms start` process in tests, and manage its home, log, signals and exit."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ from tests.support.ports import free_port
 from tests.support.timeouts import within
 
 SEED = bytes(range(100, 132))
-"""The seed of the consensus key in every home, so that tests can search logs for it."""
+"""The seed of every home's consensus key, which is fixed so that tests can search logs for leaks."""
 SECRET = "a-s3cret-of-a-store"
-"""The passphrase for every store and key file."""
+"""The passphrase for every key store and key file."""
 KEY = Ed25519Key(SEED)
 CHAIN, OTHER = "testnet-1", "other-1"
 
 UP = "cmkms is up"
 PATIENCE = within(10.0)
-"""The time limit for a process (s)."""
+"""Timeout for waiting on a process, in seconds."""
 
 
 def vote(height, kind=MessageType.PREVOTE):
@@ -53,7 +53,7 @@ async def signs(node, asked):
 
 @dataclass(slots=True)
 class Replica:
-    """One home, and the processes that run on it one after the other. `chains`: addresses by chain id."""
+    """A home and the successive processes that run in it. `chains` maps each chain ID to its node addresses."""
 
     folder: Path
     chains: dict[str, list[str]]
@@ -75,7 +75,7 @@ class Replica:
         return self.home / "priv" / chain / "priv_validator_key.json"
 
     def make(self):
-        """Make the home: a key for each chain, and a configuration with all of them."""
+        """Create the home, with a key and a config entry for each chain."""
         for directory in (self.home, self.home / "data", self.home / "priv"):
             make_private_dir(directory)
         create_identity(self.home / "priv" / "identity_key.json")
@@ -90,12 +90,12 @@ class Replica:
         self.configure()
 
     def make_key(self, chain):
-        """Write the key of a chain."""
+        """Write a chain's key file."""
         make_private_dir(self.key_file(chain).parent)
         write_key_file(self.key_file(chain), KEY)
 
     def configure(self):
-        """Write the configuration again."""
+        """Write config.toml, replacing any existing one."""
         lines = ['id = "node-0"', f'raft_addr = "{self.raft_addr}"', f'peer = ["node-0={self.raft_addr}"]']
         lines += ['http_addr = "127.0.0.1:0"', 'log_format = "json"', f'log_level = "{self.log_level}"']
         for chain, addresses in self.chains.items():
@@ -112,14 +112,14 @@ class Replica:
             self.process = signer_process.launch(CMKMS, arguments, log, log, self.environment)
 
     async def start(self, *flags, never_signed=False):
-        """Start a process, and wait until it logs that it is up."""
+        """Start a process and wait until it logs that it is up."""
         self.spawn(*flags, never_signed=never_signed)
         await self.logged(UP)
 
     async def ended(self, seconds=PATIENCE):
-        """Wait for the process to end; returns its exit code. Raises TimeoutError."""
+        """Wait for the process to exit and return its exit code, or raise `TimeoutError`."""
         async with asyncio.timeout(seconds):
-            while (code := self.process.poll()) is None:  # noqa: ASYNC110 - a process sets no event
+            while (code := self.process.poll()) is None:  # noqa: ASYNC110 - there is no event to await
                 await asyncio.sleep(0.005)
         return code
 
@@ -128,7 +128,7 @@ class Replica:
         return await self.ended()
 
     def close(self):
-        """End the process if it is running."""
+        """Kill the process if it is running."""
         if self.process is not None and self.process.poll() is None:
             self.process.kill()
             self.process.wait()
@@ -136,16 +136,16 @@ class Replica:
     # --------------------------------------------------------------------------------------------------------- commands
 
     async def cmkms(self, *words):
-        """Run a command as a process, and return its output. Raises SignerProcessError."""
+        """Run a command in a subprocess and return its output, raising `SignerProcessError` on failure."""
         return await asyncio.to_thread(run_cmkms, *words, "--home", str(self.home))
 
     async def invoke(self, *words):
-        """Run a command in this process, and return its result."""
+        """Run a command in this process and return its result."""
         return await asyncio.to_thread(CliRunner().invoke, app, [*words, "--home", str(self.home)])
 
     @asynccontextmanager
     async def begin_at_its_prompt(self, *words):
-        """Run `cmkms cluster begin` until it asks its operator, and yield the process."""
+        """Run `cmkms cluster activate` up to its confirmation prompt, and yield the process."""
         words = ("cluster", "begin", "--home", str(self.home), *words)
         command = await asyncio.create_subprocess_exec(*CMKMS, *words, stdin=PIPE, stdout=PIPE, stderr=PIPE)
         try:
@@ -161,13 +161,13 @@ class Replica:
 
     @property
     def log(self):
-        """The log of the last process."""
+        """The log output of the most recent process."""
         with self.log_file.open(encoding="utf-8") as file:
             file.seek(self._read_from)
             return file.read()
 
     async def logged(self, text, seconds=PATIENCE):
-        """Wait until the log contains this text. Raises TimeoutError with the log."""
+        """Wait until the log contains `text`, or raise `TimeoutError` with the log."""
         deadline = time.monotonic() + seconds
         while text not in self.log:
             if time.monotonic() > deadline or self.process.poll() is not None:
@@ -175,7 +175,7 @@ class Replica:
             await asyncio.sleep(0.005)
 
     def events(self, event):
-        """The log lines of this event."""
+        """Return the parsed log lines for this event."""
         lines = (json.loads(line) for line in self.log.splitlines() if line.startswith("{"))
         return [line for line in lines if line["event"] == event]
 
@@ -192,7 +192,7 @@ class Replica:
 
 
 def _get(url):
-    with urllib.request.urlopen(url, timeout=PATIENCE) as answer:  # noqa: S310 - http, on the loopback
+    with urllib.request.urlopen(url, timeout=PATIENCE) as answer:  # noqa: S310 - plain HTTP on loopback
         return answer.read()
 
 

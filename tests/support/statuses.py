@@ -1,4 +1,4 @@
-"""The status of a healthy cluster of three, from replica `a`, for tests to change."""
+"""The status of a healthy three-replica cluster as seen by replica `a`, for tests to modify."""
 
 from cmkms.monitoring.can_sign import ReplicaHealth
 from cmkms.monitoring.status import (
@@ -34,7 +34,7 @@ CHAIN = ChainStatus(
 
 
 def peer(name, **changed):
-    """Return the status of another replica: connected and activated, except for these changes."""
+    """Return the status of a connected and active peer, with the fields in `changed` overridden."""
     guards = (PeerGuardStatus("testnet-1", "armed", 1, 60, 20, 0, 2),)
     values = {
         "id": name,

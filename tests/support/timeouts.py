@@ -1,6 +1,6 @@
-"""Time limits of tests, with one factor for all, since a shared machine may stand still for seconds.
+"""Test timeouts, scaled by a common factor because a shared host may stall for seconds.
 
-These limits only say that something happens at all. How fast it is, benchmarks/ measures.
+These timeouts only check that something happens at all. Speed is measured in benchmarks/.
 """
 
 import asyncio
@@ -12,9 +12,9 @@ _POLL_SECONDS = 0.02
 
 
 def within(seconds):
-    """Return the limit for what takes less than `seconds` on an idle machine.
+    """Return the timeout for something that takes less than `seconds` on an idle host.
 
-    CMKMS_TEST_SLACK is the factor, by default 4; 1 gives sharp limits on a quiet machine.
+    `CMKMS_TEST_SLACK` sets the factor, which defaults to 4. Use 1 for tight timeouts on a quiet host.
     """
     return seconds * _SLACK
 
@@ -23,7 +23,7 @@ _USUAL_SECONDS = within(10.0)
 
 
 def wait_until(holds, seconds=_USUAL_SECONDS, what="what was waited for", logs=str):
-    """Wait until `holds()`, and return the seconds. Raises AssertionError with `what` and the text of `logs()`."""
+    """Wait until `holds()` and return the elapsed seconds, or raise `AssertionError` with `what` and `logs()`."""
     begun = time.monotonic()
     while not holds():
         assert time.monotonic() - begun < seconds, f"not within {seconds:g} s: {what}\n{logs()}"
@@ -32,7 +32,7 @@ def wait_until(holds, seconds=_USUAL_SECONDS, what="what was waited for", logs=s
 
 
 async def eventually(holds, seconds=_USUAL_SECONDS):
-    """Wait until `holds()`, which has no event. Raises TimeoutError."""
+    """Poll until `holds()`, for conditions that have no event to await. Raises `TimeoutError`."""
     async with asyncio.timeout(seconds):
         while not holds():  # noqa: ASYNC110 - see above
             await asyncio.sleep(_POLL_SECONDS / 5)

@@ -1,4 +1,4 @@
-"""Replicas that choose who signs next: their guards, and the identity keys with which they sign what they say."""
+"""Test data for membership ballots: members, their guard files and statements signed with their identity keys."""
 
 import hashlib
 from functools import lru_cache
@@ -17,29 +17,29 @@ def _digest(text):
 
 @lru_cache
 def sign(name):
-    """What signs for the replica of that name."""
+    """Return the function that signs statements for the named replica."""
     return signs(_digest(f"identity of {name}"))
 
 
 @lru_cache
 def member(name, file=0):
-    """A replica with its guard file; each number is another file."""
+    """Return a roster member. Each value of `file` gives a different guard file."""
     key = SigningKey(_digest(f"identity of {name}")).verify_key
     return Member(name, hashlib.sha256(bytes(key)).digest(), _digest(f"{name}, file {file}")[:16])
 
 
 def members(names):
-    """The replicas whose names are these letters."""
+    """Return one member for each letter in `names`."""
     return tuple(map(member, names))
 
 
 def machines(names):
-    """The same as an operator names them."""
+    """Return the same replicas as an operator's approval names them, without guard files."""
     return tuple(Machine(member.id, member.identity) for member in members(names))
 
 
 def first(names, needed, epoch=b""):
-    """The roster into which guards are activated."""
+    """Return the first roster, which activation creates."""
     return Roster(CHAIN, KEY_HASH, 1, NO_ROSTER.hash, members(names), needed, epoch=epoch)
 
 

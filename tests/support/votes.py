@@ -1,4 +1,4 @@
-"""Small votes and proposals of one chain."""
+"""Factories for vote and proposal requests on the test chain."""
 
 from nacl.exceptions import BadSignatureError
 from nacl.signing import VerifyKey
@@ -42,12 +42,12 @@ _MAKERS = {
 
 
 def wanted_at(place, block, seconds=0):
-    """Return a validator's request at this place, for this block."""
+    """Return a validator's request for `block` at the HRS `place`."""
     return _MAKERS[place.step](place.height, place.round, block, seconds)
 
 
 def is_signature(sign_bytes, signature):
-    """Return whether the tests' key made this signature."""
+    """Return True if `signature` is the test key's signature of `sign_bytes`."""
     try:
         VerifyKey(KEY.pub_key).verify(sign_bytes, signature)
     except BadSignatureError:

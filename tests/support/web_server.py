@@ -1,4 +1,4 @@
-"""A small web server for tests that need a node, proxy or issuer, and an event loop for servers of the product."""
+"""A small web server for faking a node, proxy or token issuer, and a background event loop for cmkms servers."""
 
 import asyncio
 import contextlib
@@ -8,7 +8,7 @@ import threading
 
 @contextlib.contextmanager
 def web(answer, tls=None, at=("127.0.0.1", 0)):
-    """Serve `answer(method, path, body)`, which returns status and body. Yields the address."""
+    """Serve `answer(method, path, body)`, which returns a status and body, and yield the server's URL."""
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
@@ -20,7 +20,7 @@ def web(answer, tls=None, at=("127.0.0.1", 0)):
             self.end_headers()
             self.wfile.write(body)
 
-        do_POST = do_GET  # noqa: N815 - the library's name
+        do_POST = do_GET  # noqa: N815 - name required by the base class
 
         def log_message(self, *_):
             pass
@@ -37,7 +37,7 @@ def web(answer, tls=None, at=("127.0.0.1", 0)):
 
 @contextlib.contextmanager
 def loop_in_a_thread():
-    """Yield a function that runs a coroutine in an event loop beside the test."""
+    """Yield a function that runs a coroutine on an event loop in a background thread."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()

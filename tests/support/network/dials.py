@@ -1,6 +1,6 @@
-"""`python -m tests.support.network.dials FILE ...`: runs cmkms with the disk delays and clock errors in FILE.
+"""`python -m tests.support.network.dials FILE ...`: run cmkms with the disk delay and clock skew set in FILE.
 
-The other arguments are passed to cmkms. Only for tests.
+The remaining arguments are passed to cmkms. This wrapper is for tests only.
 """
 
 import errno
@@ -12,13 +12,13 @@ import time
 from pathlib import Path
 
 FAILING = -1.0
-"""A sync that takes this long fails, as on a broken disk."""
+"""A sentinel delay that makes every sync fail with EIO."""
 
 _LAYOUT = struct.Struct("<dd")
 
 
 class Dials:
-    """A file with two numbers that a test changes: the delay of a sync, and the error of the wall clock (s)."""
+    """A memory-mapped file through which a test sets the sync delay and wall-clock offset, both in seconds."""
 
     def __init__(self, path):
         if not path.exists():
@@ -28,16 +28,16 @@ class Dials:
 
     @property
     def sync_seconds(self):
-        """How much longer a sync of a file takes."""
+        """The extra time that each sync takes."""
         return float(_LAYOUT.unpack(self._sequences[:])[0])
 
     @property
     def clock_seconds(self):
-        """How far the wall clock is off."""
+        """The offset added to the wall clock."""
         return float(_LAYOUT.unpack(self._sequences[:])[1])
 
     def turn(self, *, sync_seconds=0.0, clock_seconds=0.0):
-        """Change the values from now on."""
+        """Set both values, with immediate effect."""
         self._sequences[:] = _LAYOUT.pack(sync_seconds, clock_seconds)
 
 
@@ -58,7 +58,7 @@ def _worse_world(path):
 def _main(argv):
     dials, *arguments = argv
     _worse_world(Path(dials))
-    from cmkms.cli import main  # noqa: PLC0415 - with the world as it is now
+    from cmkms.cli import main  # noqa: PLC0415 - import after patching
 
     sys.argv = ["cmkms", *arguments]
     main()

@@ -1,6 +1,6 @@
-"""The faults whose cost benchmarks/README.md lists: their target, their duration, and their repair.
+"""The faults whose impact is listed in benchmarks/README.md: their target, duration and recovery.
 
-A case does not measure anything.
+This module only defines the cases and does not measure anything.
 """
 
 from __future__ import annotations
@@ -15,20 +15,24 @@ from tests.support.network.wire import FOUL, SLOW
 
 _SHORT = 3.0
 _PAST_A_READ = 9.0
-"""Longer than a node's timeout of 5 s."""
+"""A duration that exceeds a node's 5 s read timeout."""
 _AN_HOUR = 3600.0
 _SMALL_DISK_BYTES = 4 << 20
 
 
 async def _nothing(drill, victim):
-    """The fault ends by itself, or never."""
+    """Do nothing, for a fault that clears on its own or is permanent."""
 
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """A fault of `seconds`. `holder`: it affects the leader. `at_node`: it affects the replica that serves the node.
+    """A fault that `harm` injects and `undo` reverts after `seconds`.
 
-    After a `final` one the cluster cannot be used any more. `disk_bytes`: the size of each home's disk.
+    Attributes:
+        holder: Whether the victim is the leader.
+        at_node: Whether the victim is the replica that serves the node.
+        final: Whether the cluster is unusable afterward.
+        disk_bytes: The size of each home's disk, or 0 for no limit.
     """
 
     name: str
@@ -153,7 +157,7 @@ async def _fill_disk(drill, victim):
 
 
 def _fill(folder):
-    """Fill the disk to the last byte."""
+    """Fill the disk completely."""
     with (folder / "filler").open("wb", buffering=0) as filler:
         for size in (65536, 4096, 1):
             try:

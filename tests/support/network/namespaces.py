@@ -1,7 +1,7 @@
-"""Network namespaces for one campaign: a program moves into new ones, and makes another one for each host.
+"""Network namespaces for a test campaign: the program re-executes in new ones, then creates one for each host.
 
-They have no names, so the kernel removes them with all processes, devices and mounts when the program ends. The network
-of the machine is never changed.
+The namespaces are anonymous, so the kernel removes them, with all their processes, devices and mounts, when the program
+exits. The real host's network is never modified.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ _CLONE_NEWNET = 0x40000000
 _TUNSETIFF = 0x400454CA
 _IFF_TUN = 0x0001
 _IFF_NO_PI = 0x1000
-"""Bare IP packets, without a header for the protocol."""
+"""Exchange bare IP packets, without the packet information header."""
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
 _UNSHARE = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child")
-"""Also a process namespace: when its first process ends, the kernel kills all others in it."""
+"""The `unshare` command. It adds a PID namespace, so the kernel kills every process in it when the first exits."""
 _AS_NOBODY = ("--user", "--map-root-user")
-"""With a user namespace, the other ones need no root."""
+"""Flags for a user namespace, which allows creating the other namespaces without root."""
 
 _PROBE = f"""
 import fcntl, os, struct
@@ -46,19 +46,19 @@ fcntl.ioctl(wire, {_TUNSETIFF}, struct.pack("16sH22x", b"{DEVICE}", {_IFF_TUN | 
 
 
 def again_inside(module, arguments):
-    """Run `python -m MODULE ARGUMENTS` in new namespaces. Returns its exit code; 2 if this machine has none."""
+    """Run `python -m MODULE ARGUMENTS` in new namespaces and return its exit code, or 2 if they are unavailable."""
     for flags in (_AS_NOBODY, ()):
         command = [*_UNSHARE, *flags, sys.executable]
         if _probe(command) is None:
             whole = [*command, "-m", module, *arguments]
             with subprocess.Popen(whole, stdin=subprocess.PIPE, env={**os.environ, _INSIDE: "1"}) as inside:
                 return inside.wait()
-    print(why_not(sys.executable), file=sys.stderr)  # noqa: T201 - a command speaks
+    print(why_not(sys.executable), file=sys.stderr)  # noqa: T201 - command-line output
     return 2
 
 
 def is_inside():
-    """Whether `again_inside` started this program. If so, it ends together with the outer one."""
+    """Return True if `again_inside` started this program, and if so, arrange to exit when the parent does."""
     if not os.environ.get(_INSIDE):
         return False
     threading.Thread(target=_end_with_the_outside, daemon=True).start()
@@ -72,7 +72,7 @@ def _end_with_the_outside():
 
 
 def why_not(python):
-    """What this machine lacks for separate networks; empty if nothing."""
+    """Return the reason that network namespaces are unavailable, or an empty string if they work."""
     for program in ("unshare", "ip"):
         if shutil.which(program) is None:
             return f"needs the program `{program}` (util-linux, iproute2)"
@@ -88,16 +88,17 @@ def why_not(python):
 
 
 def _probe(command):
-    """Why a program run by `command` could make no wire; None if it could."""
+    """Return the reason that a program run by `command` cannot create a TUN device, or None if it can."""
     done = subprocess.run([*command, "-c", _PROBE], capture_output=True, text=True, timeout=_PROBE_SECONDS, check=False)
     return None if done.returncode == 0 else (done.stderr.strip().splitlines() or ["no reason given"])[-1]
 
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """One network namespace with its own addresses. Packets of its kernel leave through `wire`, and arrive there.
+    """A network namespace with its own addresses, connected through a TUN device.
 
-    `namespace`: its descriptor. `wire` reads and writes one IP packet at a time, without blocking.
+    `namespace` is the namespace's file descriptor. `wire` is the device's non-blocking descriptor, which reads and
+    writes one IP packet at a time.
     """
 
     name: str
@@ -107,26 +108,30 @@ class Host:
 
     @classmethod
     def make(cls, name, *addresses):
-        """Make a namespace whose only interfaces are the loopback and the wire. Raises OSError, CalledProcessError."""
+        """Create a namespace with only a loopback and a TUN interface.
+
+        Raises:
+            OSError, CalledProcessError: If the namespace or its interfaces cannot be set up.
+        """
         with _back_again():
             _checked(_libc.unshare(_CLONE_NEWNET))
             return own_host(name, *addresses)
 
     @contextlib.contextmanager
     def inside(self):
-        """This thread, and processes that it starts, use the network of this host. Never await here."""
+        """Move this thread, and any processes that it starts, into the host's network. Never await inside this."""
         with _back_again():
             _checked(_libc.setns(self.namespace, _CLONE_NEWNET))
             yield
 
     def close(self):
-        """Close its wire, and with it its interface. The namespace ends with its last process."""
+        """Close the TUN device, which removes the interface. The namespace goes away with its last process."""
         os.close(self.wire)
         os.close(self.namespace)
 
 
 def own_host(name, *addresses):
-    """Make this thread's namespace a host. Raises OSError, CalledProcessError."""
+    """Set up this thread's current namespace as a host. Raises `OSError` or `CalledProcessError` on failure."""
     wire = os.open(_TUN, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
     fcntl.ioctl(wire, _TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), _IFF_TUN | _IFF_NO_PI))
     _ip("link", "set", "lo", "up")
@@ -149,7 +154,7 @@ def _back_again():
 
 
 def _current():
-    """A descriptor of this thread's network namespace. Each thread has its own."""
+    """Open this thread's network namespace, which may differ from that of other threads."""
     return os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
 
 

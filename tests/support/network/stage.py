@@ -1,7 +1,7 @@
-"""Three replicas and their node on separate hosts, with a network that a test controls.
+"""Three replicas and their node on separate simulated hosts, connected by a network that the test controls.
 
-Each host is a network namespace with real addresses, TLS between the replicas, and a home from `cmkms cluster init`.
-The status of a replica is requested on its own host, so a cut does not hide it from the test.
+Each host is a network namespace with real addresses, TLS between replicas and a home from `cmkms cluster init`. A
+replica's status is requested from within its own host, so a partition does not hide it from the test.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ NODE = "tcp://10.77.0.101:26659"
 READY_SECONDS = 60.0
 PEER_PORT = 9430
 HTTP_PORT = 8080
-"""The defaults of the product."""
+"""The default ports of cmkms."""
 
 
 class DistantReplica(CmkmsProcess):
-    """One replica on its own host."""
+    """A replica in its own network namespace."""
 
     def __init__(self, directory, chain_id, validator_addrs, *, replica_id, host):
         super().__init__(directory, chain_id, validator_addrs, replica_id=replica_id)
@@ -39,7 +39,7 @@ class DistantReplica(CmkmsProcess):
         self.http_addr = f"{host.addresses[0]}:{HTTP_PORT}"
 
     def start(self, *, never_signed=None):
-        """See `CmkmsProcess.start`."""
+        """Start the replica inside its host's namespace. See `CmkmsProcess.start`."""
         with self.host.inside():
             super().start(never_signed=never_signed)
 
@@ -49,7 +49,7 @@ class DistantReplica(CmkmsProcess):
 
 
 class DistantCluster(CmkmsCluster):
-    """Replicas `node-0`, `node-1`, ... , one for each of these hosts."""
+    """A cluster with one replica (`node-0`, `node-1`, ...) on each of the given hosts."""
 
     def __init__(self, directory, chain_id, validator_addrs, hosts):
         super().__init__(directory, chain_id, validator_addrs, replicas=len(hosts), homes_by=HomesBy.CLUSTER_INIT)
@@ -61,7 +61,7 @@ class DistantCluster(CmkmsCluster):
 
 @dataclass(slots=True)
 class Stage:
-    """Replicas, the network between their hosts, and their node."""
+    """A cluster, its node and the network between their hosts."""
 
     cluster: DistantCluster
     network: Network
@@ -70,11 +70,11 @@ class Stage:
     rng: random.Random
 
     def address(self, member):
-        """The address of a replica's host."""
+        """Return the address of a replica's host."""
         return self.hosts[member].addresses[0]
 
     def peers(self, member):
-        """The addresses of the other replicas."""
+        """Return the addresses of the other replicas."""
         return tuple(map(self.address, self.cluster.others(member)))
 
     @property
@@ -85,10 +85,14 @@ class Stage:
 
 @asynccontextmanager
 async def open_stage(directory, seed, programs, disk_bytes):
-    """Hosts, wires, a node, and a cluster that signs. This thread's namespace becomes that of the node.
+    """Set up the hosts, the network, a node and a cluster that is ready to sign.
 
-    `programs`: what is started for each replica instead of cmkms. `disk_bytes`: each home has a disk of this size, if
-    it is not 0. At the end every answer is judged, and a majority of guard files must have all signatures.
+    The current thread's namespace becomes the node's host. On exit, the oracle must have found no violations, and a
+    majority of guard files must cover the highest signature.
+
+    Args:
+        programs: A command to run instead of cmkms, by replica ID.
+        disk_bytes: The size of a dedicated disk for each home, or 0 for none.
     """
     oracle, seen = Oracle([CHAIN]), []
     async with AsyncExitStack() as stack:
@@ -116,7 +120,7 @@ async def open_stage(directory, seed, programs, disk_bytes):
 
 
 def _move(replica, size):
-    """Move a home to a small disk in memory. Returns its mount point."""
+    """Move a home to a small tmpfs and return its mount point."""
     disk = replica.home.with_name(f"{replica.home.name}-disk")
     disk.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size},mode=0700", "none", str(disk)], check=True)

@@ -1,9 +1,9 @@
-"""Runs the steps of a Dockerfile one by one in a chroot, for machines where no container engine runs.
+"""Run the steps of a Dockerfile in a chroot, for hosts without a container engine.
 
-Owns just enough of the Dockerfile's language for ours, and refuses what it does not know. Each stage gets an empty root
-of its own in which the host's programs are visible read-only, in the place of the base image; so absolute paths, COPY
-between stages, users and a read-only root behave as in an image. It needs root, and it builds no image: that the base
-image itself has what the steps need stays unproven.
+This implements only the instructions that our Dockerfile uses, and rejects the rest. Each stage gets an empty root in
+which read-only mounts of the host's programs stand in for the base image, so absolute paths, COPY between stages, users
+and a read-only root behave as they do in an image. It requires root. No image is built, so it cannot verify that the
+real base image contains what the steps need.
 """
 
 from __future__ import annotations
@@ -20,21 +20,21 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 STEP_LIMIT_SECONDS = 300.0
-# What every base image has, shown from the host. /etc brings the resolver and the certificates.
+# Host directories that stand in for the base image. /etc provides the resolver and CA certificates.
 HOST_DIRECTORIES = ("bin", "etc", "lib", "lib64", "sbin", "usr")
 SEARCH_PATH = f"{sys.base_prefix}/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-# How this machine reaches packages is its own affair, as it is the engine's for a real build.
+# Pass on the host's package index and proxy settings, as a container engine would provide them in a real build.
 PASSED_ON = re.compile(r"PIP_\w+|SSL_CERT_\w+|REQUESTS_CA_BUNDLE|(?:https?|no)_proxy", re.IGNORECASE)
 FOR_THE_ENGINE = frozenset({"ARG", "EXPOSE", "STOPSIGNAL"})
 
 
 class DockerfileError(Exception):
-    """A step failed, or the Dockerfile says something that this runner does not know."""
+    """A step failed, or the Dockerfile uses an unsupported instruction."""
 
 
 @dataclass(frozen=True, slots=True)
 class Instruction:
-    """One instruction of a Dockerfile, its continued lines joined."""
+    """A Dockerfile instruction, with continuation lines joined."""
 
     keyword: str
     argument: str
@@ -42,7 +42,7 @@ class Instruction:
 
 @dataclass(slots=True)
 class Stage:
-    """One FROM with what follows it, and what its instructions have set so far."""
+    """A build stage, with the settings that its instructions have made so far."""
 
     name: str
     root: Path
@@ -56,7 +56,7 @@ class Stage:
 
 
 def why_not_here():
-    """Say why steps cannot be run on this machine; empty if they can."""
+    """Return the reason that the steps cannot run on this host, or an empty string if they can."""
     if os.geteuid() != 0:
         return "chroot and mounts need root"
     if not all(shutil.which(program) for program in ("unshare", "mount", "chroot")):
@@ -67,7 +67,7 @@ def why_not_here():
 
 
 def parse(text):
-    """Split a Dockerfile into its instructions; comments are dropped."""
+    """Split a Dockerfile into instructions, dropping comments."""
     lines = [line for line in text.splitlines() if not line.lstrip().startswith("#")]
     joined = re.sub(r"\\\n\s*", "", "\n".join(lines))
     instructions = []
@@ -78,7 +78,10 @@ def parse(text):
 
 
 def build(dockerfile, roots):
-    """Run every step of `dockerfile`, its folder being the context, stages under `roots`; return the last stage."""
+    """Run every step of `dockerfile` and return the last stage.
+
+    The Dockerfile's directory is the build context, and the stages are created under `roots`.
+    """
     stages = []
     for instruction in parse(dockerfile.read_text(encoding="utf-8")):
         if instruction.keyword == "FROM":
@@ -93,10 +96,13 @@ def build(dockerfile, roots):
 
 
 def start(stage, command, volumes, *, where=(), output=subprocess.PIPE, **environment):
-    """Start `command` as an engine would with --read-only, --env and `volumes`: one on the first directory of VOLUME,
-    or several by where they are mounted. `where`: the words before a command that let it run elsewhere, as nsenter's.
+    """Start `command` as a container engine would with `--read-only`, `--env` and `volumes`.
 
-    The process that is returned is the command itself, not a shell around it: signals reach it.
+    The returned process is the command itself rather than a wrapper shell, so it receives signals directly.
+
+    Args:
+        volumes: A path to mount on the first VOLUME, or a mapping from mount points to paths.
+        where: A command prefix, such as `nsenter ...`, that runs the command elsewhere.
     """
     stage = replace(stage, environment=stage.environment | environment)
     volumes = {stage.volumes[0]: volumes} if isinstance(volumes, Path) else volumes
@@ -119,7 +125,7 @@ def _new_stage(instruction, root):
 
 
 def _run(instruction, stages, context):
-    """Carry out one instruction in the last of `stages`."""
+    """Execute one instruction in the last of `stages`."""
     stage = stages[-1]
     argument = instruction.argument
     match instruction.keyword:
@@ -149,7 +155,7 @@ def _run(instruction, stages, context):
 
 
 def _copy(words, stages, context):
-    """COPY [--from=STAGE] SOURCE... TARGET, of files and folders; a folder gives its content, as in the engine."""
+    """Execute `COPY [--from=STAGE] SOURCE... TARGET`. As in Docker, a directory's contents are copied."""
     stage, source_root = stages[-1], context
     if words[0].startswith("--from="):
         name = words.pop(0).removeprefix("--from=")
@@ -167,7 +173,7 @@ def _copy(words, stages, context):
 
 
 def _start(stage, command, mounts, *, locked=False, where=(), output=subprocess.PIPE):
-    """Start `command` in the stage's root, in mounts that end with it; `locked` makes the root read-only."""
+    """Start `command` in the stage's root, in a private mount namespace. `locked` makes the root read-only."""
     root = _quoted(stage.root)
     lines = [f"mount --bind {root} {root}"]
     for host in (*(Path("/", name) for name in HOST_DIRECTORIES), Path(sys.base_prefix)):
@@ -202,7 +208,7 @@ def _quoted(path, inside=""):
 
 
 def main():
-    """Run the steps of the Dockerfile given on the command line, or of the one in this directory."""
+    """Run the Dockerfile named on the command line, or the one in the current directory."""
     reason = why_not_here()
     if reason:
         print(f"cannot run the steps here: {reason}", file=sys.stderr)

@@ -1,7 +1,8 @@
-"""Throw-away machines: this one's files under an overlay, for what installs itself as root. Needs root.
+"""Disposable hosts for testing system-wide installation: an overlay over the real root. Requires root.
 
-A machine has no network, or one that is given. Its `disks` are real folders, since a guard refuses an overlay. systemd
-does not run there: a stand-in starts, restarts and stops a service, by its unit's ExecStart, User and variables.
+A host has no network unless it is given one. Its `disks` are real directories, because a guard refuses to run on an
+overlay. There is no systemd: a fake `systemctl` starts, restarts and stops a service using its unit's `ExecStart`,
+`User` and environment.
 """
 
 import os
@@ -45,7 +46,7 @@ LIMIT_SECONDS = 300
 
 
 def why_not_here():
-    """Say why no such machine can be had here; empty if it can."""
+    """Return the reason that disposable hosts are unavailable, or an empty string if they work."""
     if os.geteuid() != 0:
         return "mounts need root"
     if not all(shutil.which(program) for program in ("unshare", "nsenter", "runuser", "ip")):
@@ -54,9 +55,10 @@ def why_not_here():
 
 
 class Machine:
-    """One of them, for as long as it is entered.
+    """A disposable host, which exists for the duration of a `with` block.
 
-    `disks`: a folder or file of this machine for each path there. `network`: the process in whose network it is.
+    `disks` maps paths inside it to real files or directories. `network` is the PID of a process whose network namespace
+    it joins.
     """
 
     def __init__(self, root, disks, network=None):
@@ -65,7 +67,7 @@ class Machine:
         self._network = ["unshare", "--net"] if network is None else ["nsenter", f"--net=/proc/{network}/ns/net"]
 
     def __enter__(self):
-        """Mount it, in a namespace that ends with its only process."""
+        """Mount the overlay in a namespace that disappears with its only process."""
         self._root.mkdir(parents=True, exist_ok=True)
         lines = [
             "ip link set lo up",
@@ -93,14 +95,14 @@ class Machine:
         self._process.communicate()
 
     def words(self, *command, user="0:0", **environment):
-        """Return the command line that runs a command there."""
+        """Return a command line that runs `command` on this host."""
         root = ["nsenter", f"--target={self._process.pid}", "--mount", "--net"]
         root += ["chroot", f"--userspec={user}", f"--groups={user.partition(':')[2]}", str(self._root / "merged")]
         variables = ({"PATH": PATH, "HOME": "/root"} | environment).items()
         return [*root, "/usr/bin/env", "-i", *(f"{name}={value}" for name, value in variables), *map(str, command)]
 
     def run(self, *command, check=True, **how):
-        """Run a command there, and return what it said."""
+        """Run a command on this host and return its output."""
         streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         words = self.words(*command, **how)
         done = subprocess.run(words, text=True, timeout=LIMIT_SECONDS, check=False, **streams)
@@ -108,10 +110,10 @@ class Machine:
         return done.stdout
 
     def share(self, *paths):
-        """Let every user there reach these files of this machine."""
+        """Make the parent directories of these paths accessible to every user on this host."""
         folders = {folder for path in map(Path, paths) for place in (path, path.resolve()) for folder in place.parents}
         self.run("chmod", "o+rx", *folders)
 
     def write(self, path, text):
-        """Write a file there."""
+        """Write a file on this host."""
         subprocess.run(self.words("tee", path), input=text, stdout=subprocess.DEVNULL, text=True, check=True)
