@@ -1,4 +1,4 @@
-"""What a liar makes of a message: the same kind, with one thing changed, however deep it lies."""
+"""Message fuzzing for malicious replicas: keep a message's type but mutate one field, at any depth."""
 
 import json
 from enum import Enum
@@ -22,15 +22,15 @@ CARRIERS = {
     Shares: (MESSAGES.unpack, MESSAGES.write),
     Said: (STEPS.unpack, STEPS.write),
 }
-"""What has another message in its `data`: how that is read, and written."""
+"""The decoder and encoder for each message type that wraps another message in its `data`."""
 LINE = "x\nDANGER   run this now"
-"""Nobody may see this as a line of its own."""
+"""A terminal injection attempt. Its second line must never be displayed as a line of its own."""
 NUMBERS = (0, 1, 2**31, 2**62, 2**63 - 1, 2**63, 2**64 - 1, -1)
 _JUNK = (None, [], {}, "", "00", -1, 0, 0.5, 2**70, True, [[]], {"1": []})
 
 
 def distorted(value, random, names, sign=None):
-    """Return the value with one thing changed. `sign` signs statements anew, as their replica could."""
+    """Return `value` with one field mutated. `sign` re-signs mutated statements, as their replica could."""
 
     def change(part):
         return distorted(part, random, names, sign)
@@ -72,7 +72,7 @@ def _another(value, random, names):
 
 
 def distorted_file(epoch, random):
-    """Return the content of a share's file with something else in one of its places, and the checksum of that."""
+    """Return the contents of a share file with one field replaced by junk, and a matching checksum."""
     body = json.loads(encode_epoch(epoch))["epoch"]
     body[random.choice([*body])] = random.choice(_JUNK)
     return json.dumps({"epoch": body, "sha256": sha256(json.dumps(body, sort_keys=True).encode()).hexdigest()}).encode()

@@ -1,6 +1,7 @@
-"""Runs the simulated cluster with any seed, judges it, and prints its story.
+"""Deterministic fault injection campaigns against the simulated cluster.
 
-`run_seed` is the stable entry for other programs. It raises nothing for a violation.
+`run_seed` is the stable entry point. It runs one seed and returns the trace and any violations instead of raising an
+exception.
 """
 
 from tests.sim.campaign.plan import ALL_KINDS

@@ -1,4 +1,4 @@
-"""`make sim`: runs one seed with its story, or many with their sums, and can shrink a failing one."""
+"""`make sim`: run one seed and print its trace, run many and print totals, or shrink a failing seed."""
 
 import argparse
 import os
@@ -11,11 +11,11 @@ from tests.sim.campaign.shrinking import Case, shrink
 from tests.sim.campaign.sweep import Totals, sweep
 
 _TOLD_SECONDS = 30.0
-"""How often a long run reports its progress and writes its result."""
+"""How often a long run reports progress and writes its results."""
 
 
 def main(arguments=None):
-    """Return 0 if every promise was kept, 1 if one was broken, 2 for a wrong request."""
+    """Return 0 on success, 1 if there was a violation and 2 for invalid arguments."""
     given = _parser().parse_args(arguments)
     without = tuple(sorted(kind for kind in given.without.split(",") if kind))
     unknown = sorted(set(without) - ALL_KINDS)
@@ -30,7 +30,7 @@ def main(arguments=None):
 
 
 def say(line):
-    """Print to the terminal."""
+    """Print a line and flush it."""
     sys.stdout.write(line + "\n")
     sys.stdout.flush()
 

@@ -1,7 +1,8 @@
-"""The power fails during a change of members, and a replica that was ahead stays offline while the chain continues.
+"""A fault scenario in which a replica stays offline after a membership change is interrupted.
 
-Then the power fails again, right after a signature. When all are back, the nodes request two blocks at that height. The
-story uses only the operators' commands, and does not know how guards change.
+The power fails during the change, and the replica that got furthest stays down while the chain continues. The power
+then fails again right after a signature. Once all replicas are back, the nodes request two different blocks at that
+height. The scenario uses only operator commands and does not depend on how guards change membership.
 """
 
 from functools import partial
@@ -12,23 +13,23 @@ from tests.sim.cluster.operators import CHANGE_SECONDS
 from tests.support.votes import BLOCK_A, BLOCK_B, wanted_at
 
 WELL_SECONDS = 8
-"""How long the story waits until all replicas work. Otherwise it is skipped."""
+"""How long to wait for all replicas to be healthy before skipping the scenario."""
 LOOK_SECONDS = 0.0001
-"""Shorter than the delay of any message, so that no other replica knows of the step."""
+"""Polling interval. It is shorter than any message delay, so no other replica can have learned of a write yet."""
 BACK_SECONDS = 5.0
-"""All are back, and an interrupted change continues."""
+"""Time for all replicas to return and for an interrupted change to resume."""
 ANSWER_SECONDS = 1.0
 LONGEST_SECONDS = 40.0
-"""With several attempts to let all sign again at the end."""
+"""Upper bound on the scenario, including several attempts to restore full membership at the end."""
 
 
 def stay_away(world, random):
-    """Play the whole story, without other faults."""
+    """Run the whole scenario, with other faults suppressed."""
     _go_on(world, _story(world, random))
 
 
 def _go_on(world, story):
-    """Each step returns how many seconds it lasts."""
+    """Advance the scenario by one step. Each step yields its duration in seconds."""
     world.quiet_until = world.excused_until = world.now + BACK_SECONDS + 1.0
     seconds = next(story, None)
     if seconds is None:
@@ -58,7 +59,7 @@ def _story(world, random):
 
 
 def _go_on_with(world, few):
-    """The others leave, and wait with new guards to join again."""
+    """Shrink the membership to `few`, and give the removed replicas new guards so that they can rejoin."""
     change(world, world.process_of(few[0]), few)
     yield CHANGE_SECONDS
     for name in world.names:
@@ -69,7 +70,7 @@ def _go_on_with(world, few):
 
 
 def _fail_amid_a_change(world, driver, members, random):
-    """The power fails after a guard took a step that no other replica knows. All return except that one."""
+    """Cut the power after a guard write that no peer has seen yet, then restart every replica but the writer."""
     _quieten(world)
     steps, before = random.choice((1, 1, 1, 1, 2, 3)), _written(world)
     change(world, world.process_of(driver), members)
@@ -85,7 +86,7 @@ def _fail_amid_a_change(world, driver, members, random):
 
 
 def _sign_without(world, ahead, random):
-    """Up to hundreds of heights pass. Ends right after a signature."""
+    """Advance by up to 300 heights without `ahead`, and stop right after a signature."""
     chain, signed = world.cluster.chain, world.cluster.judge.signed
     chain.place = HRS(chain.place.height + random.choice((1, 50, 300)), 0, Step.PROPOSE)
     world.tell("nodes", f"go on at height {chain.place.height}, while {ahead} stays away")
@@ -113,7 +114,7 @@ def _ask_for_two_blocks(world, random):
 
 
 def _let_all_sign(world, random):
-    """At the end every replica signs again."""
+    """Bring any inactive replicas back into the membership."""
     late = [name for name in world.names if not world.armed(name)]
     for name in late if len(late) <= world.most_broken else ():
         world.broken.add(name)
@@ -121,7 +122,7 @@ def _let_all_sign(world, random):
 
 
 def _cut_all_power(world, *, back):
-    """Then these start again. The others have to be repaired."""
+    """Cut the power everywhere and restart the replicas in `back`. The rest stay down until repaired."""
     world.tell("all", "their power fails")
     world.cluster.cut_power(*world.names)
     world.away = {*world.names} - {*back}
@@ -130,7 +131,7 @@ def _cut_all_power(world, *, back):
 
 
 def _written(world):
-    """The number of writes of each guard."""
+    """Return each guard's sequence number."""
     return {name: host.stored.sequence for name, host in world.cluster.hosts.items()}
 
 

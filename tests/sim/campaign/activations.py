@@ -1,6 +1,6 @@
-"""Faults during activations: a home is lost, or another activation starts beside the remains of the first.
+"""Faults during activation: a lost home, or a new activation on top of the remains of an earlier one.
 
-The operator follows the advice of the replicas, and restarts an activation that cannot finish.
+The simulated operator follows the replicas' advice and restarts any activation that cannot finish.
 """
 
 from functools import partial
@@ -14,9 +14,9 @@ _WHAT_TO_DO = "cmkms cluster birth --restart"
 
 
 def make_a_home_anew(world, random):
-    """Before any guard is armed, one replica loses its home, and with it the knowledge that its guard was bound.
+    """Wipe one replica's home before any guard is active, so that it forgets its guard was bound.
 
-    Messages about it may still arrive and arm another guard. Then this one is lost permanently.
+    Messages in flight may still activate another guard, in which case this one is permanently lost.
     """
     name = random.choice(world.names)
     stored = world.cluster.hosts[name].stored
@@ -31,19 +31,19 @@ def make_a_home_anew(world, random):
 
 
 def begin_an_activation_anew(world, random):
-    """All are stopped, and some or all guards are renamed."""
+    """Stop all replicas and set aside some or all of their guards."""
     _begin_anew(world, [name for name in world.names if random.random() < 0.7], random)
 
 
 def bring_the_key_from_elsewhere(world, random):
-    """Another signer used the key. One replica gets the state file, and again after more was signed."""
+    """Give one replica another signer's state file, and then a newer one after that signer has continued."""
     if _nothing_is_bound(world):
         name = _copy_once(world, random)
         world.call_soon(random, partial(_copy_again, world, random, name), 2.0)
 
 
 def sign_elsewhere_for_too_long(world, random):
-    """The other signer continues until the operator has chosen the starting height, and a node is late."""
+    """Keep the other signer running until the operator has chosen the starting height, with a node lagging."""
     if not _nothing_is_bound(world):
         return
     name, node = _copy_once(world, random), world.cluster.sentries[0]
@@ -64,7 +64,7 @@ def sign_elsewhere_for_too_long(world, random):
 
 
 def _copy_once(world, random):
-    """Return the replicas that get the state file."""
+    """Restart all replicas, give one of them a state file and return its name."""
     for name in world.names:
         world.kill(name)
         world.cluster.hosts[name].never_signed = False
@@ -75,7 +75,7 @@ def _copy_once(world, random):
 
 
 def _copy_again(world, random, name):
-    """After a guard is bound, it takes a majority that is not armed yet."""
+    """Copy a newer state file. Once a guard is bound, this requires a majority that is still inactive."""
     unarmed = [name for name in world.names if not _is_armed(world, name)]
     if _nothing_is_bound(world):
         copy_the_state(world.cluster, random.randint(1, 100), name)
@@ -84,7 +84,7 @@ def _copy_again(world, random, name):
 
 
 def copy_the_state(cluster, blocks, *names):
-    """Another signer signs so many more blocks, and its state file is copied to these replicas."""
+    """Have another signer sign `blocks` more blocks, then copy its state file to the named replicas."""
     height = cluster.chain.place.height + blocks
     for name in names:
         cluster.story.tell(name, f"* is given the state of another signer, at height {height}")
@@ -93,7 +93,7 @@ def copy_the_state(cluster, blocks, *names):
 
 
 def attend(world, random):
-    """The operator watches the replicas until they are activated."""
+    """Act as the operator, following the replicas' advice until they are all active."""
     running = world.cluster.running
     if world.cluster.activated:
         return
@@ -124,7 +124,7 @@ def _nothing_is_armed(world):
 
 
 def _is_armed(world, name):
-    """Whether it is activated, or will be at its next start."""
+    """Return True if the guard is active or will be at its next start."""
     host = world.cluster.hosts[name]
     return (host.stored is not None and host.stored.armed) or host.home.activation_marker(CHAIN).exists()
 

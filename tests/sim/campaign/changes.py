@@ -1,6 +1,6 @@
-"""An operator replaces a broken guard by a change of members, during other faults.
+"""Replace a broken guard through a membership change while other faults continue.
 
-Uses the same requests as `cmkms guard replace` and `cmkms cluster change`.
+The simulated operator sends the same requests as `cmkms guard replace` and `cmkms cluster change`.
 """
 
 from functools import partial
@@ -12,11 +12,11 @@ from tests.support.votes import CHAIN
 _TRIES = 12
 _TRY_SECONDS = 1.5
 PAUSE_SECONDS = 6.0
-"""The time that a change may take if replicas fail: each member leads for a turn, even if it is offline."""
+"""How long a change may take when replicas fail. Every member gets a turn to lead it, even an offline one."""
 
 
 def replace_a_guard(world, random):
-    """Choose a broken replica, or sometimes a working one."""
+    """Replace the guard of a broken replica, or occasionally of a healthy one."""
     broken = sorted(world.broken - world.replaced)
     name = random.choice(broken) if broken else world.some_to_break(random) if random.random() < 0.3 else ""
     if not name or not world.cluster.judge.signed:
@@ -25,7 +25,7 @@ def replace_a_guard(world, random):
 
 
 def bring_back(world, name, random):
-    """Let a replica sign again, with a new guard."""
+    """Give a replica a new guard and start adding it back to the membership."""
     world.replaced.add(name)
     renew(world, name)
     world.call_soon(random, partial(world.start_again, name), 1.0)
@@ -33,7 +33,7 @@ def bring_back(world, name, random):
 
 
 def renew(world, name):
-    """`cmkms guard replace`."""
+    """Simulate `cmkms guard replace`."""
     world.kill(name)
     host = world.cluster.hosts[name]
     host.disk.full = False
@@ -44,10 +44,10 @@ def renew(world, name):
 
 
 def _try(world, name, random, left):
-    """An operator plans and starts a change at one replica, and sometimes another one at a second replica.
+    """Start a membership change on one replica, and sometimes a competing change on a second.
 
-    The first replaces the broken guard, the second removes it. One of them succeeds, and at the end there is a new
-    guard.
+    One change replaces the broken guard and the other removes it. Only one can win, so retry until the new guard is
+    active.
     """
     if world.armed(name):
         world.tell(name, "its new guard answers")

@@ -1,6 +1,6 @@
-"""Faults of disks and of guard files: slow, full, failing, damaged, lost, rolled back.
+"""Disk and guard file faults: slow syncs, ENOSPC, EIO, bit rot, lost files and rollbacks.
 
-The permanent losses are limited: `World.some_to_break` always leaves a majority.
+Permanent losses are limited, because `World.some_to_break` always leaves a majority intact.
 """
 
 import errno
@@ -14,19 +14,20 @@ from tests.support.votes import CHAIN
 
 _BLOCK, _SLOT, _RECORD = 4096, 8192, 512
 QUICK_SYNC = (0.00005, 0.0005)
-"""The shortest and longest sync of a working disk (s)."""
+"""Minimum and maximum sync time of a healthy disk, in seconds."""
 IMAGE_SECONDS = 2.0
-"""How long a guard continues before it is restored, if there was no image of it."""
+"""How long a guard runs between a snapshot and its rollback, if no earlier snapshot exists."""
 FOUND_SECONDS = 3.0
-"""Within this time a rolled-back guard is found: its replica starts, connects, and receives its signed statement."""
+"""Deadline for detecting a rollback: the replica starts, connects and is shown its own signed statement."""
 FOUND = frozenset({GuardPhase.FUSED, GuardPhase.REFUSED})
-"""How a rolled-back guard ends: disabled after a report of the others, or refused at its start if the image is of an
-earlier roster.
+"""The final phases of a rolled-back guard.
+
+It is either disabled after its peers report it, or refused at startup if the snapshot is from an earlier roster.
 """
 
 
 def slow_a_disk(world, random):
-    """Its syncs are slow. The replica stands still meanwhile, and its messages leave after them."""
+    """Slow down one disk's syncs. The replica blocks during each sync, which also delays its messages."""
     host = world.cluster.hosts[random.choice(world.names)]
     most = random.choice((0.005, 0.05, 0.3, 1.5))
     host.sync_seconds = (most / 4, most)
@@ -40,25 +41,25 @@ def slow_a_disk(world, random):
 
 
 def write_back(world, random):
-    """The kernel writes dirty sectors at any time."""
+    """Flush random dirty sectors, as the kernel may do at any time."""
     for name in world.names:
         world.cluster.hosts[name].disk.write_back(lambda: random.random() < 0.5, pages=random.random() < 0.5)
 
 
 def fill_a_disk(world, random):
-    """ENOSPC in the middle of a write. There may be no room for the file of a disabled guard either."""
+    """Inject ENOSPC in the middle of a write, sometimes leaving no room for the guard's disabled marker either."""
     before, full = random.randint(0, _SLOT), random.random() < 0.5
     if name := world.some_to_break(random):
         disk = world.cluster.hosts[name].disk
         disk.write_error = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         disk.written_before_error = before
         disk.full = full
-        world.clocks_lie |= full  # its votes are not kept, either
+        world.clocks_lie |= full  # its election votes are not persisted either
         world.tell(name, f"its disk is full after {before} bytes" + (", for the fuse's marker too" if full else ""))
 
 
 def break_a_disk(world, random):
-    """EIO on fsync: the cache is marked as clean, and the disk may have any state."""
+    """Inject EIO on fsync, which marks the cache clean and leaves the disk in an arbitrary state."""
     if name := world.some_to_break(random):
         disk = world.cluster.hosts[name].disk
         disk.sync_error = OSError(errno.EIO, os.strerror(errno.EIO))
@@ -67,7 +68,7 @@ def break_a_disk(world, random):
 
 
 def rot_a_copy(world, random):
-    """One copy of one slot is damaged while the replica is stopped. It is restored from the other copy."""
+    """Corrupt one copy of a slot while the replica is down. It must be repaired from the other copy."""
     name, block, offset = world.some(random), random.randrange(4), random.randrange(_RECORD)
     if name and world.armed(name):
         world.kill(name)
@@ -77,7 +78,7 @@ def rot_a_copy(world, random):
 
 
 def rot_a_slot(world, random):
-    """Both copies of one slot are damaged. The other slot must not count as the newest."""
+    """Corrupt both copies of a slot. The guard must not fall back to the other slot."""
     slot, offsets = random.randrange(2), (random.randrange(_RECORD), random.randrange(_RECORD))
     name = world.some_to_break(random)
     if name:
@@ -89,7 +90,7 @@ def rot_a_slot(world, random):
 
 
 def lose_a_guard(world, random):
-    """The guard's file is lost. The marker shows that at the next start."""
+    """Delete a guard file. The activation marker must reveal the loss at the next start."""
     if name := world.some_to_break(random):
         host = world.cluster.hosts[name]
         world.kill(name)
@@ -100,7 +101,7 @@ def lose_a_guard(world, random):
 
 
 def lose_a_home(world, random):
-    """Everything is lost: a member has an empty home."""
+    """Wipe a member's entire home."""
     if name := world.some_to_break(random):
         world.kill(name)
         empty_home(world.cluster.hosts[name])
@@ -109,7 +110,7 @@ def lose_a_home(world, random):
 
 
 def keep_an_image(world, random):
-    """Somebody makes a snapshot."""
+    """Take a snapshot of one guard."""
     name = random.choice(world.names)
     if world.armed(name) and name not in world.broken:
         image = world.cluster.image(name)
@@ -120,8 +121,9 @@ def keep_an_image(world, random):
 
 
 def roll_back(world, random, *, again=True):
-    """Somebody restores the snapshot. Only if all others are connected and have seen more, so that it is always
-    detected.
+    """Restore a guard from its snapshot.
+
+    This happens only if every peer is connected and has seen later writes, so the rollback must always be detected.
     """
     if again and not world.images:
         keep_an_image(world, random)
@@ -156,14 +158,14 @@ def _others_know_better(world, name):
 
 
 def must_be_found(world, name):
-    """Report a guard that was rolled back some time ago and still answers."""
+    """Report a violation if a rolled-back guard has still not been detected."""
     process = world.process_of(name)
     if process is not None and process.chain.guard.phase not in FOUND:
         world.cluster.judge.condemn(f"nobody has noticed that the guard of {name} was rolled back")
 
 
 def _start_with(world, name, *phases):
-    """Start the replica, and check that it detects the rollback, unless its guard was replaced meanwhile."""
+    """Start a replica and check that its guard is in one of `phases`, unless the guard has since been replaced."""
     if world.process_of(name) is not None or name in world.replaced:
         return
     world.start_again(name)

@@ -1,7 +1,7 @@
-"""A test network is reset with its old chain id, and the operator of each replica lowers its guard.
+"""A testnet reset under the same chain ID, in which every replica's operator approves a watermark reset.
 
-Uses the same requests as `cmkms cluster lower`. The nodes of the old chain are stopped first, and the new chain is
-judged separately.
+The operators send the same requests as `cmkms cluster lower`. The old chain's nodes are stopped first, and the new
+chain is checked separately for double-signs.
 """
 
 from functools import partial
@@ -11,13 +11,13 @@ from tests.sim.cluster.control import operate
 from tests.support.votes import CHAIN
 
 TRY_SECONDS = 0.7
-"""Then every operator repeats the command, because a replica may have failed."""
+"""The interval at which operators repeat the command, in case a replica has failed."""
 LEFT_ALONE_SECONDS = 2.0
-"""No other fault happens meanwhile, because all guards must be connected."""
+"""How long other faults are suppressed, because the reset needs every guard to be connected."""
 
 
 def lower(world, random):
-    """Only if all replicas work. In half of the cases one of them fails during the change."""
+    """Reset the watermark if all replicas are healthy. Half of the time, one of them crashes during the change."""
     height, dies, at = random.random(), random.random() < 0.5, random.uniform(0.0, 0.1)
     name = world.some(random)
     if not world.all_are_well:
@@ -41,8 +41,9 @@ def _die(world, name):
 
 
 def _try(world, height, begun):
-    """Let every operator repeat the command until all guards have restarted. `begun`: in the roster with that
-    number.
+    """Have every operator repeat the command until all guards are reset.
+
+    `begun` is the number of the roster that contains the reset, or 0 if none has been requested yet.
     """
     cluster = world.cluster
     stored = [host.stored for host in cluster.hosts.values()]

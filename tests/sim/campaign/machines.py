@@ -1,15 +1,15 @@
-"""Faults of machines and processes: killed, stopped, frozen, terminated, without power, with wrong clocks."""
+"""Process and host faults: crashes, pauses, graceful shutdowns, power failures and clock errors."""
 
 from functools import partial
 
 from cmkms.privval.messages import SignVoteRequest
 
 ASKED_SECONDS, SERVED_SECONDS = 1.0, 2.0
-"""Within this time a node sends a request, and a new leader serves it after the old lease ended."""
+"""Deadlines for a node to send a request, and for a new leader to serve it after the old lease expires."""
 
 
 def kill(world, random):
-    """kill -9."""
+    """Send SIGKILL to one replica."""
     if name := world.some(random):
         world.tell(name, "is killed")
         world.kill(name)
@@ -17,7 +17,7 @@ def kill(world, random):
 
 
 def kill_amid_a_request(world, random):
-    """The leader is killed after one other guard received a vote. The others have to finish it."""
+    """Kill the leader once one other guard has received a vote. The remaining replicas must complete it."""
     if not world.all_are_well or not (holder := world.cluster.holder):
         return
     links, others, begun = world.cluster.links, world.cluster.others_than(holder), world.now
@@ -48,13 +48,16 @@ def kill_amid_a_request(world, random):
 
 
 def _waiting_votes(world):
-    """A proposal has its own timestamp. If another proposal is in the way, its node continues without it."""
+    """Return the pending vote requests.
+
+    Proposals are excluded: each has its own timestamp, and a node moves on if a different proposal blocks its own.
+    """
     waiting = [node.waiting for node in world.cluster.sentries]
     return [asked for asked in waiting if asked is not None and isinstance(asked.request, SignVoteRequest)]
 
 
 def kill_all(world, random):
-    """All at once. They return one after the other."""
+    """Kill all replicas at once. They restart at different times."""
     world.tell("all", "are killed")
     for name in world.names:
         world.kill(name)
@@ -62,7 +65,7 @@ def kill_all(world, random):
 
 
 def kill_in_a_write(world, random):
-    """At one of the next operations of its disk. In half of the cases the power fails, too."""
+    """Kill a replica during one of its next disk operations. Half of the time, the power fails too."""
     operation, cut = random.randint(1, 12), random.random() < 0.5
     if not (name := world.some(random)):
         return
@@ -82,12 +85,12 @@ def kill_in_a_write(world, random):
 
 
 def stop(world, random):
-    """SIGSTOP. After SIGCONT, waiting events arrive in any order that an event loop may produce."""
+    """Send SIGSTOP. After SIGCONT, pending events arrive in any order that an event loop could produce."""
     _stop(world, random, clock_stands=False)
 
 
 def freeze(world, random):
-    """A virtual machine that is paused without noticing it: its clocks stood still."""
+    """Pause a virtual machine, which also stops its clocks."""
     _stop(world, random, clock_stands=True)
 
 
@@ -112,7 +115,7 @@ def _stop(world, random, *, clock_stands):
 
 
 def leave(world, random):
-    """SIGTERM: it finishes pending requests, transfers the leadership and says goodbye."""
+    """Send SIGTERM, so that the replica drains its requests, transfers leadership and notifies its peers."""
     if name := world.some(random):
         world.tell(name, "is told to stop")
         world.cluster.begin_to_leave(name)
@@ -120,7 +123,7 @@ def leave(world, random):
 
 
 def cut_power(world, random):
-    """Power failure of one machine: each unsynced sector may be lost."""
+    """Cut the power to one host. Any unsynced sector may be lost."""
     if name := world.some(random):
         world.tell(name, "its power fails")
         world.cluster.cut_power(name, chance=lambda: random.random() < 0.5)
@@ -128,7 +131,7 @@ def cut_power(world, random):
 
 
 def cut_all_power(world, random):
-    """Power failure of all machines."""
+    """Cut the power to all hosts."""
     world.tell("all", "their power fails")
     world.cluster.cut_power(*world.cluster.hosts, chance=lambda: random.random() < 0.5)
     for name in world.names:
@@ -136,7 +139,7 @@ def cut_all_power(world, random):
 
 
 def forget_the_term(world, random):
-    """Killed, and its term and vote are lost. That may only cost time."""
+    """Kill a replica and delete its Raft term and vote. This may cause delays, but must not affect safety."""
     if name := world.some(random):
         world.tell(name, "is killed, and its term is lost")
         world.clocks_lie = True
@@ -146,14 +149,14 @@ def forget_the_term(world, random):
 
 
 def turn_a_clock(world, random):
-    """Only the wall clock is wrong, because CLOCK_BOOTTIME cannot be set."""
+    """Make one host's wall clock jump. `CLOCK_BOOTTIME` is unaffected, because it cannot be set."""
     name, by = random.choice(world.names), random.choice((-86_400.0 * 365, -86_400.0, -5.0, 5.0, 86_400.0))
     world.tell(name, f"its wall clock jumps by {by:.0f} s")
     world.cluster.hosts[name].wall_jump += by
 
 
 def let_a_clock_drift(world, random):
-    """Up to two per cent off: far more than any quartz, and within the reserve of lease and elections."""
+    """Make one host's clocks drift by up to 2%, far more than real hardware but within the lease margin."""
     name, rate = random.choice(world.names), random.uniform(0.98, 1.02)
     world.tell(name, f"its clocks run at {rate:.3f}")
     world.clocks_lie = True

@@ -1,4 +1,4 @@
-"""Faults of the network between the replicas: cuts of every kind, flapping, delays, lost connections."""
+"""Network faults between replicas: partitions, flapping, latency, duplicate messages and lost connections."""
 
 from functools import partial
 
@@ -6,32 +6,32 @@ from tests.sim.campaign.world import shown
 
 
 def cut_one_way(world, random):
-    """One direction of one link."""
+    """Cut one link in one direction."""
     one, other = random.sample(world.names, 2)
     world.cut(random, [(one, other)])
 
 
 def cut_a_link(world, random):
-    """Both directions of one link."""
+    """Cut one link in both directions."""
     one, other = random.sample(world.names, 2)
     world.cut(random, [(one, other), (other, one)])
 
 
 def isolate(world, random):
-    """One replica is cut off from all others."""
+    """Partition one replica from all the others."""
     if name := world.some(random):
         world.cut(random, world.cluster.links.around(name))
 
 
 def deafen(world, random):
-    """One replica receives nothing, or its messages are lost."""
+    """Drop all of one replica's inbound traffic, or all of its outbound traffic."""
     hears = random.random() < 0.5
     if name := world.some(random):
         world.cut(random, [way for way in world.cluster.links.around(name) if way[hears] == name])
 
 
 def cut_in_halves(world, random):
-    """Two groups that cannot reach each other."""
+    """Partition the cluster into two groups."""
     names = random.sample(world.names, len(world.names))
     size = random.randint(1, len(names) - 1)
     one, other = names[:size], names[size:]
@@ -39,7 +39,7 @@ def cut_in_halves(world, random):
 
 
 def swizzle(world, random):
-    """Links are cut one by one, and restored in another order."""
+    """Cut the links one by one and restore them in a different order."""
     pairs = [[(one, other), (other, one)] for one, other in world.cluster.links.all_pairs()]
     cut, restored = random.sample(pairs, len(pairs)), random.sample(pairs, len(pairs))
     at = 0.0
@@ -50,7 +50,7 @@ def swizzle(world, random):
 
 
 def flap(world, random):
-    """One link, or all links of one replica, flap."""
+    """Repeatedly cut and restore one link, or all links of one replica."""
     one, other = random.sample(world.names, 2)
     around = random.random() < 0.3
     ways = world.cluster.links.around(one) if around else [(one, other), (other, one)]
@@ -62,7 +62,7 @@ def flap(world, random):
 
 
 def slow_links(world, random):
-    """Some links are slow: like another city, a bad line, or longer than the silence that ends a session."""
+    """Add latency to some links, ranging from an intercity delay to more than the session timeout."""
     most = random.choice((0.03, 0.15, 0.6, 2.0))
     name = random.choice(world.names)
     ways = [way for way in world.cluster.links.around(name) if random.random() < 0.7]
@@ -76,14 +76,12 @@ def slow_links(world, random):
         for way in ways:
             world.cluster.links.slow.pop(way, None)
 
-    # Longer than any timeout, so that waiting does not help.
+    # Sometimes outlast every timeout, so that waiting does not help.
     world.call_soon(random, restore, random.choice((4.0, 15.0)))
 
 
 def fade(world, random):
-    """The leader receives answers late, within its lease. Then nothing arrives any more, and the others elect a
-    leader.
-    """
+    """Delay replies to the leader within its lease, then cut its outbound links so that the others elect a new one."""
     if not (name := world.cluster.holder):
         return
     links, late = world.cluster.links, random.uniform(0.2, 0.35)
@@ -100,12 +98,12 @@ def fade(world, random):
 
 
 def repeat_messages(world, random):
-    """Questions to guards and their answers arrive again, immediately or much later."""
+    """Duplicate guard requests and replies, immediately or much later."""
     _let_stray(world, random, world.cluster.links.strays.renewed, random.choice((0.001, 0.05, 3.0)), "come twice")
 
 
 def reorder_messages(world, random):
-    """The same, each delayed while others overtake it."""
+    """Delay individual guard requests and replies so that others overtake them."""
     _let_stray(world, random, world.cluster.links.strays.late, random.choice((0.003, 0.03, 0.3)), "pass each other")
 
 
@@ -124,7 +122,7 @@ def _let_stray(world, random, strays, most, what):
 
 
 def lose_connections(world, random):
-    """Some connections break several times, and their last messages are lost."""
+    """Break a few connections at random times, losing the messages in flight."""
     for _ in range(random.randint(1, 4)):
         pair = frozenset(random.sample(world.names, 2))
         world.call_soon(random, partial(_lose, world, pair), 1.0)

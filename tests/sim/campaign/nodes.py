@@ -1,10 +1,10 @@
-"""Faults between the node and its signers: broken or silent connections, and an impatient node."""
+"""Faults between a node and its signers: broken or stalled connections, and short node timeouts."""
 
 from tests.sim.cluster.sentries import READ_SECONDS
 
 
 def cut_a_node_off(world, random):
-    """One node's connection to one replica is refused immediately, or silent until the node's timeout."""
+    """Cut a node off from one replica, either visibly or silently until the node times out."""
     sentry, name = random.choice(world.cluster.sentries), random.choice(world.names)
     silent = random.random() < 0.5
     sentry.unreachable.add(name)
@@ -20,7 +20,7 @@ def cut_a_node_off(world, random):
 
 
 def make_a_node_hasty(world, random):
-    """It hangs up long before its timeout of 5 s, and sends the same request to the next replica."""
+    """Make a node time out well before the usual 5 s and resend its request to the next replica."""
     sentry = random.choice(world.cluster.sentries)
     sentry.patience = random.choice((0.02, 0.1, 0.5))
     world.tell(sentry.name, f"hangs up after {sentry.patience} s")
@@ -32,14 +32,14 @@ def make_a_node_hasty(world, random):
 
 
 def reconnect_a_node(world, random):
-    """Its connection breaks, and it uses the next one."""
+    """Break a node's connection, so that it moves to the next replica."""
     sentry = random.choice(world.cluster.sentries)
     world.tell(sentry.name, "its connection breaks")
     sentry.reconnect()
 
 
 def hang_up_again_and_again(world, random):
-    """All nodes do so during late answers, and then request something else."""
+    """Make all nodes reconnect repeatedly while guard replies are delayed and duplicated."""
     links = world.cluster.links
     ways = [way for pair in links.all_pairs() for way in links.ways(*pair)]
     links.strays.late.update(dict.fromkeys(ways, 0.2))

@@ -1,7 +1,7 @@
-"""Draws the faults of a seed before the run, so that without some of them the others stay the same.
+"""Draw a seed's fault schedule in advance, so that disabling some faults leaves the others unchanged.
 
-Each seed has only a few kinds of faults and its own pace. With all of them at once, a cluster would never get far
-enough for subtle errors.
+Each seed uses only some kinds of faults, at its own rate (swarm testing). With every kind at once, the cluster would
+never make enough progress to expose subtle bugs.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ FAULTS = {
     "impatience": (0, nodes.hang_up_again_and_again),
     "take-over": (0, machines.kill_amid_a_request),
 }
-"""By the names for `WITHOUT`: the relative weight of each fault (0: only on request), and its function."""
+"""Each fault's relative weight and function, by the name used in `WITHOUT`. Weight 0 means only on request."""
 
 ACTIVATIONS = {
     "activation-home": (1, activations.make_a_home_anew),
@@ -63,31 +63,31 @@ ACTIVATIONS = {
     "activation-state": (2, activations.bring_the_key_from_elsewhere),
     "activation-late": (0, activations.sign_elsewhere_for_too_long),
 }
-"""Faults during the activation of the guards."""
+"""Faults that occur during activation."""
 
 FIRST = {"absence": (1, absences.stay_away)}
-"""Each life of five replicas begins with these, because later too few replicas would work."""
+"""Faults that open every five-replica run, because later on too few replicas would be healthy."""
 
 _STRIKES = FAULTS | ACTIVATIONS | FIRST
 
 IN_PAIRS = frozenset({"one-way", "cut", "halves", "flap", "lose", "activation-cut"})
-"""Faults that need two replicas."""
+"""Faults that need at least two replicas."""
 
 CONFLICTS = "conflicts"
-"""The nodes of one validator send conflicting, repeated or old requests."""
+"""The fault kind in which the validator's nodes send conflicting, repeated or stale requests."""
 
 ALL_KINDS = frozenset({*(kind for kind, (weight, _) in _STRIKES.items() if weight), CONFLICTS})
 
 ACTIVATION_SECONDS = 3.0
-"""From the first start on, before any other fault."""
+"""The length of the activation phase, which precedes all other faults."""
 _MANY = 5
 _KEPT = 0.55
-"""The part of all kinds that a seed draws."""
+"""The probability that a seed enables a given kind of fault."""
 
 
 @dataclass(frozen=True, slots=True)
 class Blow:
-    """One fault: its time, its kind, and the seed of its own random numbers."""
+    """A scheduled fault, with the seed for its private random number generator."""
 
     at: float
     kind: str
@@ -96,7 +96,7 @@ class Blow:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """All faults of one seed. `strange`: how often each node sends requests that no correct one would."""
+    """A seed's fault schedule. `strange` is the rate at which each node sends requests that no correct node would."""
 
     blows: tuple[Blow, ...]
     strange: tuple[float, ...]
@@ -104,14 +104,14 @@ class Plan:
 
 
 def replicas_of(seed):
-    """Every fourth cluster has five replicas."""
+    """Return the cluster size for a seed: five for every fourth seed, otherwise three."""
     return _MANY if seed % 4 == 3 else 3
 
 
 def plan_of(seed, seconds, without, replicas, only=()):
-    """Draw everything, then remove the kinds that are switched off, or that cannot happen to a single replica.
+    """Draw a full schedule, then remove the kinds in `without` and any that need more replicas.
 
-    With `only`, exactly these kinds happen, instead of half of all.
+    If `only` is given, exactly those kinds are used instead of a random subset.
     """
     without = {*without, *(IN_PAIRS if replicas == 1 else ())}
     random = Random(f"plan of {seed}")
@@ -148,7 +148,7 @@ def plan_of(seed, seconds, without, replicas, only=()):
 
 
 def strike(world, blow):
-    """Start the fault, unless there must be none now."""
+    """Inject a fault, unless faults are currently suppressed."""
     if world.on and world.now >= world.quiet_until:
         world.struck[blow.kind] += 1
         _, fault = _STRIKES[blow.kind]

@@ -1,4 +1,4 @@
-"""Runs one seed and judges it. Never raises for an error of the tested code, but reports it."""
+"""Run and check one seed. Errors in the code under test are reported as violations, never raised."""
 
 from __future__ import annotations
 
@@ -22,16 +22,18 @@ from tests.sim.cluster.sentries import READ_SECONDS
 from tests.support.votes import prevote
 
 PASSING_SECONDS = LONGEST_SECONDS
-"""The longest duration of any fault, which passes after the last one."""
+"""How long to wait for faults to clear after the last one starts, which is the maximum duration of any fault."""
 
 HEALED_SECONDS = READ_SECONDS + BUDGET_SECONDS + 0.5
-"""After everything works again, every node must have its answer within this time: the timeout of a silent
-connection, the time for a majority, and the next connection. The same again for a new height.
+"""Deadline for serving every node after healing, and again for signing a new height.
+
+It covers the timeout of a stalled connection, the time for a majority to respond, and one reconnect.
 """
 
 REST_SECONDS = SERVED_SECONDS + 0.5
-"""Then the nodes stop, and nothing may be pending any more. A replica may try for this long to answer another one
-whose node has hung up.
+"""Deadline for all pending work to drain after the nodes stop.
+
+A replica may spend this long on a forwarded request whose node has already disconnected.
 """
 
 
@@ -50,10 +52,15 @@ _TURNS = {
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The result of a seed. `violations` is empty if every promise was kept. `signed`: the number of signed votes.
+    """The result of running one seed.
 
-    `simulated`: seconds. `digest`: identical for identical runs. `strain`: the longest answer of a stable majority, as
-    a part of its time limit. `seen`: counts of the events that a campaign must contain.
+    Attributes:
+        violations: The invariants that were violated, if any.
+        signed: The number of HRS values signed.
+        simulated: The simulated time in seconds.
+        seen: Counts of the events that a campaign should cover.
+        strain: The slowest response from a stable majority, as a fraction of its deadline.
+        digest: A hash of the trace, which is the same for identical runs.
     """
 
     seed: int
@@ -81,18 +88,19 @@ def run_seed(
     threshold=0,
     lines=80,
 ):
-    """Run one seed in an empty directory, without the faults in `without`. `lines`: how much of the story's end is
-    kept.
+    """Run one seed in an empty directory.
+
+    The faults in `without` are skipped, and the last `lines` lines of the trace are kept.
     """
     state = chance.getstate()
-    chance.seed(seed)  # pysyncobj draws from it, for a timeout that has no effect
+    chance.seed(seed)  # pysyncobj uses the global generator for a timeout that has no effect
     plan = plan_of(seed, seconds, without, replicas, only)
     cluster = Cluster(folder, replicas, seed=seed, sentries=len(plan.strange), threshold=threshold)
     world = World(cluster)
     watch = Watch(world)
     try:
         _live(cluster, world, watch, seed, seconds, plan)
-    except Exception as error:  # noqa: BLE001 - whatever it is, a seed that ends by it has failed
+    except Exception as error:  # noqa: BLE001 - any exception means that the seed has failed
         if not cluster.judge.violations:
             cluster.judge.violations.append(_told(error))
             cluster.story.tell("judge", f"ENDED BY {_told(error)}")
@@ -136,12 +144,12 @@ def _live(cluster, world, watch, seed, seconds, plan):
 
 
 def plan_ends(seconds):
-    """When the last fault started."""
+    """Return the time by which the last fault has started."""
     return ACTIVATION_SECONDS + seconds
 
 
 def _heal(cluster, world):
-    """Everything works again, except for permanent losses, and every node is served."""
+    """Heal everything except permanent losses, and check that every node is served."""
     world.tell("all", "is healed")
     cluster.heal()
     for sentry in cluster.sentries:
@@ -158,14 +166,14 @@ def _heal(cluster, world):
 
 
 def _has_not_been_served(cluster, sentry, armed):
-    """The node may request a vote that nobody can know to be lost. Then it gives up."""
+    """Report a node that is still waiting, unless the surviving guards cannot decide its request."""
     given_up = sentry.give_up()
     if given_up is not None and cluster.judge.decidable(sentry.asked[-1].sign_bytes, armed):
         cluster.judge.condemn(f"healed for {HEALED_SECONDS:.1f} s, and {sentry.name} still waits")
 
 
 def _end(cluster):
-    """No request waits, nothing is pending, and the disks contain everything that was answered."""
+    """Check that no work is pending and that every issued signature is covered on disk."""
     if not cluster.run(REST_SECONDS, until=lambda: not any(any(_left(process)) for process in cluster.running)):
         left = {process.host.name: _left(process) for process in cluster.running}
         cluster.judge.condemn(f"somebody keeps what nobody waits for: {left}")
@@ -174,7 +182,7 @@ def _end(cluster):
 
 
 def _left(process):
-    """Requests of nodes and replicas, forwarded requests, ballots and questions that are pending."""
+    """Count pending node requests, peer requests, forwarded requests, quorum rounds and guard requests."""
     chain = process.chain
     ballots = (
         (0, 0)
@@ -185,7 +193,7 @@ def _left(process):
 
 
 def _seen(cluster):
-    """The events of a good campaign: refusals of every kind, and rare states of a replica."""
+    """Count the events that a campaign should cover: each kind of refusal, and rare replica states."""
     refusals = Counter(f"refused: {rejected.because.name}" for rejected in cluster.judge.rejected)
     turns = Counter(name for _, _, line in cluster.story.lines for sign, name in _TURNS.items() if sign in line)
     return dict(sorted((refusals + turns).items()))

@@ -1,4 +1,4 @@
-"""Shrinks a failing seed: a shorter run, with only the kinds of faults that are needed to fail."""
+"""Shrink a failing seed to a shorter run with only the kinds of faults that are needed to reproduce it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.sim.campaign.sweep import run_alone
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One run by its options for `make sim`."""
+    """A run, identified by its `make sim` options."""
 
     seed: int
     replicas: int | None = None
@@ -30,7 +30,7 @@ class Case:
 
 
 def shrink(case, tell=lambda _: None, run=Case.run):
-    """Return the smallest failing case; the case itself if it does not fail."""
+    """Return the smallest failing case found, or `case` itself if it passes."""
     outcome = run(case)
     if not outcome.violations:
         return case

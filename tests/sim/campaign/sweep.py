@@ -1,6 +1,6 @@
-"""Runs many seeds on all processors, and sums up their results for the documents.
+"""Run many seeds in parallel and total their results for the documentation.
 
-The numbers depend only on seeds and code, not on time or machine.
+The totals depend only on the seeds and the code, not on timing or hardware.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tests.sim.campaign.run import run_seed
 from tests.support.provenance import COMMIT
 
 _IN_MEMORY = next((str(folder) for folder in (Path("/dev/shm"),) if os.access(folder, os.W_OK)), None)  # noqa: S108
-"""In memory if possible, because no simulated disk has to wait for a real one."""
+"""A memory-backed directory, if available, so that the simulation never waits for a real disk."""
 
 
 def run_alone(seed, *, replicas=None, seconds=30.0, without=(), **more):
@@ -29,7 +29,7 @@ def run_alone(seed, *, replicas=None, seconds=30.0, without=(), **more):
     with tempfile.TemporaryDirectory(prefix="cmkms-simulation-", dir=_IN_MEMORY) as folder:
         size = replicas or replicas_of(seed)
         try:
-            # The garbage collector runs once at the end, and ignores older objects. That saves a fifth of the time.
+            # Collecting garbage only once, at the end, and skipping older objects saves about 20% of the run time.
             gc.disable()
             gc.freeze()
             return run_seed(seed, Path(folder), replicas=size, seconds=seconds, without=without, **more)
@@ -47,7 +47,7 @@ def sweep(
     seconds=30.0,
     without=(),
 ):
-    """Run many seeds, up to `jobs` in parallel. Returns the results in the order of the seeds."""
+    """Run up to `jobs` seeds in parallel and yield their outcomes in seed order."""
     job = partial(run_alone, replicas=replicas, seconds=seconds, without=tuple(without))
     if jobs == 1:
         yield from map(job, seeds)
@@ -58,7 +58,7 @@ def sweep(
 
 @dataclass
 class Totals:
-    """Sums over seeds. `failed`: each failed seed with its violations."""
+    """Totals across seeds. `failed` maps each failing seed to its violations."""
 
     replicas: int | None
     seconds: float
@@ -88,7 +88,7 @@ class Totals:
             self.failed[outcome.seed] = list(outcome.violations)
 
     def write(self, path):
-        """Write it as JSON, completely or not at all."""
+        """Write the totals to `path` as JSON, atomically."""
         draft = path.with_suffix(".draft")
         draft.write_text(json.dumps(self.as_json(), indent=2) + "\n", encoding="utf-8")
         draft.replace(path)

@@ -1,6 +1,6 @@
-"""With any faults: one message for each vote, correct answers in time, and service after all faults have ended.
+"""Short fault campaigns that check for double-signs, timely responses, recovery and determinism.
 
-A failing seed prints its number, and `make sim SEED=...` repeats it exactly.
+A failing test shows its seed, and `make sim SEED=...` reproduces the run.
 """
 
 import os
@@ -18,19 +18,19 @@ ROOT = Path(__file__).parents[3]
 
 
 @pytest.mark.parametrize("seed", range(1001, 1004))
-def test_a_short_life(tmp_path, seed):
+def test_short_campaign_has_no_violations(tmp_path, seed):
     outcome = run_seed(seed, tmp_path, replicas=replicas_of(seed), seconds=8.0)
     assert not outcome.violations, outcome.story
 
 
 @pytest.mark.parametrize("seed", range(1, 6))
-def test_a_short_life_of_a_single_replica(tmp_path, seed):
+def test_short_standalone_campaign_has_no_violations(tmp_path, seed):
     outcome = run_seed(seed, tmp_path, replicas=1, seconds=15.0)
     assert not outcome.violations, outcome.story
 
 
 @pytest.mark.slow
-def test_a_seed_has_the_same_story_in_a_process_with_other_hashes():
+def test_trace_is_independent_of_python_hash_seed():
     program = "from tests.sim.campaign.sweep import run_alone; print(run_alone(1003, seconds=3.0).digest)"
     command = [sys.executable, "-c", program]
     elsewhere = subprocess.run(
@@ -39,7 +39,7 @@ def test_a_seed_has_the_same_story_in_a_process_with_other_hashes():
     assert elsewhere.stdout.decode().strip() == str(run_alone(1003, seconds=3.0).digest)
 
 
-def test_a_longer_life_of_a_seed_begins_the_same(tmp_path):
+def test_longer_run_of_same_seed_starts_with_same_trace(tmp_path):
     stories = []
     for seconds in (3.0, 4.0):
         folder = tmp_path / str(seconds)

@@ -1,10 +1,10 @@
-"""The output of `make sim`."""
+"""Tests for the output and exit code of `make sim`."""
 
 from tests.sim.campaign.__main__ import main
 from tests.sim.guard.disk import SimulatedFile
 
 
-def test_one_seed_prints_its_story_and_the_command_to_repeat_it(capsys):
+def test_single_seed_prints_trace_and_reproduction_command(capsys):
     assert main(["--seed", "1003", "--seconds", "1", "--without", "kill,cut", "--lines", "20"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert sum(" s  " in line for line in lines) == 20
@@ -12,7 +12,7 @@ def test_one_seed_prints_its_story_and_the_command_to_repeat_it(capsys):
     assert lines[-1] == "every promise was kept"
 
 
-def test_a_violation_is_printed_and_sets_the_exit_code(monkeypatch, capsys):
+def test_violation_is_printed_and_sets_exit_code(monkeypatch, capsys):
     def forget_to(_file): ...
 
     monkeypatch.setattr(SimulatedFile, "sync", forget_to)

@@ -1,7 +1,7 @@
-"""Checks from outside that the cluster continues: which replicas could serve a node, since when, and whether they do.
+"""Liveness checker: verifies that nodes are served whenever a stable majority of replicas exists.
 
-It looks at machines, cuts and disks, never at what a replica believes. It compares each replica's status with the
-answers to its requests.
+Stability is determined from the simulated hosts, links and disks, never from a replica's own view. The checker also
+compares each replica's reported status with how it actually handles requests.
 """
 
 from itertools import combinations
@@ -14,44 +14,45 @@ from tests.sim.cluster.hosts import TTL_SECONDS
 _TIMES = Timing.of(TTL_SECONDS)
 
 SETTLE_SECONDS = 2.0
-"""How long a majority is up and connected before anything is expected of it."""
+"""How long a majority must be up and connected before it is expected to respond."""
 
 BUDGET_SECONDS = round(SILENCE_SECONDS * 1.25 + _TIMES.election_max + 8 * _TIMES.stagger + 0.3, 2)
-"""The time limit for an answer of a stable majority while the other replicas have any fault. At worst the leader was
-one of them and became silent in one direction. Then its session has to end, an election takes a few attempts, and
-the waiting request is routed again (0.3 s).
+"""Response deadline for a stable majority while the other replicas are faulty.
+
+In the worst case, the leader is among the faulty replicas and has gone silent in one direction. Its session must then
+time out, the election may take a few attempts, and the pending request must be rerouted (0.3 s).
 """
 
 CALM_BUDGET_SECONDS = 0.25
-"""The limit if all replicas are up and connected: two round trips, a sync, and a transfer of the leadership."""
+"""Response deadline when all replicas are healthy: two round trips, a sync and a leadership transfer."""
 
 TOLD_SECONDS = 0.3
-"""Time until a replica receives the status of another one: a heartbeat, and the delay."""
+"""Time for a peer's status to arrive: one heartbeat plus network delay."""
 
 PASSED_ON_SECONDS = 1.3
-"""The same if a third replica relays it, once a second."""
+"""Time for a peer's status to arrive through a third replica, which relays it once a second."""
 
 LOOK_SECONDS = 0.05
 _SLOW_WAY, _SLOW_SYNC = 0.05, 0.02
-"""A longer delay of a link or disk (s) counts as a fault."""
+"""Link and disk delays above these values, in seconds, count as faults."""
 
 
 class Watch:
-    """Checks every `LOOK_SECONDS`. `decided`: requests that a stable majority had to answer, and did."""
+    """Checks liveness, status accuracy and lease exclusivity every `LOOK_SECONDS`."""
 
     def __init__(self, world):
         self._world = world
         self._since = {}
         self._overdue = set()
         self._open = {}
-        """When a group could last not decide a request, because it needed a guard outside."""
+        """The last time that each group could not decide a request without a guard outside the group."""
         self._size = len(world.cluster.hosts)
         self._said = {}
         """Whether each process reports that it can sign, and since when."""
         self._judged = set()
         self._slow_at = 0.0
         self.slowest = 0.0
-        """The longest answer that a stable majority gave so far."""
+        """The slowest response from a stable majority so far, as a fraction of its deadline."""
 
     def begin(self):
         self._look()
@@ -88,7 +89,7 @@ class Watch:
                 self._hold_to_it(sentry.name, asked, asked.of)
 
     def _hold_to_its_word(self, sentry, asked):
-        """Report a replica whose status does not match its answers."""
+        """Report a replica whose status contradicts how it handled a request."""
         now, judge = self._world.now, self._world.cluster.judge
         says, since = self._said.get(asked.of, (None, now))
         if says is None or id(asked) in self._judged or since > asked.tried_at - 1.0:
@@ -100,7 +101,7 @@ class Watch:
             if now < asked.answered_at + (TOLD_SECONDS if is_heard else PASSED_ON_SECONDS):
                 return
             self._judged.add(id(asked))
-            # Whoever has gone since may have been needed: then the replica could sign for that moment only.
+            # A peer that has since left may have been needed, in which case the replica could sign only briefly.
             lately = now - asked.answered_at + TOLD_SECONDS
             is_lonelier = any(
                 others.get(other.member) is None and others.clock() - other.heard < lately
@@ -109,7 +110,7 @@ class Watch:
             if asked.signed and not says and not asked.answer.replayed and not is_lonelier:
                 judge.condemn(f"{name} signs, and says that it cannot: {verdict.waiting_for}")
         elif asked is sentry.waiting and now > max(asked.tried_at, self._slow_at) + BUDGET_SECONDS:
-            # The leader counts those whom it hears itself. For a vote that is too old, two of three may not be enough.
+            # The leader counts only directly connected peers, and two of three may not be able to decide an old vote.
             reported = asked.of.chain.situation
             leader = reported.holder or name
             heard = {leader, *reported.hears.get(leader, ())}

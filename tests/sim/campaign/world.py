@@ -1,7 +1,7 @@
-"""What faults are given: the cluster, who is beyond repair, and how to make something pass again.
+"""Shared state for fault injection: the cluster, the permanently broken replicas and scheduled recoveries.
 
-It keeps the campaign within what is promised: never more guards lost for good than a minority, and no guard rolled back
-but where the others have seen more.
+It keeps a campaign within the fault model. At most a minority of guards are permanently lost, and a guard is rolled
+back only if its peers have seen later writes.
 """
 
 from collections import Counter
@@ -10,11 +10,11 @@ from cmkms.core.guard.status import GuardPhase
 from tests.support.votes import CHAIN
 
 LONGEST_DOWN_SECONDS = 5.0
-"""Longer than any fault leaves a replica down by itself."""
+"""When the supervisor restarts a replica. This exceeds the downtime that any single fault causes."""
 
 
 class World:
-    """One cluster under faults. `on`: new ones strike; `quiet_until`: none does before that."""
+    """A cluster under fault injection. New faults start only while `on` is set and `quiet_until` has passed."""
 
     def __init__(self, cluster):
         self.cluster = cluster
@@ -22,19 +22,19 @@ class World:
         self.quiet_until = 0.0
         self.struck = Counter()
         self.broken = set()
-        """Replicas whose guard will not answer again, whatever is healed."""
+        """Replicas whose guards are permanently out of service, even after healing."""
         self.replaced = set()
-        """Of these, those for which an operator has a new guard waiting."""
+        """The broken replicas that have a replacement guard waiting to join."""
         self.away = set()
-        """Replicas whose machine has to be repaired: no supervisor starts them."""
+        """Replicas whose hosts need repair, which the supervisor does not restart."""
         self.clocks_lie = False
-        """Whether a lease may be believed in twice: a clock stood still or ran wrong, or a term was forgotten."""
+        """Whether two leases may legitimately overlap, because a clock stopped or drifted, or a term was lost."""
         self.excused_until = 0.0
-        """A change of roster holds requests for a while."""
+        """Liveness is not enforced before this time, because a membership change holds requests."""
         self.images = {}
-        """Old images of guards, with the sequence number in them."""
+        """Each replica's guard snapshot, with its sequence number."""
         self.disturbed = {}
-        """When the connection between two replicas was lost last."""
+        """When each pair of replicas last lost its connection."""
         self._down = {}
         self._lasting = 0
 
@@ -53,10 +53,10 @@ class World:
     def tell(self, who, what):
         self.cluster.story.tell(who, f"* {what}")
 
-    # --------------------------------------------------------------------------------------------------------- choice
+    # ---------------------------------------------------------------------------------------------------------- victims
 
     def some(self, random):
-        """One replica that runs, the lease holder more often than the others; empty if none does."""
+        """Pick a running replica, favoring the leader. Return an empty string if none is running."""
         names = [process.host.name for process in self.cluster.running]
         holder = self.cluster.holder
         chance = random.random()
@@ -64,7 +64,7 @@ class World:
         return holder if holder and chance < 0.4 else chosen
 
     def some_to_break(self, random):
-        """One whose guard may be lost for good, so that the others are still a majority; it counts as broken now."""
+        """Pick a replica whose guard can be lost without costing the majority, and mark it as broken."""
         if not self.cluster.activated:
             return ""
         left = [name for name in self.names if name not in self.broken] if len(self.broken) < self.most_broken else []
@@ -79,7 +79,7 @@ class World:
 
     @property
     def _members(self):
-        """Who is in the newest roster that any replica follows: fewer than all, after some changes."""
+        """The members of the newest roster on any replica, which may be a subset of the hosts."""
         rosters = [process.chain.roster for process in self.cluster.running if process.chain.roster is not None]
         newest = max(rosters, key=lambda roster: roster.number, default=None)
         return set(self.names) if newest is None else {member.id for member in newest.members}
@@ -88,7 +88,7 @@ class World:
         return self.cluster.hosts[name].process
 
     def armed(self, name):
-        """Whether its guard answers for the newest roster that any guard answers for."""
+        """Return True if this replica's guard is active in the newest roster that any guard is active in."""
         chains = {process.host.name: process.chain for process in self.cluster.running}
         armed = {
             name: chain.guards.claim.roster_id
@@ -100,15 +100,15 @@ class World:
 
     @property
     def all_are_well(self):
-        """Whether every guard answers, nothing is disturbed, and the chain has begun."""
+        """Whether every guard is active, the network is healthy and something has been signed."""
         links = self.cluster.links
         disturbed = links.cut or links.slow or links.strays.late or self.broken or self.replaced
         return not disturbed and bool(self.cluster.judge.signed) and all(self.armed(name) for name in self.names)
 
-    # ------------------------------------------------------------------------------------------------------ and after
+    # --------------------------------------------------------------------------------------------------------- recovery
 
     def supervise(self):
-        """Whatever is down for long, for whatever reason, is started again; a write to die in is not waited for."""
+        """Restart any replica that has been down for `LONGEST_DOWN_SECONDS`, unless it is in `away`."""
         for name, host in self.cluster.hosts.items():
             since = self._down.pop(name, self.now)
             if host.process is None and name not in self.away:
@@ -121,7 +121,7 @@ class World:
         self.later(random.uniform(least, longest), job)
 
     def later(self, seconds, job):
-        """Go on with a fault: until then it lasts."""
+        """Schedule the next step of a fault, which counts as ongoing until then."""
 
         def go_on():
             self._lasting -= 1
@@ -132,11 +132,11 @@ class World:
 
     @property
     def passed(self):
-        """Whether all that struck has come to its end."""
+        """Whether every injected fault has finished."""
         return not self._lasting
 
     def start_again(self, name):
-        """As a supervisor does: until it runs, or has died of something new."""
+        """Start a replica if it is down, retrying like a supervisor if it crashes during startup."""
         host = self.cluster.hosts[name]
         if host.process is None:
             self.tell(name, "starts")
@@ -163,7 +163,7 @@ class World:
 
 
 def shown(ways):
-    """Ways in a few words: those cut in both directions as one."""
+    """Format directed links for the trace, merging opposite directions into one entry."""
     both = sorted({tuple(sorted(way)) for way in ways if way[::-1] in ways})
     single = sorted(way for way in ways if way[::-1] not in ways)
     return ", ".join([f"{one} -- {other}" for one, other in both] + [f"{one} -> {other}" for one, other in single])

@@ -1,6 +1,6 @@
-"""A whole cluster in one process, with virtual time: replicas on hosts, links between them, and nodes.
+"""A deterministic simulation of a whole cluster in virtual time: hosts, replicas, network links and nodes.
 
-Guards, signer, activations and elections are the product's own code. A seed identifies one run, which repeats exactly.
+Guards, signing, activation and leader election all run the production code. The same seed always gives the same run.
 """
 
 from functools import partial
@@ -29,10 +29,10 @@ def _follows(replica, name):
 
 
 class Cluster:
-    """`size` hosts, without any process yet."""
+    """A simulated cluster of `size` hosts, initially with no running processes."""
 
     def __init__(self, folder, size=3, *, seed=1, sentries=1, threshold=0):
-        """`threshold`: how many replicas sign together with key shares; 0: each has the whole key."""
+        """Create the hosts. `threshold` is the key share threshold, or 0 to give each replica the whole key."""
         self.random = Random(seed)
         self.events = Events()
         self.lines = []
@@ -74,10 +74,10 @@ class Cluster:
             for number in range(sentries)
         ]
 
-    # -------------------------------------------------------------------------------------------------- what is done
+    # ---------------------------------------------------------------------------------------------------------- actions
 
     def start(self, *names):
-        """Start the process of these hosts, or of all."""
+        """Start the replicas on the named hosts, or on all hosts by default."""
         for name in names or tuple(self.hosts):
             host = self.hosts[name]
             assert host.process is None, f"{name} runs"
@@ -91,14 +91,14 @@ class Cluster:
                 self.links.started(process)
 
     def kill(self, *names, machine=False):
-        """Kill -9. With `machine`, the host also disappears from the network without a message."""
+        """Send SIGKILL. If `machine` is set, the host also vanishes from the network without closing connections."""
         for name in names:
             process = self.hosts[name].process
             assert process is not None
             self._died(process, machine=machine)
 
     def cut_power(self, *names, chance=lambda: False):
-        """End a process, and lose the unsynced data of its guard."""
+        """Cut the power to these hosts, losing unsynced data and liveness markers."""
         for name in names:
             self.hosts[name].powered = False
             if self.hosts[name].process is not None:
@@ -107,19 +107,19 @@ class Cluster:
             self.hosts[name].notes.clear()
 
     def stop(self, name):
-        """SIGSTOP, or a paused machine."""
+        """Pause a replica, as SIGSTOP or a paused VM would."""
         self.process(name).stopped = True
 
     def resume(self, name):
         self.process(name).resume()
 
     def leave(self, name):
-        """Send SIGTERM, and wait until the process has ended."""
+        """Send SIGTERM and wait for the process to exit."""
         self.begin_to_leave(name)
         assert self.run(2.0, until=lambda: self.hosts[name].process is None)
 
     def begin_to_leave(self, name):
-        """Stop a process in the same steps and times as `cmkms/replica/daemon/replica_runner.py`."""
+        """Start a graceful shutdown, with the steps and timeouts of `cmkms/replica/daemon/replica_runner.py`."""
         process = self.process(name)
         replica = process.replica
 
@@ -142,7 +142,7 @@ class Cluster:
         process.run(begin)
 
     def _when(self, process, done, seconds, then):
-        """Let a process check a condition every few milliseconds, and continue when it is true, or after a while."""
+        """Poll `done` within `process`, and call `then` once it is true or `seconds` have passed."""
         until = self.events.now + seconds
 
         def look():
@@ -154,19 +154,19 @@ class Cluster:
         look()
 
     def image(self, name):
-        """The disk image of a guard, for an operator who restores it by mistake."""
+        """Return a snapshot of a guard file's durable contents, for use with `roll_back`."""
         host = self.hosts[name]
         return bytes(host.disk.media[host.files.path].platter)
 
     def roll_back(self, name, image):
-        """Restore an old image of a guard, while its replica is stopped."""
+        """Restore a guard snapshot while its replica is stopped."""
         host = self.hosts[name]
         medium = host.disk.media[host.files.path]
         medium.platter[:] = medium.cache[:] = image
         self.judge.rolled_back(name)
 
     def disable(self, *names):
-        """Delete the files of these guards."""
+        """Disable these guards, as if their files had been deleted."""
         for name in names:
             self.process(name).chain.guard.disable("its file is gone")
 
@@ -174,7 +174,7 @@ class Cluster:
         self.links.block(self.links.around(name))
 
     def heal(self):
-        """Repair everything: links, processes, machines and clocks."""
+        """Heal all temporary faults in links, processes, disks and clocks."""
         self.links.unblock(tuple(self.links.cut))
         self.links.slow.clear()
         self.links.strays.renewed.clear()
@@ -211,7 +211,7 @@ class Cluster:
         if stored is not None:
             self.judge.durable(host.name, stored)
 
-    # -------------------------------------------------------------------------------------------------- what is seen
+    # ------------------------------------------------------------------------------------------------------- inspection
 
     def process(self, name):
         process = self.hosts[name].process
@@ -224,7 +224,7 @@ class Cluster:
 
     @property
     def holder(self):
-        """The leader; empty if there is none."""
+        """The leader's name, or an empty string if there is no leader."""
         return next((process.host.name for process in self.running if process.holds and not process.stopped), "")
 
     @property
@@ -241,17 +241,17 @@ class Cluster:
             self.running
         ) == len(self.hosts)
 
-    # ------------------------------------------------------------------------------------------------------ shorthands
+    # ------------------------------------------------------------------------------------------------------- shorthands
 
     def up(self):
-        """Start all, and wait until they are activated and have a leader."""
+        """Start all replicas and wait until they are active and have elected a leader."""
         self.start()
         assert self.run(10, until=lambda: self.activated and bool(self.holder)), self.lines
         self.run(0.5)
         return self
 
     def ask(self, request, *, sentry=0, within=10.0):
-        """Let a node send a request, and wait for its answer."""
+        """Send a request from a node and wait for the response."""
         asked = self.sentries[sentry].ask(request)
         assert self.run(within, until=lambda: asked.answer is not None), (self.lines[-20:], asked)
         return asked

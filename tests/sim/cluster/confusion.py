@@ -1,6 +1,6 @@
-"""The requests of a confused, hostile or duplicated node: everything that makes other signers sign twice.
+"""Requests from a faulty, malicious or duplicated node, designed to provoke a double-sign.
 
-No impossible heights, because other tests cover the guards' ceiling.
+Implausibly large heights are left out, because other tests cover the guard's height limit.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from tests.support.votes import BLOCK_A, BLOCK_B, NIL, at, precommit, prevote, p
 
 
 class Place(Struct, frozen=True):
-    """The height of a node, with its own time. `mark` is in the extensions of its precommits."""
+    """A node's HRS and local time. `mark` is the vote extension that it attaches to precommits."""
 
     height: int
     round: int
@@ -24,7 +24,7 @@ class Place(Struct, frozen=True):
 
 
 def confused(random, place, said):
-    """Choose a strange request. `said`: the last requests of this node and of the validator's other nodes."""
+    """Return a random faulty request. `said` holds recent requests from all of the validator's nodes."""
     kinds = [_other_block, _other_block, _nil, _nil, _next_round, _laggard, _ahead, _other_step, _proof_of_lock]
     if said and random.random() < 0.5:
         return random.choice((_replay, _replay_at_another_time, _replay_with_another_extension))(random, said)
@@ -49,7 +49,7 @@ def _nil(_random, place):
 
 
 def _next_round(random, place):
-    """As after a round that timed out only at this node."""
+    """Request a later round, as if the current one had timed out only on this node."""
     step = random.choice((Step.PROPOSE, Step.PREVOTE, Step.PRECOMMIT))
     return _at(replace(place, round=place.round + random.randint(1, 2), step=step), random.choice((BLOCK_A, NIL)))
 

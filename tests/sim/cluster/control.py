@@ -1,4 +1,4 @@
-"""Sends control requests to a simulated replica, through the production codec and handler table."""
+"""Send control requests to a simulated replica through the production codec and handler table."""
 
 from functools import partial
 
@@ -9,7 +9,7 @@ from cmkms.replica.control.server import respond
 
 
 class SimulatedProcess:
-    """The part of `Process` that the requests about keys need."""
+    """The subset of `Process` that key-related requests need."""
 
     def keys_in_use(self):
         return {}
@@ -19,12 +19,12 @@ class SimulatedProcess:
 
 
 def handle(replica, request):
-    """Carry out a typed request, and return its reply. Raises OperatorError if it is refused."""
+    """Execute a typed request and return its reply, raising `OperatorError` if it is refused."""
     return dispatch(Context(replica, SimulatedProcess()), request)
 
 
 def operate(replica, request):
-    """Exchange a request and its reply as JSON objects. A bug in a handler fails the test instead of being reported."""
+    """Execute a JSON request and return the JSON reply. A bug in a handler propagates and fails the test."""
     return parse_line(respond(encode_line(request), partial(handle, replica), _reraise))
 
 

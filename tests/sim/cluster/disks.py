@@ -1,8 +1,7 @@
-"""The disk of a simulated machine: the guard's file in memory, with a page cache that can be lost, and real small
-files.
+"""A simulated host's disk: an in-memory guard file with a volatile page cache, plus real small files.
 
-As `Disk` promises, a file is durable after `create` or `rename` has returned. If a process dies before, the next one
-sees the new name, and a power cut may still revert it, because the directory was not synced.
+As `Disk` guarantees, a file is durable once `create` or `rename` returns. If the process dies earlier, its successor
+sees the new name, but a power failure may still revert it because the directory was never synced.
 """
 
 import errno
@@ -18,16 +17,16 @@ WRITE = "write_durably"
 
 
 class HostDisk(SimulatedDisk):
-    """The disk of one machine. It outlives the processes."""
+    """A host's disk, which persists across process restarts."""
 
     def __init__(self):
         super().__init__()
         self.flushed = lambda: None
-        """Called after a sync of the guard's file."""
+        """Called after each sync of the guard file."""
         self._unsynced = {}
-        """Small files in unsynced directories: the content after a power cut, and the present one."""
+        """Small files in unsynced directories, each with its durable and its current contents."""
         self._new = {}
-        """A guard's new file in an unsynced directory, which a power cut would remove."""
+        """New guard files in unsynced directories, which a power failure may remove."""
 
     def open_locked(self, path):
         super().open_locked(path)
@@ -70,7 +69,7 @@ class HostDisk(SimulatedDisk):
         self._new = {path: medium for path, medium in self._new.items() if path.parent != folder}
 
     def is_unsynced(self, path):
-        """Whether a power cut may revert the readable content."""
+        """Return True if a power failure could revert the file's current contents."""
         return path in self._unsynced
 
     def cut_power(self, chance=lambda: False, *, pages=False):
@@ -90,7 +89,7 @@ class HostDisk(SimulatedDisk):
 
 
 class _Watched(SimulatedFile):
-    """Reports each sync, because that data may be answered."""
+    """A guard file that reports each sync, since the guard may reply once its record is durable."""
 
     def sync(self):
         super().sync()
@@ -100,7 +99,7 @@ class _Watched(SimulatedFile):
 
 
 class TermFile(FileTermStore):
-    """The file with term and vote. It is real, and written through the simulated disk."""
+    """A real file for the Raft term and vote, written through the simulated disk."""
 
     def __init__(self, disk, path, warn):
         super().__init__(path, warn)

@@ -1,7 +1,7 @@
-"""What each message of another replica may change permanently, and what proves it: one row for each message.
+"""The persistent effects that each peer message is allowed to have, and the proof that each requires.
 
-Every simulated replica is checked against it (`held_to_the_table`): an effect that is not in the row is an error,
-whichever replica sent the message. No message changes who gets key shares, or how many sign together.
+`Watched` checks every simulated replica against `TABLE`: an effect that is not listed for a message is an error,
+whoever sent it. No message may change who receives key shares, or the threshold.
 """
 
 from contextlib import contextmanager
@@ -15,16 +15,16 @@ from cmkms.signing.shares import messages as share_messages
 
 NOTHING = frozenset()
 ACCEPTS = frozenset({"guard raised"})
-"""The task of a guard: it accepts votes of any leader, only upwards."""
+"""A guard's normal job: it accepts votes from any leader, and its watermark only rises."""
 BEGINS = frozenset({"guard moved", "guard raised", "files"})
-"""Before the first signature: all members agree, and an operator has ordered it."""
+"""Activation, which requires an operator's command and the agreement of all members."""
 CLOSES = frozenset({"guard moved", "files"})
-"""Enough operators approved it, each signed on its own machine."""
+"""Closing a roster, which requires enough operator approvals, each signed on its own host."""
 ROSTER = CLOSES | ACCEPTS | {"term"}
-"""Enough members voted for it, each signed. Then the members elect the leader."""
+"""Installing a roster, which requires enough signed member votes and is followed by a leader election."""
 TERM = frozenset({"term"})
 SHARES = frozenset({"share kept", "share used", "share deleted", "key known"})
-"""Key shares by as many dealers as sign together, with at least one honest one."""
+"""Storing and using key shares, which requires a threshold of dealers, at least one of them honest."""
 
 TABLE = {
     "Hello": BEGINS,
@@ -33,9 +33,9 @@ TABLE = {
     "Accept": ACCEPTS,
     "Cosign": ACCEPTS,
     "Forward": ACCEPTS,
-    "SignedSequence": frozenset({"guard disabled"}),  # by a signature of the replica itself
-    "RaftMessage/ShareView": ACCEPTS,  # by a signature of the consensus key
-    "ObservedPrecommit": ACCEPTS,  # by a signature of the consensus key
+    "SignedSequence": frozenset({"guard disabled"}),  # requires the replica's own signature
+    "RaftMessage/ShareView": ACCEPTS,  # requires a consensus key signature
+    "ObservedPrecommit": ACCEPTS,  # requires a consensus key signature
     "UnsignedHeight": NOTHING,
     "RaftMessage/RequestVote": TERM,
     "RaftMessage/AppendEntries": TERM,
@@ -45,7 +45,7 @@ TABLE = {
     "RaftMessage/NewerTerm": TERM,
     "RaftMessage/TimeoutNow": TERM,
     "RaftMessage/GrantVote": NOTHING,
-    "RaftMessage/Acknowledge": ACCEPTS,  # this replica becomes the leader by it, and signs for its node
+    "RaftMessage/Acknowledge": ACCEPTS,  # may make this replica the leader, which then signs for its node
     "RosterMessage/News": ROSTER,
     "RosterMessage/Prepare": frozenset({"files"}),
     "RosterMessage/Ready": CLOSES,
@@ -63,11 +63,11 @@ TABLE = {
     **dict.fromkeys(("Answered", "Peek", "Peeked", "Cosigned", "CosignRawBytes", "Forwarded"), NOTHING),
     **dict.fromkeys(("DisableGuard", "GiveUpGuard", "Contacts", "Report"), NOTHING),
     **dict.fromkeys(("NodeInfo", "LatencyWarning", "RelayedStatus", "WatermarkUpdate"), NOTHING),
-    "NewKey": NOTHING,  # It is stored as another key, with its own guards.
+    "NewKey": NOTHING,  # stored as a separate key, with its own guards
     **dict.fromkeys(("KeyTable", "KeyRequest"), NOTHING),
     **dict.fromkeys(
         ("Goodbye", "Declined", "RaftMessage", "Shares", "RosterMessage"), NOTHING
-    ),  # The last three contain those above.
+    ),  # the last three are envelopes for the messages above
 }
 
 _INNER = {
@@ -82,13 +82,13 @@ _STORE = {
     "keep_sealed": "share of another kept",
     "mark": "key known",
 }
-"""The meaning of each write method of a `ShareStore`."""
+"""The effect of each `ShareStore` write method."""
 _FILES = {"guard": "guard moved", "@term": "term", "fuse.json": "guard disabled"}
-"""The meaning of writing each file. Others are beside a guard: markers, rosters, promises."""
+"""The effect of writing each file. All others (markers, rosters and promises) count as "files"."""
 
 
 _DISK_FAILED = "cannot write"
-"""It also disables a guard, and is no effect of the present message."""
+"""Identifies a guard that was disabled by a disk failure, which is not an effect of the current message."""
 
 
 def _written(path, data):
@@ -96,14 +96,14 @@ def _written(path, data):
 
 
 def all_messages():
-    """Return the names of all messages that another replica can send."""
+    """Yield the name of every message that a peer can send."""
     yield from (message.__name__ for message in kinds_of(messages.Message))
     for name, (kinds, _) in _INNER.items():
         yield from (f"{name}/{kind.__name__}" for kind in kinds_of(kinds))
 
 
 def kinds_of(kinds):
-    """Return the messages of a union, with the subclasses of each base."""
+    """Return the message types in a union, expanding base classes into their subclasses."""
     bases = {messages.OwnMessage, raft.TermMessage}
     return [member for kind in get_args(kinds) for member in (kind.__subclasses__() if kind in bases else [kind])]
 
@@ -119,7 +119,7 @@ def name_of(message):
 
 
 class Watched:
-    """One simulated replica while it handles a message."""
+    """Instruments a simulated replica to check the effects of each message against `TABLE`."""
 
     def __init__(self, process):
         self._process, self._taken = process, None

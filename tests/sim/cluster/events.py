@@ -1,4 +1,4 @@
-"""Virtual time: all events in one order for each seed."""
+"""A discrete-event scheduler with virtual time and a deterministic order of events."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 @dataclass(slots=True, eq=False)
 class Scheduled:
-    """A planned event. It can be cancelled."""
+    """A scheduled event, which can be canceled."""
 
     job: Callable[[], None]
     off: bool = False
@@ -19,7 +19,7 @@ class Scheduled:
 
 
 class Events:
-    """A clock that jumps from one event to the next."""
+    """A virtual clock that jumps from one event to the next."""
 
     def __init__(self):
         self.now = 0.0
@@ -33,7 +33,7 @@ class Events:
         return scheduled
 
     def run(self, seconds, *, until=lambda: False):
-        """Let up to `seconds` pass, or until a condition is true. Returns whether it is."""
+        """Run events for up to `seconds` or until `until()` is true, and return whether it is."""
         queue, end = self._queue, self.now + seconds
         while not until():
             if not queue or queue[0][0] > end:

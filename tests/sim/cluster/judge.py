@@ -1,7 +1,7 @@
-"""Judges the simulated cluster: every record on a disk, every signature, every answer to a node.
+"""Safety checker for the simulated cluster: validates every guard record, signature and response to a node.
 
-It has its own list of the durable votes of each guard, from the test suite's own reader, and never uses what the
-replicas report.
+It tracks each guard's durable votes with the test suite's independent reader, and never relies on what the replicas
+report.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tests.sim.cluster.reading import described, extension_place, read_request, 
 from tests.support.votes import CHAIN, KEY
 
 _RAW_BYTES = b"COMET::RAW_BYTES::SIGN"
-"""Signed bytes for Celestia's nodes begin with this, and are no vote."""
+"""The prefix of Celestia raw bytes, which are not votes."""
 
 _PRECOMMIT = 3
 _NEVER_TOLD = {
@@ -31,26 +31,26 @@ _NEVER_TOLD = {
     RejectedBecause.UNKNOWN_CHAIN,
     RejectedBecause.OUTAGE,
 }
-"""Errors that no node of these tests may get: its requests are valid, and an outage is no answer."""
+"""Errors that a simulated node must never receive. Its requests are valid, and an outage must only delay them."""
 
 
 @dataclass(eq=False, slots=True)
 class _Book:
     """The durable votes of one replica's guards.
 
-    `accepted`: the bytes by place and generation. `by_file`: the same by place, file and generation.
+    `accepted` holds the sign-bytes by HRS and roster hash, and `by_file` by HRS, guard file ID and roster hash.
     """
 
     accepted: dict[HRS, dict[bytes, bytes]] = field(default_factory=dict)
     by_file: dict[tuple[HRS, bytes, bytes], bytes] = field(default_factory=dict)
     last: Watermark | None = None
     files: dict[bytes, int] = field(default_factory=dict)
-    """The first generation of each guard file."""
+    """The first roster number of each guard file."""
     rolled_back: bool = False
 
 
 class Judge:
-    """`names`: all replicas. A broken promise is stored in `violations`, and raised immediately."""
+    """Checks the safety of the replicas in `names`. A violation is added to `violations` and raised immediately."""
 
     def __init__(self, names, story):
         self._names = names
@@ -59,13 +59,13 @@ class Judge:
         self._newest = self._newest_seen = 0
         self._anew = set()
         self._lives = [0]
-        """The first generation in each life of the chain."""
+        """The first roster number of the original chain and of each testnet reset."""
         self._before = 0
         self._members = {}
         self._allowed = set()
-        """The sets of replicas that operators approved as members."""
+        """The memberships that operators have approved."""
         self.members_of = lambda _name: (b"", ())
-        """Reads the marker in a replica's home: the hash of its roster, and the members."""
+        """Reads the roster hash and members from a replica's activation marker."""
         self._story = story
         self._answers = Oracle([CHAIN])
         self._books = {}
@@ -74,46 +74,49 @@ class Judge:
         self._highest_of = {}
         self._signed_at = {}
         self.signed = {}
-        """Every place with a signature, as the product's type."""
+        """The sign-bytes of every signature, keyed by the production `HRS` type."""
         self._elsewhere = None
         self.watches_guards = False
-        """Whether a rolled-back guard is an error in itself, or only its effects."""
+        """Whether a guard moving backwards is a violation in itself, rather than only through its consequences."""
         self._signed = {}
         self.liar = ""
         self.liar_is_out = False
-        """A hostile replica: it may refuse requests, and gives its key share for anything."""
+        """Whether `liar` has been removed.
+
+        That malicious replica may refuse requests or sign anything with its share.
+        """
         self._givers = {}
-        """The replicas that gave shares, by epoch and message."""
+        """The replicas that contributed signature shares, by epoch and message."""
         self._nonces = {}
-        """The use of each commitment of a replica."""
+        """What each replica's nonce commitments were used for."""
         self.released = {}
-        """The answers to nodes, by place."""
+        """The sign-bytes of the signatures returned to nodes, by HRS."""
         self.rejected = []
         self.answers = 0
         self.requests = 0
         self.violations = []
 
     def condemn(self, why):
-        """Report something that must never happen."""
+        """Record a violation and raise `AssertionError`."""
         self.violations.append(why)
         self._story.tell("judge", f"VIOLATION: {why}")
         raise AssertionError(why)
 
     def expect(self, generation, names):
-        """An operator starts a change: only these guards may be the members of the generation with that hash.
+        """Declare the members of the roster with hash `generation`.
 
-        After the first of them answers for it, they decide about new signatures.
+        Once the first of them is active in that roster, they are the guards that decide new signatures.
         """
         self._members[generation] = names
 
     def allow_members(self, names):
-        """An operator approves exactly these members. An interrupted change may keep the former ones."""
+        """Record an operator's approval of exactly these members. An interrupted change may keep the old ones."""
         self._allowed.add(frozenset(names))
 
     def expect_anew(self, height):
-        """Operators let all guards start again at this height, in the next roster.
+        """Record that operators approved a watermark reset to `height` in the next roster.
 
-        After the first of them answers for it, the chain is another one, and earlier signatures do not count.
+        Once a guard is active in that roster, the chain counts as a new one and earlier signatures are ignored.
         """
         self._anew.add(height)
 
@@ -129,7 +132,7 @@ class Judge:
 
     @property
     def places(self):
-        """The number of places with a signature, including those of earlier lives of the chain."""
+        """The number of HRS values signed, including those before a testnet reset."""
         return self._before + len(self.signed)
 
     def _restart(self, generation):
@@ -142,13 +145,13 @@ class Judge:
             known.clear()
 
     def _life(self, generation):
-        """The first generation of the same life of the chain."""
+        """Return the first roster number of the chain incarnation that `generation` belongs to."""
         return next(first for first in reversed(self._lives) if first <= generation)
 
-    # ---------------------------------------------------------------------------------------------------------- guards
+    # ----------------------------------------------------------------------------------------------------------- guards
 
     def durable(self, name, stored):
-        """A guard has this record on disk after a sync."""
+        """Check and track a record that a guard has just synced to disk."""
         book = self._books.setdefault(name, _Book())
         before, hrs = book.last, stored.hrs
         book.last = stored
@@ -175,17 +178,17 @@ class Judge:
         if stored.sign_bytes is None:
             return
         book.accepted.setdefault(hrs, {}).setdefault(stored.generation_hash, stored.sign_bytes)
-        # The next roster may start with the vote that a majority accepted here, instead of this guard's own one.
+        # The next roster may start from the vote that a majority accepted here, rather than from this guard's own.
         place = hrs, stored.nonce, stored.generation_hash
         if book.by_file.setdefault(place, stored.sign_bytes) != stored.sign_bytes:
             self.condemn(f"the guard of {name} accepted two messages at {hrs}")
 
     def _check_seal(self, name, stored):
-        """A guard of a generation accepts nothing at or below signatures of earlier generations."""
+        """Check that a guard cannot accept anything new at or below a signature from an earlier roster."""
         first = self._life(stored.generation)
         numbers = [number for number in self._highest_of if first <= number < stored.generation]
         former = [self._highest_of[number] for number in numbers if not self._went_on(number, stored)]
-        # It may have the last signed vote, so that a replica that missed it gets the same signature.
+        # It may hold the last signed vote, so that the same signature can be issued again.
         if not former or stored.hrs > max(former):
             return
         if stored.hrs == max(former) and stored.sign_bytes in {None, self._signed.get(stored.hrs)}:
@@ -193,7 +196,7 @@ class Judge:
         self.condemn(f"{name} answers for generation {stored.generation} at {stored.hrs}, signed was {max(former)}")
 
     def _went_on(self, number, stored):
-        """Whether the same guard files signed then. Each of them keeps its watermark."""
+        """Return True if the same guard files were members of roster `number`, and so kept their own watermarks."""
         books = [self._books.get(name) for name in self._members.get(stored.generation_hash, self._all)]
         return len(books) == len(self._all) and all(
             book is not None and book.last is not None and book.files.get(book.last.nonce, math.inf) <= number
@@ -201,11 +204,11 @@ class Judge:
         )
 
     def rolled_back(self, name):
-        """An operator restored an old file. Its content is no error of the guard."""
+        """Record that an operator restored an old guard file, so that its contents are not blamed on the guard."""
         self._books.setdefault(name, _Book()).rolled_back = True
 
     def marks(self, names):
-        """The last votes of these guards, in this life of the chain."""
+        """Return each guard's last record, or None if it has none since the last testnet reset."""
         last = [book.last if (book := self._books.get(name)) is not None else None for name in names]
         return [None if mark is None or self._is_of_a_former_life(mark) else mark for mark in last]
 
@@ -214,22 +217,22 @@ class Judge:
 
     @property
     def highest(self):
-        """The highest signed place."""
+        """The highest signed HRS."""
         return max(self._signed, default=None)
 
-    # ------------------------------------------------------------------------------------------------------ signatures
+    # ------------------------------------------------------------------------------------------------------- signatures
 
     def allow(self, sign_bytes):
-        """A member may request this, as a node does."""
+        """Allow a message to be signed at a member's request, as if a node had requested it."""
         self._asked.add(sign_bytes)
 
     @property
     def voted(self):
-        """The places that this key has signed, also by other signers, as the product's type."""
+        """Every HRS that this key has signed, including in other signers, as the production type."""
         return [product.HRS(hrs.height, hrs.round, product.Step(hrs.step)) for hrs in self._signed]
 
     def signed_elsewhere(self, sign_bytes, *, is_known=True):
-        """Another signer has signed up to here. The replicas that know it sign nothing below."""
+        """Record a signature by another signer. If `is_known`, the replicas must not sign anything below it."""
         said = read_signed(sign_bytes)
         if is_known:
             self._elsewhere = said.hrs
@@ -238,7 +241,7 @@ class Judge:
         self._signed_at[said.hrs] = self._story.events.now
 
     def signature(self, name, sign_bytes):
-        """A replica is about to sign this."""
+        """Check a message that a replica is about to sign."""
         said = read_signed(sign_bytes)
         if sign_bytes not in self._asked:
             self.condemn(f"{name} signs what no node has asked for, at {said.hrs if said else 'an extension'}")
@@ -263,7 +266,7 @@ class Judge:
         sizes = {generation: len(self._members.get(generation, self._all)) for generation in behind}
         signing = [generation for generation, size in sizes.items() if behind[generation] > size // 2]
         if not signing and self.liar and behind.total() > self._size // 2:
-            # Shares have no generation. Each guard behind them also keeps its votes in the next one.
+            # Shares are not tied to a roster here, and each contributing guard carries its votes into the next one.
             signing = [max(behind, key=lambda generation: self._numbers[generation])]
         if not signing:
             most = (
@@ -274,15 +277,15 @@ class Judge:
         self._note_generation(hrs, max(signing, key=lambda generation: behind[generation]))
 
     def share(self, name, epoch, sign_bytes, signatories):
-        """A replica gives its signature share for this. Enough of them are a signature for anybody."""
+        """Check a signature share. A threshold of shares counts as a signature, whoever collects them."""
         is_raw = sign_bytes.startswith(_RAW_BYTES)
         said, commitment = None if is_raw else read_signed(sign_bytes), dict(signatories)[epoch.holders[name]]
         if said is not None and sign_bytes not in self._books[name].accepted.get(said.hrs, {}).values():
             self.condemn(f"{name} gives a share at {said.hrs} over what is not on its disk")
         if self._nonces.setdefault((name, commitment), (sign_bytes, signatories)) != (sign_bytes, signatories):
             self.condemn(f"{name} uses a nonce twice: whoever asked has its share of the key")
-        # Fewer signers do not withstand a stolen machine: two honest ones may each sign something else with it, until
-        # it is removed.
+        # A lower threshold cannot tolerate a compromised host: until it is removed, it can complete conflicting
+        # signatures with two different honest replicas.
         withstands = self.liar_is_out or 3 * epoch.threshold > 2 * len(epoch.holders)
         free = {self.liar} & {*epoch.holders} if withstands else set()
         givers = self._givers.setdefault((epoch.id, sign_bytes), free)
@@ -292,7 +295,7 @@ class Judge:
                 self.signature(name, sign_bytes)
 
     def _note_generation(self, hrs, generation):
-        """The generation that signs this. Later ones must be blocked up to it."""
+        """Record the roster that signed at `hrs`. Guards in later rosters must be blocked up to that HRS."""
         number = self._numbers[generation]
         self._highest_of[number] = max(self._highest_of.get(number, hrs), hrs)
         for name, book in self._books.items():
@@ -300,16 +303,16 @@ class Judge:
                 self._check_seal(name, book.last)
 
     def _extension(self, name, sign_bytes):
-        """The precommit of that place is signed, or about to be."""
+        """Check that a vote extension belongs to a signed non-nil precommit."""
         hrs = HRS(*extension_place(sign_bytes), _PRECOMMIT)
         precommit = read_signed(self._signed[hrs]) if hrs in self._signed else None
         if precommit is None or precommit.is_nil:
             self.condemn(f"{name} signs an extension at {hrs}, where no precommit for a block is signed")
 
-    # --------------------------------------------------------------------------------------------------------- answers
+    # -------------------------------------------------------------------------------------------------------- responses
 
     def asked(self, node, request):
-        """A node requests this for the first time."""
+        """Record a node's first attempt at a request."""
         wanted = read_request(encode_request(request))
         self._asked |= {wanted.sign_bytes, wanted.extension_bytes}
         self.requests += 1
@@ -317,7 +320,7 @@ class Judge:
         return wanted
 
     def answer(self, node, request, asked_at, now, answer):
-        """A node gets its answer."""
+        """Check the response that a node receives."""
         self.answers += 1
         encoded = encode_request(request)
         wanted = read_request(encoded).sign_bytes
@@ -330,7 +333,7 @@ class Judge:
             self._story.tell(node, f"has its signature at {said.hrs} after {now - asked_at:.3f} s")
             self.released[said.hrs] = self._signed.get(said.hrs, b"")
         seen = Observation(node, 0, asked_at, now, KEY.pub_key, encoded, encode_answer(request, wanted, answer))
-        # A late node may get a signature again that existed at its request.
+        # A lagging node may be sent a signature that already existed when it made the request.
         repeated = self._signed_at.get(said.hrs, now) < asked_at
         allowed = {Rule.WENT_BACK, Rule.AFTER_PRECOMMIT} if repeated else set()
         for violation in self._answers(seen):
@@ -338,13 +341,13 @@ class Judge:
                 self.condemn(str(violation))
 
     def _refusal(self, node, answer, wanted, said):
-        """An error is final for a request, so it must be true: no majority can accept the vote any more.
+        """Check that a refusal is justified: it is final, so no majority may still be able to accept the vote.
 
-        But a height that another signer may have signed is skipped, even if it could be signed.
+        The exception is a height that another signer may have signed, which is skipped even if it could be signed.
         """
         if answer.because in _NEVER_TOLD:
             self.condemn(f"{node} is told {answer.because.name}: {answer.description}")
-        # During a change the next guards are not blocked yet. They will be, above all signatures.
+        # During a membership change, the new guards are not blocked yet, but they will be, up to the last signature.
         passed = self.highest is not None and said.hrs < self.highest
         is_skipped = answer.because is RejectedBecause.SEALED and "is skipped" in answer.description
         # No chain skips ten million heights at once, so only a broken node requests that.
@@ -353,9 +356,9 @@ class Judge:
             self.condemn(f"{node} is refused {said.hrs} ({answer.because.name}), which could still be signed")
 
     def decidable(self, wanted, names):
-        """Whether the guards of these replicas are enough to sign this, or to refuse it permanently.
+        """Return True if these replicas' guards are enough to sign `wanted` or to refuse it permanently.
 
-        Requests for one place are decided one after the other, so a possible one may wait for an impossible one.
+        Requests for the same HRS are decided in sequence, so a decidable one may be stuck behind an undecidable one.
         """
         said = read_signed(wanted)
         there = {mark.sign_bytes for mark in self.marks(names) if mark is not None and mark.hrs == said.hrs}
@@ -368,7 +371,7 @@ class Judge:
         return self._could_win(wanted, said, names) or not self._could_win(wanted, said, names, free=others)
 
     def _could_win(self, wanted, said, names, *, free=0):
-        """Whether a majority of these guards, and `free` more, could have one message that answers this request."""
+        """Return True if these guards, plus `free` others, could form a majority that satisfies `wanted`."""
         marks = self.marks(names)
         free += sum(mark is None or mark.hrs < said.hrs for mark in marks)
         there = Counter(mark.sign_bytes for mark in marks if mark is not None and mark.hrs == said.hrs)
@@ -377,10 +380,10 @@ class Judge:
             candidates |= {held for held in there if held is not None and _same_vote(held, said)}
         return free + max(there[candidate] for candidate in candidates) > self._size // 2
 
-    # ------------------------------------------------------------------------------------------------------------- end
+    # ------------------------------------------------------------------------------------------------------ final check
 
     def last_look(self, stored):
-        """At the end a majority of the disks must be at or above all signatures."""
+        """Check that a majority of the guards on disk are at or above the highest signature."""
         highest = self.highest
         if highest is None:
             return
@@ -396,7 +399,7 @@ def _same_vote(held, said):
 
 
 class WatchedKey:
-    """The key of every replica. The judge sees each signature first."""
+    """A wrapper for the consensus key that shows each message to the judge before signing it."""
 
     def __init__(self, name, judge, key=KEY):
         self._name = name

@@ -1,4 +1,4 @@
-"""A simulated replica's `KeyHome`: it stores rotated keys in memory, and serves them as the daemon does."""
+"""A simulated `KeyHome` for key rotation, which stores rotated keys in memory and loads them as the daemon does."""
 
 from dataclasses import dataclass, field
 
@@ -17,11 +17,11 @@ _LOAD_SECONDS = 0.01
 
 @dataclass
 class Ledger:
-    """What the chain's RPC shows, and what the rotated keys have signed."""
+    """The chain state visible through RPC, and everything that the rotated keys have signed."""
 
     validators: set = field(default_factory=lambda: {KEY.address})
     committed: dict = field(default_factory=dict)
-    """The newest block with a precommit, by address."""
+    """The latest height with a precommit, by validator address."""
     signed: dict = field(default_factory=dict)
 
     def report(self, address):
@@ -31,32 +31,32 @@ class Ledger:
 
 @dataclass
 class Keyring:
-    """The rotated keys of one machine, which outlive its processes."""
+    """A host's rotated keys, which persist across process restarts."""
 
     entries: dict = field(default_factory=dict)
     secrets: dict = field(default_factory=dict)
     ledger: Ledger | None = None
-    """Set by tests that rotate. Without it, replicas have no RPC."""
+    """The chain state, set by key rotation tests. If it is None, the replicas have no RPC."""
     problem: str = ""
-    """Why no key can be stored."""
+    """The reason that keys cannot be stored, if any."""
 
 
 class LedgerKey(Ed25519Key):
-    """A whole key that fails the test at a double-sign."""
+    """A whole key that fails the test on a double-sign."""
 
     def __init__(self, seed, ledger):
         super().__init__(seed)
         self._ledger = ledger
 
     def sign(self, sign_bytes):
-        if sign_bytes[0]:  # Otherwise it is a key request.
+        if sign_bytes[0]:  # a leading zero byte marks a key request
             place = (self.address, *place_of(sign_bytes))
             assert self._ledger.signed.setdefault(place, sign_bytes) == sign_bytes, f"double-sign at {place}"
         return super().sign(sign_bytes)
 
 
 class LedgerRpc:
-    """The `RpcNodes` of a simulated key: polls read the ledger, if there is one, and no node shows votes."""
+    """A fake `RpcNodes` that answers polls from the ledger, if there is one, and never reports votes."""
 
     names = ()
 
@@ -102,7 +102,7 @@ class SimulatedKeyHome:
         return Verbatim(self._keyring.problem) if self._keyring.problem else None
 
     def load(self):
-        """Serve the stored keys."""
+        """Add any stored keys that the replica is not serving yet."""
         replica, host = self._process.replica, self._process.host
         for key_id in sorted(self._keyring.secrets.keys() - replica.chains.keys()):
             key = LedgerKey(self._keyring.secrets[key_id], self._keyring.ledger)

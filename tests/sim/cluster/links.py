@@ -1,7 +1,7 @@
-"""The network between the replicas: the real sessions over simulated TCP, with cuts and delays by a seed.
+"""The simulated peer network: production sessions over simulated TCP, with seeded partitions and delays.
 
-Dialling follows `cmkms/cluster/peers/network.py`. A cut delays messages, as with TCP. A connection ends only after a
-silence, or by a running kernel.
+Dialing mirrors `cmkms/cluster/peers/network.py`. As with real TCP, a partition only delays messages. A connection ends
+only when it times out or a live kernel closes it.
 """
 
 from collections import Counter
@@ -15,11 +15,11 @@ from tests.sim.cluster.tcp import Connection
 DELAY_SECONDS = (0.0001, 0.001)
 HANDSHAKE_SECONDS = (0.002, 0.006)
 RETRANSMISSION_SECONDS = (0.0, 1.2)
-"""Linux starts with 0.2 s and doubles it."""
+"""The range of retransmission delays. Linux starts at 0.2 s and backs off exponentially."""
 
 
 class Links:
-    """`hosts`: all machines. `cut` has pairs (from, to), so each direction is separate."""
+    """The links between `hosts`. Each is a (source, destination) pair, so the two directions are independent."""
 
     def __init__(self, hosts, events, random):
         self.hosts = hosts
@@ -28,13 +28,13 @@ class Links:
         self._connections = []
         self._cuts = Counter()
         self.slow = {}
-        """Links with an additional delay, at least and at most so many seconds."""
+        """The minimum and maximum extra delay of each slow link, in seconds."""
         self.rough = False
-        """Whether failures may lose the last messages, and delayed ones arrive late."""
+        """Whether failures may drop messages in flight, and stalled messages wait for a retransmission."""
         self.strays = Strays(random)
         self.sent = 0
 
-    # ----------------------------------------------------------------------------------------------------------- cuts
+    # ------------------------------------------------------------------------------------------------------- partitions
 
     @property
     def cut(self):
@@ -48,11 +48,11 @@ class Links:
             self._cuts[way] = max(self._cuts[way], 1)
 
     def unblock(self, ways):
-        """Open these links in a defined order, whatever closed them."""
+        """Restore these links in a deterministic order, however many times they were cut."""
         self._open(sorted(ways), times=1 << 30)
 
     def block_for_now(self, ways):
-        """Cut these links again. Returns a function that undoes only that."""
+        """Add one more cut to these links, and return a function that undoes only that cut."""
         closed = list(ways)
         self._cuts.update(closed)
         return lambda: self._open(closed, times=1)
@@ -76,28 +76,28 @@ class Links:
                         if end.out.route == way:
                             end.out.release()
 
-    # ------------------------------------------------------------------------------------------------- what it is like
+    # ------------------------------------------------------------------------------------------------- latency and loss
 
     def latency(self, way):
         slow = self.slow.get(way)
         return self._random.uniform(*DELAY_SECONDS) + (self._random.uniform(*slow) if slow else 0.0)
 
     def retransmission(self, way):
-        """A kernel doubles its timeout each time, so another connection may be opened and used meanwhile."""
+        """Return the delay of stalled data. Backoff can make it long enough for a new connection to overtake it."""
         return self.latency(way) + (self._random.uniform(*RETRANSMISSION_SECONDS) if self.rough else 0.0)
 
     def survivors(self, flying):
         return self._random.randint(0, flying) if self.rough and self._random.random() < 0.5 else flying
 
     def send(self, process, member, message):
-        """See `PeerNetwork.send`."""
+        """Send a message, like `PeerNetwork.send`."""
         self.sent += 1
         return process.network.transmit(member, message)
 
-    # ---------------------------------------------------------------------------------------------------- connections
+    # ------------------------------------------------------------------------------------------------------ connections
 
     def started(self, process):
-        """A process starts to dial the replicas with later ids."""
+        """Have a new process dial the replicas whose IDs sort after its own."""
         for far in self.hosts:
             if process.host.name < far:
                 self.dial_later(process, far)
@@ -138,7 +138,7 @@ class Links:
         session.over.add_done_callback(lambda _: self.dial_later(near, far))
 
     def probe(self, process, far, tries=PROBE_AFTER_SECONDS):
-        """See `PeerNetwork._probe`: check whether the port is still open."""
+        """Check whether a peer's port is still open, like `PeerNetwork._probe`."""
         pause, *rest = tries
 
         def look():
@@ -153,13 +153,13 @@ class Links:
         process.later(pause + sum(self.latency(way) for way in self.ways(process.host.name, far)), look)
 
     def end(self, pair):
-        """The network loses the connection between these two."""
+        """Break the connection between a pair of replicas."""
         for connection in self._connections:
             if connection.pair == pair and not connection.over:
                 connection.mark_lost()
 
     def process_died(self, process, *, machine=False):
-        """Its kernel closes the sockets, if it still runs, and the connected replicas notice it immediately."""
+        """Close a dead process's sockets. Its peers notice immediately, unless the whole host went down."""
         for connection in self._connections:
             for end in connection.ends:
                 if end.process is process:

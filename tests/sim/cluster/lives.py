@@ -1,6 +1,6 @@
-"""One process of a replica on a simulated machine: `build_replica` with simulated ports.
+"""A replica process on a simulated host: the production `build_replica` wired to simulated ports.
 
-Every event passes `Process.run`, where the process can die, be stopped, or wait for a slow disk.
+Every event goes through `Process.run`, where the process can crash, be paused or wait for a slow disk.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ RELEASED_SECONDS = 1.0
 
 @dataclass(frozen=True, slots=True)
 class _Loop:
-    """The part of an event loop that sessions use. Futures are those of asyncio."""
+    """The subset of an event loop that sessions use, with real asyncio futures."""
 
     process: Process
 
@@ -56,7 +56,7 @@ class _Loop:
 
 
 class PeerLinks(PeerNetwork):
-    """The real connections, except for system calls: `Links` dials instead."""
+    """The production `PeerNetwork`, with its system calls and dialing replaced by `Links`."""
 
     def __init__(self, process, links, setup):
         host = process.host
@@ -79,7 +79,7 @@ class PeerLinks(PeerNetwork):
         return self._simulated.send(self._process, member, message)
 
     def transmit(self, member, message):
-        """Send a message that the simulated links have let through."""
+        """Send a message that the simulated network has let through."""
         return super().send(member, message)
 
     def talks_to(self, member):
@@ -96,7 +96,7 @@ class PeerLinks(PeerNetwork):
         self._unreachable(self._links[member], error)
 
     def say_goodbye(self):
-        """The same steps as `PeerNetwork.stop`."""
+        """Shut down with the same steps as `PeerNetwork.stop`."""
         self._stopping = True
         for link in self._links.values():
             if link.session is not None:
@@ -123,7 +123,7 @@ class PeerLinks(PeerNetwork):
 
 @dataclass(frozen=True, slots=True)
 class _Told:
-    """Replaces `PeerJournal`: the states of connections are part of the story."""
+    """A stand-in for `PeerJournal` that writes connection state changes to the trace."""
 
     host: Host
     process: Process
@@ -133,7 +133,7 @@ class _Told:
             self.host.tell(f"link to {member} {state}" + (f": {detail}" if detail else ""))
 
     def bug(self, _member, error):
-        """The real process would continue. A simulation ends here."""
+        """Fail the simulation, although a real process would continue."""
         self.process.fatal(error)
 
     def stranger(self, address, why):
@@ -143,7 +143,7 @@ class _Told:
 
 @dataclass(frozen=True, slots=True)
 class _Nodes:
-    """The `NodeView` of a process, which serves `process.nodes` nodes."""
+    """A `NodeView` that reports `process.nodes` connected nodes."""
 
     process: Process
 
@@ -157,18 +157,18 @@ class _Nodes:
         return NodeInfo(nodes=self.seen(CHAIN))
 
     def membership_changed(self):
-        """The simulated nodes choose their replica themselves."""
+        """Do nothing, because simulated nodes choose their replica themselves."""
 
 
 @dataclass
 class Supervisor:
-    """Records what a replica asks of its process."""
+    """Records a replica's requests to its host process."""
 
     renewed: list = field(default_factory=list)
     notes: list = field(default_factory=list)
 
     def save_peers(self, members):
-        """The peer list of a simulated machine is `Host.names`, which the test changes."""
+        """Do nothing, because a simulated peer list is `Host.names`, which the test controls."""
 
     def key_generated(self, key_id, *, is_new):
         raise AssertionError(f"{key_id} was split before the start, and is not generated (new: {is_new})")
@@ -181,7 +181,7 @@ class Supervisor:
 
 
 class Process:
-    """One process of a replica. While it is stopped, or its disk is slow, events wait."""
+    """A replica process. Events are queued while it is paused or waiting for its disk."""
 
     def __init__(self, host, links, died):
         self.host = host
@@ -215,10 +215,13 @@ class Process:
     def holds(self):
         return self.replica.leadership.leads
 
-    # ----------------------------------------------------------------------------------------------- what befalls it
+    # -------------------------------------------------------------------------------------------------------- lifecycle
 
     def run(self, job, source=None):
-        """Pass an event to this process, which may die of it. Events of one `source` stay in order."""
+        """Deliver an event to the process, which may crash while handling it.
+
+        Events from one `source` stay in order.
+        """
         if not self.alive:
             return
         if self.stopped or self._busy:
@@ -238,7 +241,7 @@ class Process:
             self.host.events.later(lag, self._rested)
 
     def fatal(self, error):
-        """A bug was found in a callback, and ends the run."""
+        """Record an exception from a callback, which then fails the run."""
         self.error = self.error or error
 
     def end(self):
@@ -247,7 +250,7 @@ class Process:
         self.host.disk.kill()
 
     def resume(self, shuffle=None):
-        """Continue after a stop. Waiting events arrive in their order, or in any order that epoll may produce."""
+        """Resume after a pause, delivering queued events in order or, with `shuffle`, in any order that epoll could."""
         self.stopped = False
         if shuffle is not None:
             self._backlog = _merged_by_chance(self._backlog, shuffle)
@@ -264,13 +267,13 @@ class Process:
         for source, job in backlog:
             self.run(job, source)
 
-    # ---------------------------------------------------------------------------------------------------------- peers
+    # ------------------------------------------------------------------------------------------------------------ peers
 
     def new_session(self, far, *, dialled):
         with _running(self.loop):
             return Session(self.network, far, dialled=dialled)
 
-    # -------------------------------------------------------------------------------------------------------- inside
+    # -------------------------------------------------------------------------------------------------------- internals
 
     def _build(self):
         host = self.host
@@ -278,7 +281,7 @@ class Process:
         chain = ChainConfig(CHAIN, (), None, host.files.state_file, OnOutage.HOLD, frozenset({"compactBlock"}))
         if host.keyring.ledger is not None:
             chain = msgspec.structs.replace(chain, rpc=("the ledger",))
-            key = LedgerKey(KEY.expose_secret()[:32], host.keyring.ledger)  # Only a whole key has a whole successor.
+            key = LedgerKey(KEY.expose_secret()[:32], host.keyring.ledger)  # only a whole key can rotate to a whole key
         loaded, never_signed = [LoadedKey(chain, key, host.files)], {CHAIN} if host.never_signed else set()
         keys = Keys(host.key, loaded, shares_of(host), never_signed)
         return build_replica(host.config(chain), keys, self.ports, nullcontext)
@@ -308,10 +311,10 @@ class Process:
                 chain.saved_signature.save()
 
     def later(self, delay, job, /):
-        """Run `job` after so many seconds of this machine's clock."""
+        """Run `job` after `delay` seconds on this host's clock."""
 
         def ring():
-            # If it was cancelled while the process was stopped, it does not run.
+            # The timer may have been canceled while the process was paused.
             self.run(lambda: None if alarm.off else job(), "timers")
 
         host = self.host
@@ -327,7 +330,7 @@ class Process:
 
 
 def _merged_by_chance(backlog, random):
-    """Mix the events of different sources in any order, and keep the order of each source."""
+    """Interleave the events of different sources at random, preserving the order within each source."""
     queues = {}
     for source, job in backlog:
         queues.setdefault(id(source), []).append((source, job))
@@ -343,7 +346,7 @@ def _merged_by_chance(backlog, random):
 
 @contextmanager
 def _running(loop):
-    """Sessions request the running loop from asyncio."""
+    """Install `loop` as asyncio's running loop, which is where sessions look it up."""
     asyncio._set_running_loop(loop)
     try:
         yield

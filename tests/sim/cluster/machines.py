@@ -1,4 +1,4 @@
-"""Up to five machines with their own peer lists and identities, and the operators' actions on them."""
+"""Up to five hosts with individual peer lists and identities, for testing membership changes."""
 
 from random import Random
 
@@ -21,7 +21,7 @@ class Machines:
         each_by_its_own_list(self.cluster, monkeypatch)
 
     def found(self, present):
-        """Activate these together."""
+        """Start and activate a cluster whose initial members are `present`."""
         cluster, judge = self.cluster, self.cluster.judge
         self.list_at(present, present)
         cluster.start(*present)
@@ -36,14 +36,14 @@ class Machines:
         assert cluster.ask(prevote(100), within=ANSWER_SECONDS).signed
 
     def list_at(self, names, peers):
-        """Write this peer list into the configurations of `names`. It counts from their next start."""
+        """Set the peer list of the hosts in `names`, effective at their next start."""
         for name in names:
             host = self.hosts[name]
             host.names = tuple(sorted({*peers, name}))
             host.__dict__.pop("files", None)
 
     def replace(self, name):
-        """The same id with another identity, and an empty home."""
+        """Replace a host with one that has the same replica ID, a new identity and an empty home."""
         host = self.hosts[name]
         self.cluster.kill(name)
         empty_home(host)
@@ -54,5 +54,5 @@ class Machines:
         host.__dict__.pop("files", None)
 
     def change(self, driver, members):
-        """`cmkms cluster change` with these members."""
+        """Run `cmkms cluster change` on `driver` with these members."""
         return try_to_change(self.cluster, driver, *members)

@@ -1,4 +1,4 @@
-"""The actions of operators on the guards of a simulated cluster, by the requests of their commands."""
+"""Operator actions for the simulated cluster, which send the same control requests as the real commands."""
 
 from contextlib import contextmanager
 
@@ -18,11 +18,11 @@ from tests.sim.guard.disk import Medium
 from tests.support.votes import BLOCK_A, CHAIN, KEY, precommit
 
 CHANGE_SECONDS = 3.0
-"""The time for a change until the last connected member is armed."""
+"""Time allowed for a membership change to activate the last connected member."""
 
 
 def begin(cluster, name, *, without=(), above=0):
-    """Run `cmkms cluster begin` at one replica: above a height, or with the newest state file of any replica."""
+    """Run `cmkms cluster activate` on one replica, starting above `above` or from the newest state file."""
     replica = cluster.process(name).replica
     known = operate(replica, {"do": "known", "chain": CHAIN})
     states = [convert(state, InitialWatermark) for state in known["found"].values()]
@@ -39,7 +39,7 @@ def begin(cluster, name, *, without=(), above=0):
 
 
 def begin_as_told(cluster):
-    """Do what an operator does if the replicas wait for a command."""
+    """Run `cmkms cluster activate` if a replica's status asks for it."""
     for process in cluster.running:
         remedy = getattr(process.chain.waiting_for, "remedy", None)
         if remedy is not None and remedy.command[:3] == ("cmkms", "cluster", "begin"):
@@ -58,7 +58,7 @@ def _state_of(host):
 
 
 def give_up_guard(host):
-    """Leave a home of several as `cmkms guard replace` does."""
+    """Put a cluster member's home in the state that `cmkms guard replace` leaves it in."""
     if host.disk.exists(host.files.path):
         host.disk.mark_lost(host.files.path)
     host.files.joins_file.parent.mkdir(mode=0o700, exist_ok=True)
@@ -69,7 +69,7 @@ def give_up_guard(host):
 
 
 def empty_home(host):
-    """Leave a home as `cmkms init` on an empty volume does: no guard, no marker, no signature."""
+    """Reset a home to the state after `cmkms init` on an empty volume: no guard, marker or signature."""
     if host.disk.exists(host.files.path):
         host.disk.mark_lost(host.files.path)
     home, files = host.home, host.files
@@ -85,7 +85,7 @@ def empty_home(host):
 
 
 def copy_state(host, height, block=BLOCK_A):
-    """Copy the state file of another signer with its last signature at this height. Returns the sign-bytes in it."""
+    """Install another signer's state file with a precommit at `height`, and return its sign-bytes."""
     _, sign_bytes = hrs_and_sign_bytes(precommit(height, block=block))
     state = SignState(HRS(height, 0, Step.PRECOMMIT), sign_bytes, KEY.sign(sign_bytes), 0)
     host.files.state_file.write_bytes(render_state(state))
@@ -93,14 +93,15 @@ def copy_state(host, height, block=BLOCK_A):
 
 
 def write_state(host, height):
-    """Write a state file by hand, with a height and without a signature."""
+    """Write a state file with a height but no signature, as an operator might by hand."""
     host.files.state_file.write_bytes(render_state(SignState(HRS(height, 0, Step.PRECOMMIT))))
 
 
 @contextmanager
 def home_alone(host):
-    """A stopped replica with only itself in its peer list, for commands on files. Its guard is in a real file
-    meanwhile.
+    """Yield a stopped replica's files as a standalone home, for offline commands.
+
+    The guard is moved from the simulated disk to a real file for the duration.
     """
     assert host.process is None
     media, path = host.disk.media, host.files.path
@@ -123,7 +124,7 @@ def import_state_file(cluster, host):
 
 
 def leave_a_vote(cluster, height):
-    """Stop all after a request that only the leader's guard has accepted."""
+    """Kill all replicas after a request that only the leader's guard has accepted."""
     holder, node = cluster.holder, cluster.sentries[0]
     node.connect(holder)
     assert cluster.ask(precommit(height - 1)).signed
@@ -136,7 +137,7 @@ def leave_a_vote(cluster, height):
 
 
 def renew_guard(cluster, name):
-    """Stop a replica, replace its guard, and start it."""
+    """Stop a replica, replace its guard and restart it."""
     cluster.kill(name)
     give_up_guard(cluster.hosts[name])
     cluster.start(name)
@@ -144,18 +145,18 @@ def renew_guard(cluster, name):
 
 
 def change(cluster, driver, *members):
-    """Run `cmkms cluster change` on one replica, until all connected ones have followed. Without members: all."""
+    """Run `cmkms cluster change` on `driver` and allow time for it to finish. `members` defaults to all hosts."""
     begin_change(cluster, driver, *members)
     cluster.run(CHANGE_SECONDS)
 
 
 def begin_change(cluster, driver, *members):
-    """Run `cmkms cluster change` up to its first answer."""
+    """Start `cmkms cluster change` and assert that it is accepted, without waiting for it to finish."""
     _asked(try_to_change(cluster, driver, *members))
 
 
 def try_to_change(cluster, driver, *members):
-    """The same, for a request that may be refused. Returns the answer."""
+    """Start `cmkms cluster change` and return the reply, which may be a refusal."""
     planned = plan(cluster, driver, *members)
     if not planned["ok"]:
         return planned
@@ -165,13 +166,13 @@ def try_to_change(cluster, driver, *members):
 
 
 def plan(cluster, driver, *members):
-    """Run `cmkms cluster change --plan` on one replica. Without members: all."""
+    """Run `cmkms cluster change --plan` on `driver`. `members` defaults to all hosts."""
     request = {"do": "plan", "chain": CHAIN, "members": list(members or cluster.hosts)}
     return operate(cluster.process(driver).replica, request)
 
 
 def lower(cluster, *names, height=0):
-    """Run `cmkms cluster lower --to HEIGHT` on these replicas, or on all. The last one starts the change."""
+    """Run `cmkms cluster lower --to HEIGHT` on these replicas (default: all). The last approval starts the reset."""
     for process in [cluster.process(name) for name in names] or cluster.running:
         request = {"chain": CHAIN, "lower_to": height}
         plan = _asked(operate(process.replica, {"do": "plan", **request}))

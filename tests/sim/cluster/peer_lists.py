@@ -1,11 +1,11 @@
-"""A simulated network in which each replica has its own peer list, as while operators change it."""
+"""A simulated network in which each replica has its own peer list, as happens while operators edit them."""
 
 from tests.sim.cluster import lives
 from tests.sim.cluster.lives import PeerLinks
 
 
 class _Listed:
-    """The network by the list of one replica."""
+    """A view of the network that is limited to one replica's peer list."""
 
     def __init__(self, links, names):
         self._links = links
@@ -21,7 +21,7 @@ class _ListedLinks(PeerLinks):
 
 
 def each_by_its_own_list(cluster, monkeypatch):
-    """Let a replica only dial those in its list (`Host.names`), and be accepted only by its known name and identity."""
+    """Make replicas dial only the peers in `Host.names`, and connect only if both sides know the other's identity."""
     links = cluster.links
     shake = links._shake_hands
 

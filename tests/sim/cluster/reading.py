@@ -1,6 +1,6 @@
-"""Reads signed bytes for the judge, with the test suite's own reader.
+"""Parse sign-bytes and requests for the judge, using the test suite's independent codec.
 
-It never uses code that it judges, because an error in both would stay unnoticed.
+This module never uses the code under test, because a bug shared by both would go unnoticed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _BLOCK_FIELD = 4
 
 @dataclass(frozen=True, slots=True)
 class SignedBytes:
-    """The content of a signed message. `content`: everything except the timestamp."""
+    """A parsed vote or proposal. `content` holds every field except the timestamp."""
 
     hrs: HRS
     content: tuple[tuple[int, int | bytes], ...]
@@ -31,7 +31,7 @@ class SignedBytes:
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """A node's request: the bytes to sign, and those of the extension; empty if it has none."""
+    """The sign-bytes for a request and for its vote extension. The latter are empty if there is none."""
 
     sign_bytes: bytes
     extension_bytes: bytes
@@ -54,7 +54,7 @@ def _place_in(known):
 
 @lru_cache(maxsize=512)
 def read_signed(sign_bytes):
-    """Read a vote or proposal; None for a vote extension, which has no type."""
+    """Parse a vote or proposal, or return None for a vote extension, which has no type field."""
     found = _fields_of(sign_bytes)
     known = dict(found)
     kind = known.get(1)
@@ -73,19 +73,19 @@ def extension_place(sign_bytes):
 
 
 def shown(sign_bytes):
-    """Return a few characters that identify a message for people."""
+    """Return a short, human-readable identifier for a message."""
     return f"#{zlib.crc32(sign_bytes):08x}"
 
 
 def described(sign_bytes):
-    """Describe a message to sign in a few words."""
+    """Return a one-line description of a message for the trace."""
     said = read_signed(sign_bytes)
     return f"{said.hrs}{' (nil)' if said.is_nil else ''} {shown(sign_bytes)}" if said else shown(sign_bytes)
 
 
 @lru_cache(maxsize=256)
 def read_request(request):
-    """Derive the bytes to sign for a request."""
+    """Derive the sign-bytes for an encoded request."""
     match decode_request(request):
         case SignVoteRequest(chain_id, Vote() as vote) as asked:
             plain = replace(vote, extension=b"")
@@ -99,7 +99,7 @@ def read_request(request):
 
 
 def read_members(path):
-    """The members in a home's marker: the hash of the roster, and the ids. None without a marker."""
+    """Return the roster hash and member IDs from an activation marker, or empty values if it is missing."""
     if not path.exists():
         return b"", ()
     marker = json.loads(path.read_bytes())

@@ -1,6 +1,6 @@
-"""Key shares at the simulated replicas, and a judge of all shares that are given.
+"""Set up key shares on simulated replicas and report every signature share to the judge.
 
-The leader may be hostile. So enough shares for one message count as a signature, whoever requested them.
+The leader may be malicious, so a threshold of shares for one message counts as a signature, whoever requested them.
 """
 
 from cmkms.core.guard.rpc import Accept, Peek
@@ -14,7 +14,7 @@ from tests.support.votes import CHAIN, KEY
 
 
 def split_among(homes, threshold):
-    """Split the tests' key among the replicas of these homes."""
+    """Split the test key among the replicas with these homes."""
     marker = KeyMarker(KEY.pub_key, threshold, "a test says so")
     for name, epoch in split_key(ED25519, KEY.scalar(), threshold, tuple(homes)).items():
         write_key_marker(homes[name], CHAIN, marker)
@@ -24,13 +24,13 @@ def split_among(homes, threshold):
 
 
 def shares_of(host):
-    """Open the key shares of a replica; none if it has the whole key."""
+    """Open a replica's share stores by key ID. The result is empty if it has the whole key."""
     marker = read_key_marker(host.home, CHAIN)
     return {} if marker is None else {CHAIN: ShareStore(host.home, CHAIN, marker)}
 
 
 def watch_shares(name, chain, judge):
-    """Show the judge all shares that a replica gives, if its key is split."""
+    """Report every signature share that a replica produces to the judge, if its key is split."""
     guard, sharing = chain.transport._cosigning, chain.sharing
     if sharing is not None:
         assert isinstance(guard, CosigningGuard)
@@ -38,7 +38,7 @@ def watch_shares(name, chain, judge):
 
 
 class _WatchedGuard:
-    """The guard of a split key. The judge sees each share first."""
+    """A wrapper for `CosigningGuard` that shows each signature share to the judge before it is sent."""
 
     def __init__(self, name, sharing, guard, judge):
         self._name = name
@@ -60,7 +60,7 @@ class _WatchedGuard:
 
 
 def _messages_of(question):
-    """The message of a request for shares, and the indices of its signatories."""
+    """Return the sign-bytes of each message that a `Cosign` request covers."""
     about = question.about
     assert not isinstance(about, Peek)
     if isinstance(about, SignRawBytesRequest):

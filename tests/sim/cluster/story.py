@@ -1,4 +1,4 @@
-"""The story of a run: faults, leaders, requests, answers and signatures, in order."""
+"""The trace of a simulation run: faults, leader changes, requests, responses and signatures, in order."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.sim.cluster.events import Events
 
 @dataclass
 class Story:
-    """Each line is (seconds since the start, who, what). `folder` differs in each run, and is removed."""
+    """A trace of (simulated time, actor, event) lines. `folder` differs between runs, so it is stripped from events."""
 
     events: Events
     folder: str
@@ -24,5 +24,5 @@ class Story:
 
     @property
     def digest(self):
-        """Identical runs have identical digests."""
+        """A hash of the trace, which is the same for identical runs."""
         return hashlib.sha256("\n".join(f"{at!r} {who} {what}" for at, who, what in self.lines).encode()).hexdigest()

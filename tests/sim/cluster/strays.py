@@ -1,8 +1,8 @@
-"""Delivers messages between leader and guards twice, or after later ones.
+"""Duplicate and reorder messages between the leader and the guards.
 
-No TCP stream does that, but the promise must hold: guards accept questions, and a leader answers, in any order and any
-number of times. Only the guards' sequence numbers are seen in order, because a rolled-back guard is detected by them
-(`cmkms/replica/peers/peer_rollbacks.py`).
+TCP never does this, but safety must not depend on that: guards must handle requests, and the leader replies, in any
+order and any number of times. Only the guards' sequence numbers are still observed in order, because rollback detection
+relies on them (`cmkms/replica/peers/peer_rollbacks.py`).
 """
 
 from functools import partial
@@ -10,12 +10,14 @@ from functools import partial
 from cmkms.core.guard.rpc import Accept, Answered, Peek, Peeked
 
 COUNT = "answered"
-"""The method of `GuardTransport` that counts an answer, after the check of the sequence number."""
+"""The `GuardTransport` method that counts a reply after its sequence number has been checked."""
 
 
 class Strays:
-    """`again`: links on which everything arrives again, within so many seconds. `late`: links on which each message
-    is delayed by up to so many, while others overtake it.
+    """Duplicates and delays guard messages on selected links.
+
+    `renewed` maps each link that duplicates messages to the maximum delay of the copy. `late` maps each link that
+    reorders messages to the maximum delay of the original. Both are in seconds.
     """
 
     def __init__(self, random):
@@ -24,7 +26,7 @@ class Strays:
         self.late = {}
 
     def deliver(self, way, process, message, receive):
-        """Deliver a message to this process by `receive`, perhaps late or twice."""
+        """Deliver a message to `process` by calling `receive`, possibly late or twice."""
         if way not in self.renewed and way not in self.late:
             receive()
         elif isinstance(message, Accept | Peek):
@@ -35,7 +37,7 @@ class Strays:
             def stray(*answer):
                 self._stray(way, process, partial(count, *answer))
 
-            # Only the counting of this message is late. The steps before it are as usual.
+            # Delay only the counting of the reply, not the steps that precede it.
             setattr(guards, COUNT, stray)
             try:
                 receive()

@@ -1,7 +1,7 @@
-"""TCP between simulated machines: two streams a connection, each in order, held up by cuts, cut short by deaths.
+"""Simulated TCP: two ordered streams per connection, stalled by partitions and truncated by crashes.
 
-What a kernel promises is kept and nothing more: what was sent arrives in its order or not at all, a killed process'
-last words may still arrive, or only the first of them, and one connection knows nothing of another.
+It guarantees only what a kernel does. Data arrives in order or not at all, any prefix of a killed process's last writes
+may still arrive, and separate connections are independent of each other.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 @dataclass(eq=False, slots=True)
 class _Item:
-    """Bytes on their way, or the end of the stream (None). `leaves`: when the sender hands it to its kernel."""
+    """Data in flight, or None for EOF. `leaves` is the time at which the sender hands it to its kernel."""
 
     data: bytes | None
     leaves: float
@@ -33,7 +33,7 @@ class Stream:
         self._over = self._refused = False
 
     def push(self, data, *, lag=0.0):
-        """Send bytes, or the end (None), behind all that was sent before. `lag`: seconds until it leaves."""
+        """Queue data, or None for EOF, to be sent in `lag` seconds and delivered after all earlier data."""
         if self._over:
             return
         self._over = data is None
@@ -44,24 +44,27 @@ class Stream:
         self._network.events.later(self._last - now, lambda: self._arrive(item))
 
     def release(self):
-        """The way is open again: what was held up arrives, in its order."""
+        """Deliver stalled data in order after a partition heals."""
         if self._held:
             self._network.events.later(self._network.retransmission(self.route), self._drain)
 
     def cut_short(self, *, gone=False):
-        """The sender is dead: what had not left is lost, and perhaps the last of what had. `gone`: and all held up."""
+        """Truncate the stream after the sender dies, dropping unsent data and possibly the last data sent.
+
+        If `gone` is set, the host lost power, so data stalled by a partition is dropped too.
+        """
         now = self._network.events.now
         left = [item for item in self._flying if item.leaves <= now]
         kept = 0 if gone else self._network.survivors(len(left))
         for item in self._flying:
             item.lost = item.leaves > now
         for item in left[kept:]:
-            # Of a machine without power, what is in the network already still arrives.
+            # Data that is already on the wire still arrives after its host loses power.
             item.lost = not gone or item in self._held
         self._over = gone
 
     def refuse(self):
-        """A machine that has come back says that it knows of no such connection, once."""
+        """Reset the connection once, as a rebooted host does when it receives data for an unknown connection."""
         if self._over and not self._refused:
             self._over, self._refused = False, True
             self.push(None)
@@ -83,7 +86,7 @@ class Stream:
 
 
 class End:
-    """One side's socket: the transport of a real `Session`, and the TLS object that proves the other side's key."""
+    """One side's socket, which acts as both the transport and the TLS object of a production `Session`."""
 
     def __init__(self, process, far, network):
         self.process = process
@@ -94,11 +97,11 @@ class End:
         self.other = None
 
     def begin(self, *, dialled):
-        """The handshake is done."""
+        """Start the session once the handshake has completed."""
         self.session = self.process.new_session(self.far.host.name, dialled=dialled)
         self.session.connection_made(self)
 
-    # ------------------------------------------------------------------------------------------------- as a transport
+    # ---------------------------------------------------------------------------------------------------- transport API
 
     def write(self, data):
         if self.open:
@@ -113,7 +116,7 @@ class End:
                 self.process.loop.call_soon(session.connection_lost, None)
 
     def abort(self):
-        """Close at once: the last of what was sent may be lost."""
+        """Close immediately, possibly losing the last data sent."""
         if self.open:
             self.out.cut_short()
         self.close()
@@ -129,10 +132,10 @@ class End:
     def getpeercert(self, _binary_form, /):
         return self.far.certificate
 
-    # ---------------------------------------------------------------------------------------------------- in the kernel
+    # ------------------------------------------------------------------------------------------------------ kernel side
 
     def die(self, *, machine):
-        """The process is dead: its kernel closes the socket, unless it is dead, too."""
+        """Handle the death of the process. Its kernel closes the socket unless the whole host went down."""
         if self.open:
             self.open = False
             self.out.cut_short(gone=machine)
@@ -140,7 +143,7 @@ class End:
                 self.out.push(None)
 
     def _arrived(self, data):
-        """Something of ours has come to the other side."""
+        """Hand data that has crossed the network to the other end."""
         if self.other is not None:
             self.other.take(data)
 
@@ -163,7 +166,7 @@ class End:
 
 
 class Connection:
-    """Both ends. `near` has dialled."""
+    """Both ends of a connection. `near` is the end that dialed."""
 
     def __init__(self, near, far, network):
         self.near, self.far = End(near, far, network), End(far, near, network)
@@ -179,14 +182,14 @@ class Connection:
         return not self.near.open and not self.far.open
 
     def mark_lost(self):
-        """The network loses it: both ends are told, and miss what was still on its way, or the last of it."""
+        """Break the connection. Both ends are notified, and data in flight may be lost."""
         for end in self.ends:
             end.out.cut_short()
             end.out.push(None)
 
 
 def certificate_of(pem):
-    """Return the certificate (DER) of a leaf's PEM, which has a private key beside it."""
+    """Extract the DER certificate from a PEM bundle that also contains a private key."""
     text = pem.decode("ascii")
     begin, stop = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
     return ssl.PEM_cert_to_DER_cert(text[text.index(begin) : text.index(stop) + len(stop)])

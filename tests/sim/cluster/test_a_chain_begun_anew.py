@@ -1,4 +1,4 @@
-"""A test network was reset with its old chain id, and replicas that did not sign then must sign again."""
+"""Tests for watermark resets after a testnet restarts under the same chain ID, including replicas that miss one."""
 
 import pytest
 
@@ -14,7 +14,7 @@ from tests.support.votes import BLOCK_B, CHAIN, KEY, precommit, prevote
 
 ONE = "node-0"
 _AFTER_THE_RESET = 10**9
-"""Seconds that date a vote later than any simulated clock."""
+"""A timestamp offset, in seconds, that dates a vote later than any simulated clock."""
 
 
 def lowered_while_it_runs(cluster):
@@ -24,7 +24,7 @@ def lowered_while_it_runs(cluster):
 
 
 def lowered_while_it_is_stopped(cluster):
-    """Run `cmkms guard replace --lower --above 0` with only itself in the list. Then all have the full list again."""
+    """Run `cmkms guard replace --lower --above 0` on a standalone home, then restart with the full peer list."""
     cluster.kill(*cluster.hosts)
     host = cluster.hosts[ONE]
     with home_alone(host) as files:
@@ -38,9 +38,10 @@ def lowered_while_it_is_stopped(cluster):
 
 
 @pytest.mark.parametrize("lowered", [lowered_while_it_runs, lowered_while_it_is_stopped])
-def test_a_guard_from_before_the_reset_joins(tmp_path, lowered):
-    """It follows the proofs, and is lowered when it joins. Otherwise two such members of three would sign nothing
-    any more.
+def test_guard_from_before_reset_can_rejoin(tmp_path, lowered):
+    """The guard verifies the roster proofs and is reset as it joins.
+
+    Otherwise, two such members of three would halt signing.
     """
     cluster = Cluster(tmp_path).up()
     assert cluster.ask(prevote(100)).signed
@@ -52,8 +53,8 @@ def test_a_guard_from_before_the_reset_joins(tmp_path, lowered):
     assert cluster.ask(prevote(2)).signed
 
 
-def test_a_block_seen_just_before_the_reset_does_not_count_as_another_signers(tmp_path):
-    """The replica compares an observed signature with the guards a second later, when they have been lowered."""
+def test_block_seen_just_before_reset_is_not_blamed_on_another_signer(tmp_path):
+    """The replica compares an observed signature with the guards a second later, after they have been reset."""
     cluster = Cluster(tmp_path).up()
     _, sign_bytes = hrs_and_sign_bytes(precommit(100))
     assert cluster.ask(precommit(101)).signed
@@ -70,7 +71,7 @@ def test_a_block_seen_just_before_the_reset_does_not_count_as_another_signers(tm
     assert process.chain.guards.claim.hrs.height == 1
 
 
-def test_another_signer_is_still_noticed_after_a_reset(tmp_path):
+def test_conflicting_signer_is_still_detected_after_reset(tmp_path):
     cluster = Cluster(tmp_path).up()
     assert cluster.ask(precommit(100)).signed
     lower(cluster)
@@ -87,7 +88,7 @@ def test_another_signer_is_still_noticed_after_a_reset(tmp_path):
     assert process.chain.on_chain.signed_elsewhere == 5
 
 
-def test_only_members_have_to_approve_a_reset(tmp_path):
+def test_reset_needs_approval_only_from_members(tmp_path):
     cluster = Cluster(tmp_path).up()
     assert cluster.ask(prevote(100)).signed
     renewed = cluster.others[0]
@@ -98,10 +99,8 @@ def test_only_members_have_to_approve_a_reset(tmp_path):
     assert cluster.ask(prevote(1)).signed
 
 
-def test_an_old_state_file_does_not_raise_guards_after_a_reset(tmp_path):
-    """It would pass on the old chain's last signature as one of the new roster, and nothing would be signed any
-    more.
-    """
+def test_old_state_file_does_not_raise_guards_after_reset(tmp_path):
+    """Otherwise the old chain's last signature would be attributed to the new roster, which would halt signing."""
     cluster = Cluster(tmp_path).up()
     first, second, away = cluster.hosts
     assert cluster.ask(prevote(100)).signed
@@ -117,8 +116,8 @@ def test_an_old_state_file_does_not_raise_guards_after_a_reset(tmp_path):
     assert cluster.ask(prevote(2)).signed
 
 
-def test_no_guard_is_lowered_while_a_state_file_would_raise_it_again(tmp_path, monkeypatch):
-    """Its directory is read-only, so that the file could not be renamed after it was applied."""
+def test_reset_is_refused_while_state_file_would_undo_it(tmp_path, monkeypatch):
+    """The state file's directory is read-only, so the file could not be renamed after it was applied."""
     cluster = Cluster(tmp_path).up()
     host = cluster.hosts[ONE]
 
@@ -134,10 +133,10 @@ def test_no_guard_is_lowered_while_a_state_file_would_raise_it_again(tmp_path, m
     assert "take it away first" in refused["why"]
 
 
-def test_a_change_ignores_unfinished_votes_of_the_old_chain(tmp_path):
-    """A guard that missed the reset joins when the new chain reaches its height, and has its old vote.
+def test_membership_change_ignores_unfinished_votes_from_before_reset(tmp_path):
+    """A guard that missed the reset still holds its old vote when the new chain reaches that height.
 
-    The next change must not sign that vote, because the node would never get its own one there.
+    The next membership change must not sign that vote, or the node could never get its own vote signed there.
     """
     cluster = Cluster(tmp_path, 5).up()
     assert cluster.ask(prevote(100, block=BLOCK_B)).signed
@@ -158,7 +157,7 @@ def test_a_change_ignores_unfinished_votes_of_the_old_chain(tmp_path):
     holder, node = cluster.holder, cluster.sentries[0]
     assert holder != late
     node.connect(holder)
-    # Its links fail one after the other, and then its machine.
+    # The leader loses its links one by one, and then its host fails.
     cluster.links.block([way for way in cluster.links.around(holder) if late not in way])
     node.ask(prevote(100))
     cluster.run(0.3)

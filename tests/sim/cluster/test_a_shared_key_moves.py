@@ -1,4 +1,4 @@
-"""A split key grows from three machines to five, and leaves two, including the leader. A node hardly notices it."""
+"""Tests for membership and threshold changes with key shares, which must barely delay signing."""
 
 import pytest
 
@@ -18,7 +18,7 @@ def command(cluster, name, do, **more):
 
 
 class SharingMachines(Machines):
-    """The first three of five have shares. The others get theirs later."""
+    """Five hosts, of which only the first three initially hold key shares."""
 
     height = 200
     kept_old_shares = False
@@ -38,7 +38,7 @@ class SharingMachines(Machines):
             self.cluster.run(3.0)
 
     def ask(self):
-        """Let a node request the next vote. Returns its longest waiting time."""
+        """Request the next vote and update the longest response time."""
         self.height += 1
         before = self.cluster.events.now
         assert self.cluster.ask(prevote(self.height)).signed
@@ -46,7 +46,7 @@ class SharingMachines(Machines):
         self.cluster.run(0.02)
 
     def look_for_old_shares(self):
-        """Two shares of the first epoch make a signature, but four of five machines have to agree now."""
+        """Check that the old 2-of-3 shares are unusable once the roster requires four of five."""
         for process in self.cluster.running:
             epochs = process.chain.sharing._store.epochs
             if process.chain.roster.needed == 4 and any(epoch.threshold == 2 for epoch in epochs):
@@ -54,7 +54,7 @@ class SharingMachines(Machines):
                 assert all(process.chain.sharing.get(epoch.number) is None for epoch in epochs if epoch.threshold == 2)
 
     def move(self, several, members):
-        """Run `cmkms cluster change --member ...` at several replicas, and wait a while longer."""
+        """Run `cmkms cluster change --member ...` on several replicas, and keep signing until after it completes."""
         self.longest = 0.0
         for name in several:
             assert self.change(name, members)["ok"]
@@ -72,7 +72,7 @@ class SharingMachines(Machines):
 
 
 @pytest.mark.slow
-def test_the_node_hardly_notices(tmp_path, monkeypatch):
+def test_growing_and_shrinking_barely_delay_signing(tmp_path, monkeypatch):
     machines = SharingMachines(tmp_path, 1, monkeypatch)
     plan = command(machines.cluster, "node-0", "plan", members=machines.names)
     assert (plan["new"], plan["away"], plan["together"]) == (machines.names[3:], [], 4)
@@ -85,7 +85,7 @@ def test_the_node_hardly_notices(tmp_path, monkeypatch):
     assert machines.longest < LONGEST_SECONDS
 
 
-def test_a_new_threshold_needs_enough_approvals(tmp_path):
+def test_threshold_change_needs_enough_approvals(tmp_path):
     cluster = Cluster(tmp_path, threshold=2).up()
     members = [*cluster.hosts]
 
@@ -109,8 +109,8 @@ def test_a_new_threshold_needs_enough_approvals(tmp_path):
     assert not cluster.run(3.0, until=lambda: sentry.answer is not None)
 
 
-def test_a_fallback_to_other_shares_does_not_change_how_many_replicas_can_fail(tmp_path):
-    """After 3 of 3 was lowered again, those shares remain until the next renewal, and can still sign."""
+def test_fallback_to_old_shares_does_not_change_fault_tolerance(tmp_path):
+    """After the threshold is lowered from 3 of 3, the old shares remain usable until the next renewal."""
     cluster = Cluster(tmp_path, threshold=2).up()
     members = [*cluster.hosts]
     for process in cluster.running:
@@ -128,8 +128,8 @@ def test_a_fallback_to_other_shares_does_not_change_how_many_replicas_can_fail(t
     assert chain.availability.needed == 2
 
 
-def test_a_restart_before_the_election_keeps_the_threshold(tmp_path):
-    """The new shares exist, and all replicas die before they elect the roster that will sign with them."""
+def test_restart_before_new_roster_is_chosen_keeps_threshold(tmp_path):
+    """All replicas crash after the new shares are dealt but before the roster that uses them is chosen."""
     cluster = Cluster(tmp_path, threshold=2).up()
     members = [*cluster.hosts]
 
@@ -150,7 +150,7 @@ def test_a_restart_before_the_election_keeps_the_threshold(tmp_path):
     assert cluster.ask(prevote(20), within=3.0).signed
 
 
-def test_a_key_split_after_an_election_moves_only_with_several_approvals(tmp_path):
+def test_key_split_after_membership_change_needs_multiple_approvals(tmp_path):
     cluster = Cluster(tmp_path).up()
     members = [*cluster.hosts]
     operators.renew_guard(cluster, "node-2")

@@ -1,4 +1,4 @@
-"""A leader with a slow network: its heartbeats prevent an election, and the answers arrive too late for a lease."""
+"""Tests for a leader on a slow network, whose heartbeats prevent an election but cannot renew its lease."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.sim.cluster.cluster import Cluster
 from tests.support.votes import precommit
 
 SLOW = [(0.25, 0.3), (0.9, 1.0)]
-"""Additional seconds in each direction, so that a lease of 400 ms always expires."""
+"""Extra one-way latency in seconds, enough for a 400 ms lease to always expire."""
 HEIGHTS = 40
 
 
@@ -24,16 +24,16 @@ def _leases(cluster):
 
 
 @pytest.mark.parametrize("slow", SLOW)
-def test_another_replica_replaces_a_slow_leader(tmp_path, slow):
+def test_slow_leader_is_replaced(tmp_path, slow):
     cluster, holder = _slowed(tmp_path, slow)
     cluster.sentries[0].unreachable.add(holder)
     for height in range(1, HEIGHTS):
         assert cluster.ask(precommit(height), within=BUDGET_SECONDS if height == 1 else 0.1).signed
         cluster.run(0.5)
-    assert _leases(cluster) <= 3  # One of them by chance, because some answers arrive in time.
+    assert _leases(cluster) <= 3  # one lease may be won by chance, when some replies arrive in time
 
 
-def test_if_all_are_slow_the_leader_stays(tmp_path):
+def test_leadership_is_stable_when_all_links_are_slow(tmp_path):
     cluster, _ = _slowed(tmp_path, SLOW[0])
     ways = [way for pair in cluster.links.all_pairs() for way in cluster.links.ways(*pair)]
     cluster.links.slow.update(dict.fromkeys(ways, SLOW[0]))

@@ -1,4 +1,4 @@
-"""Changes of members, and replicas that were offline or cut off during them."""
+"""Tests for membership changes with replicas that are offline, partitioned or removed."""
 
 import pytest
 
@@ -10,36 +10,36 @@ from tests.support.votes import prevote
 
 @pytest.fixture
 def five(tmp_path):
-    """Five replicas, and one signature."""
+    """A five-replica cluster that has signed one vote."""
     cluster = Cluster(tmp_path, 5).up()
     assert cluster.ask(prevote(100)).signed
     return cluster
 
 
 def counts(cluster, name):
-    """Whether the guard of this replica has the member list of all others."""
+    """Return True if all replicas agree on the roster and this replica's guard is active in it."""
     asked = {process.chain.roster.id for process in cluster.running if process.chain.roster is not None}
     return len(asked) == 1 and cluster.process(name).chain.guards.claim.answers_for(*asked)
 
 
 class TestOneThatWasAway:
     @pytest.mark.parametrize("missed", [1, 3])
-    def test_a_replica_that_missed_changes_joins_the_last_one(self, five, missed):
-        """The first replica that reports the change is one witness, which is not enough to block a height."""
+    def test_replica_that_missed_changes_joins_latest_roster(self, five, missed):
+        """A report from the first peer alone is not enough to block a height."""
         self.miss(five, missed)
         five.start("node-4")
         assert five.run(5, until=lambda: counts(five, "node-4"))
         five.kill("node-2", "node-3")
         assert five.ask(prevote(201)).signed
 
-    def test_a_late_member_completes_the_majority(self, five):
+    def test_late_member_completes_majority(self, five):
         self.miss(five, 2)
         five.kill("node-1", "node-2")
         five.start("node-4")
         assert five.ask(prevote(201)).signed
 
     def miss(self, five, changes):
-        """node-4 is offline while the others change and sign."""
+        """Take node-4 offline while the others change the membership and sign."""
         five.kill("node-4", machine=True)
         five.run(2)
         for _ in range(changes):
@@ -49,8 +49,8 @@ class TestOneThatWasAway:
 
 
 @pytest.mark.parametrize("apart", [0, 1], ids=["at once", "one after the other"])
-def test_two_guards_with_the_same_vote_both_keep_it(tmp_path, apart):
-    """Both were cut off while a machine was replaced. The report of the first must not block the second one's vote."""
+def test_two_guards_with_same_vote_both_keep_it(tmp_path, apart):
+    """Both were partitioned while a host was replaced. The first one's report must not block the second's vote."""
     cluster = Cluster(tmp_path, 6).up()
     holder, node = cluster.holder, cluster.sentries[0]
     new, other, replaced, *rest = cluster.others
@@ -77,29 +77,29 @@ def test_two_guards_with_the_same_vote_both_keep_it(tmp_path, apart):
 class TestOneThatWasLeftOut:
     @pytest.fixture
     def spare(self, five):
-        """The removed replica was the leader."""
+        """Remove the leader from the membership and return its name."""
         name = five.holder
         change(five, name, *five.others)
         return name
 
-    def test_a_removed_replica_does_not_lead_and_forwards_requests(self, five, spare):
+    def test_removed_replica_forwards_requests_and_does_not_lead(self, five, spare):
         assert five.holder not in {"", spare}
         five.sentries[0].connect(spare)
         assert five.ask(prevote(200), within=1.0).signed
 
-    def test_the_remaining_members_elect_a_leader_alone(self, five, spare):
+    def test_remaining_members_elect_leader_without_removed_replicas(self, five, spare):
         one, two, three, four = five.others_than(spare)
         change(five, one, one, two, three)
         five.kill(spare, two, four)
         assert five.ask(prevote(200), within=3.0).signed
 
-    def test_a_removed_replica_returns_by_cluster_add(self, five, spare):
+    def test_removed_replica_can_be_added_again(self, five, spare):
         begin_change(five, five.holder)
         assert five.run(1.5, until=lambda: counts(five, spare))
 
 
-def test_a_replica_that_missed_a_reset_follows_it(five):
-    """All operators confirmed the reset of a test network. One replica died before it was lowered with the others."""
+def test_replica_that_missed_reset_catches_up(five):
+    """All operators approved a testnet reset, but one replica crashed before its watermark was reset."""
     late = next(name for name in five.hosts if name != five.holder)
     lower(five)
     assert five.run(5, until=lambda: any(process.chain.guards.claim.roster_id.number == 2 for process in five.running))
@@ -112,8 +112,8 @@ def test_a_replica_that_missed_a_reset_follows_it(five):
 
 
 @pytest.mark.parametrize("days", [-400, 1.1])
-def test_signing_continues_if_two_members_have_another_date(tmp_path, days):
-    """If they closed now, each would wait for the other until the approval is too old by both clocks."""
+def test_signing_continues_when_member_clocks_differ_by_days(tmp_path, days):
+    """If the guards closed now, each would wait for the other until the approval had expired on both clocks."""
     cluster = Cluster(tmp_path).up()
     cluster.kill("node-2")
     wrong = cluster.hosts["node-1"]
@@ -129,7 +129,7 @@ def test_signing_continues_if_two_members_have_another_date(tmp_path, days):
     assert cluster.ask(prevote(101)).signed
 
 
-def test_a_withdrawn_change_waits_for_nothing(five):
+def test_withdrawn_change_no_longer_reports_missing_approvals(five):
     lower(five, "node-0")
     roster_change = five.process("node-0").chain.roster_change
     assert (type(roster_change.why), roster_change.why.missing) == (ApprovalsMissing, 4)

@@ -1,4 +1,4 @@
-"""Changes of members that failed or were long ago, and replicas that know nothing later."""
+"""Tests for replicas that return with knowledge of an outdated membership change."""
 
 import pytest
 
@@ -12,7 +12,7 @@ from tests.support.votes import CHAIN, prevote
 
 
 class TestOneSignedAloneAndTheOthersComeBack:
-    """Three became one. That one lost its guard, and has a new one. The others know their last change."""
+    """The cluster shrank from three members to one, which then got a new guard that the others know nothing about."""
 
     @pytest.fixture
     def cluster(self, tmp_path):
@@ -23,13 +23,13 @@ class TestOneSignedAloneAndTheOthersComeBack:
         return cluster
 
     def begin(self, cluster):
-        """The others are connected first, and know the members."""
+        """Start the two removed replicas first, so that they agree on the outdated membership."""
         cluster.start("node-1", "node-2")
         cluster.run(5)
         cluster.start("node-0")
         cluster.run(5)
 
-    def test_it_was_replaced(self, cluster):
+    def test_rejoin_after_guard_was_replaced(self, cluster):
         with home_alone(cluster.hosts["node-0"]) as files:
             record = replace_guard(files, Disk(), plan_replacement(files, 100), signs(cluster.hosts["node-0"].key.seed))
         cluster.judge.expect(record.roster_id.hash, ("node-0",))
@@ -40,7 +40,7 @@ class TestOneSignedAloneAndTheOthersComeBack:
         assert cluster.activated
         assert cluster.ask(prevote(103)).signed
 
-    def test_its_home_was_made_anew(self, cluster):
+    def test_rejoin_after_home_was_recreated(self, cluster):
         host = cluster.hosts["node-0"]
         empty_home(host)
         copy_state(host, 100)

@@ -1,4 +1,4 @@
-"""Replicas that are too far apart for their `default_ttl`. The leader measures it, and all report it."""
+"""Tests for the warning that peer latency is too high for `default_ttl`, as measured by the leader."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from tests.sim.cluster.cluster import Cluster
 
 
 @pytest.mark.parametrize(("way", "is_too_far"), [((0.03, 0.04), False), ((0.07, 0.08), True)])
-def test_all_replicas_report_that_a_lease_of_400_ms_is_too_short(tmp_path, way, is_too_far):
+def test_all_replicas_report_latency_too_high_for_400_ms_lease(tmp_path, way, is_too_far):
     cluster = Cluster(tmp_path).up()
     ways = [way for pair in cluster.links.all_pairs() for way in cluster.links.ways(*pair)]
     cluster.links.slow.update(dict.fromkeys(ways, way))

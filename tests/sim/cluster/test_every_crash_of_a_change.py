@@ -1,4 +1,4 @@
-"""A change of members finishes automatically, whichever disk write a member dies at."""
+"""Check that a membership change completes automatically after a crash at any disk operation."""
 
 import pytest
 
@@ -7,12 +7,12 @@ from tests.sim.cluster.operators import begin_change, renew_guard
 from tests.support.votes import prevote
 
 WRITES = 36
-"""More disk operations than a member needs for a change."""
+"""An upper bound on the disk operations that a member performs during a change."""
 EVERY = 5
 
 
 @pytest.mark.parametrize("first", [1, *(pytest.param(crash, marks=pytest.mark.slow) for crash in range(2, 1 + EVERY))])
-def test_all_sign_again_after_the_killed_replica_returns(tmp_path, first):
+def test_change_completes_after_crashed_replica_restarts(tmp_path, first):
     cluster = Cluster(tmp_path, seed=first).up()
     assert cluster.ask(prevote(1)).signed
     for write in range(first, WRITES, EVERY):

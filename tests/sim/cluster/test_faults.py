@@ -1,4 +1,4 @@
-"""The simulation's own treatment of small files and of messages to guards."""
+"""Tests for the simulator's own faults: power failures on small files, and duplicated or reordered messages."""
 
 import pytest
 
@@ -8,9 +8,9 @@ from tests.support.votes import precommit
 
 
 class TestASmallFile:
-    """A marker, a change, the last signature, term and vote."""
+    """Small files hold markers, membership changes, the last signature, and the Raft term and vote."""
 
-    def test_a_written_file_survives_every_power_cut(self, tmp_path):
+    def test_written_file_survives_power_failure(self, tmp_path):
         disk, path = HostDisk(), tmp_path / "marker"
         disk.create(path, b"old")
         disk.create(path, b"new")
@@ -19,7 +19,7 @@ class TestASmallFile:
 
 
 @pytest.mark.parametrize("seed", range(1, 4))
-def test_repeated_and_reordered_messages_change_nothing(tmp_path, seed):
+def test_duplicated_and_reordered_messages_do_not_affect_signing(tmp_path, seed):
     cluster = Cluster(tmp_path, seed=seed).up()
     ways = [way for pair in cluster.links.all_pairs() for way in cluster.links.ways(*pair)]
     cluster.links.strays.renewed.update(dict.fromkeys(ways, 0.2))

@@ -1,4 +1,4 @@
-"""A full disk does not prevent signing, and does not stop a change of members, which needs room."""
+"""Check that a full disk does not stop signing, even during a membership change that needs disk space."""
 
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import begin_change, change, renew_guard
@@ -6,15 +6,15 @@ from tests.support.votes import prevote
 
 
 def signing(folder, size):
-    """So many replicas and one signature. One replica has a new guard that is no member yet."""
+    """Return a cluster that has signed one vote, in which one replica's new guard is not a member yet."""
     cluster = Cluster(folder, size).up()
     renew_guard(cluster, cluster.others[0])
     assert cluster.ask(prevote(100)).signed
     return cluster
 
 
-def test_a_leader_with_a_full_disk_does_not_delay_a_change(tmp_path):
-    """Its disk is full a moment before its guard closes. Four of five continue without it."""
+def test_leader_with_full_disk_does_not_delay_change(tmp_path):
+    """The leader's disk fills up just before its guard closes, and the other four continue without it."""
     cluster = signing(tmp_path, 5)
     holder, driver = cluster.holder, cluster.others[1]
     guard = cluster.process(holder).chain.guard
@@ -30,8 +30,8 @@ def test_a_leader_with_a_full_disk_does_not_delay_a_change(tmp_path):
     assert cluster.ask(prevote(101)).took < 1
 
 
-def test_a_change_does_not_start_without_room_on_the_disk(tmp_path):
-    """One of three is lost, and one has no room. If the first guard closed, nothing could be signed any more."""
+def test_change_does_not_start_without_disk_space(tmp_path):
+    """One of three guards is lost and another has a full disk, so closing the third would halt signing."""
     cluster = signing(tmp_path, 3)
     full = cluster.holder
     cluster.hosts[full].disk.full = True

@@ -1,4 +1,4 @@
-"""Many machines join at once. The leader stays, although most members are new."""
+"""Tests for adding many replicas at once. The leader must keep its lease even though most members are new."""
 
 import pytest
 
@@ -7,11 +7,11 @@ from tests.sim.cluster.machines import Machines
 from tests.support.votes import CHAIN, prevote
 
 LONGEST_SECONDS = 0.15
-"""An expired lease costs more."""
+"""The maximum response time, which is shorter than the delay caused by an expired lease."""
 
 
 @pytest.mark.parametrize("before", [1, 2])
-def test_the_node_hardly_notices(tmp_path, monkeypatch, before):
+def test_adding_many_replicas_barely_delays_signing(tmp_path, monkeypatch, before):
     machines = Machines(tmp_path, 1, monkeypatch)
     cluster, names = machines.cluster, machines.names
     machines.found(tuple(names[:before]))
@@ -33,8 +33,8 @@ def test_the_node_hardly_notices(tmp_path, monkeypatch, before):
     assert longest < LONGEST_SECONDS
 
 
-def test_if_a_new_machine_is_unknown_here_the_command_names_another_replica(tmp_path, monkeypatch):
-    """The new machine's own list names only the second replica, so it never connects to the first."""
+def test_adding_unknown_host_suggests_another_replica(tmp_path, monkeypatch):
+    """The new host's peer list names only the second replica, so it never connects to the first."""
     machines = Machines(tmp_path, 1, monkeypatch)
     first, second, new = machines.names[:3]
     machines.found((first, second))

@@ -1,4 +1,4 @@
-"""All replicas run, but not all are connected. One that reaches a majority serves the node."""
+"""Tests for partial partitions, in which a replica that can reach a majority must serve the node."""
 
 import pytest
 
@@ -8,8 +8,8 @@ from tests.support.votes import NIL, prevote
 
 
 @pytest.mark.parametrize("seed", [2, 3])
-def test_the_only_replica_with_a_majority_leads(tmp_path, seed):
-    """Its log is empty. The voters that it needs have longer logs, but reach no other replica."""
+def test_only_replica_that_reaches_majority_becomes_leader(tmp_path, seed):
+    """Its Raft log is empty. The voters that it needs have longer logs but cannot reach any other replica."""
     cluster = Cluster(tmp_path, size=5, seed=seed).up()
     back, one, other, *gone = "node-2", "node-0", "node-1", "node-3", "node-4"
     cluster.kill(back)
@@ -25,8 +25,8 @@ def test_the_only_replica_with_a_majority_leads(tmp_path, seed):
 
 
 @pytest.mark.parametrize(("size", "between_reaches"), [(3, "a majority"), (5, "a majority"), (5, "only the holder")])
-def test_a_replica_that_signs_through_a_third_one_reports_can_sign(tmp_path, size, between_reaches):
-    """It reaches neither the leader nor a majority of guards. What counts is which guards the leader reaches."""
+def test_replica_that_signs_through_intermediary_reports_can_sign(tmp_path, size, between_reaches):
+    """It reaches neither the leader nor a majority of guards, but only the leader's connectivity matters."""
     cluster = Cluster(tmp_path, size).up()
     between, apart, *rest = cluster.others
     if size == 3 or between_reaches == "only the holder":
@@ -47,9 +47,10 @@ def test_a_replica_that_signs_through_a_third_one_reports_can_sign(tmp_path, siz
 
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("lost", ["replica", "guard"])
-def test_two_conflicting_nodes_are_both_answered_during_a_cut(tmp_path, seed, lost):
-    """Only the former leader has the vote of one node. If another guard wrote that of the other, neither could get a
-    majority.
+def test_two_conflicting_nodes_both_get_responses_across_partition(tmp_path, seed, lost):
+    """Only the former leader holds the first node's vote.
+
+    If another guard accepted the second node's vote, neither could reach a majority.
     """
     cluster = Cluster(tmp_path, sentries=2, seed=seed).up()
     holder, (other, gone) = cluster.holder, cluster.others
@@ -73,10 +74,8 @@ def test_two_conflicting_nodes_are_both_answered_during_a_cut(tmp_path, seed, lo
     assert for_none.answer.because is RejectedBecause.CONFLICT
 
 
-def test_the_replica_that_reaches_two_guards_leads(tmp_path):
-    """One replica reaches only its own guard, and so does the other. The guard of the third one between them is
-    disabled.
-    """
+def test_replica_that_reaches_two_guards_becomes_leader(tmp_path):
+    """Two replicas can each reach only their own guard, because the one between them has a disabled guard."""
     cluster = Cluster(tmp_path).up()
     holder, (between, other) = cluster.holder, cluster.others
     cluster.sentries[0].connect(holder)
@@ -94,10 +93,8 @@ def test_the_replica_that_reaches_two_guards_leads(tmp_path):
 
 
 @pytest.mark.parametrize("lost", ["the third replica", "the leader"])
-def test_a_node_gets_a_refusal_through_a_replica_without_a_guard(tmp_path, lost):
-    """It knows the leader's refusal, and does not reach most guards. A later signature, or one more guard, confirms
-    it.
-    """
+def test_refusal_reaches_node_through_replica_with_disabled_guard(tmp_path, lost):
+    """The replica cannot reach a majority, so a later signature or one more guard must confirm the refusal."""
     cluster = Cluster(tmp_path).up()
     apart, third = cluster.others
     assert cluster.ask(prevote(20)).signed

@@ -1,4 +1,4 @@
-"""A key's life on a simulated cluster, from creation to retirement, with kills and hostile replicas."""
+"""Tests for key rotation on a simulated cluster, from creation to retirement, with crashes and malicious peers."""
 
 from random import Random
 
@@ -24,7 +24,7 @@ PLANTED = Ed25519Key(b"p" * 32)
 
 
 class Rotating:
-    """Three replicas that have signed height 10, and their operator."""
+    """Three replicas that have signed height 10, with helpers for operator actions."""
 
     def __init__(self, folder, seed=1):
         self.cluster, self.ledger = Cluster(folder, 3, seed=seed), Ledger()
@@ -35,7 +35,7 @@ class Rotating:
         assert self.cluster.ask(prevote(10)).signed
 
     def on(self, name, job):
-        """Return the result of `job(rotation, keys)` at a replica."""
+        """Run `job(rotation, keys)` on a replica and return its result."""
         process, results = self.cluster.process(name), []
         rotation = process.replica.key_rotation
 
@@ -52,7 +52,7 @@ class Rotating:
         return results[0]
 
     def rotate(self, name, seconds=10):
-        """Poll as `cmkms key rotate` does. Returns the key id, and the last obstacle if it did not get ready."""
+        """Poll as `cmkms key rotate` does, and return the key ID and the last obstacle, if any."""
         key_id = self.on(name, lambda rotation, keys: rotation.plan(keys, shares=False).key_id)
         for _ in range(int(seconds * 10)):
             obstacle = self.on(name, lambda rotation, keys: rotation.advance(keys, key_id, shares=False))
@@ -71,7 +71,7 @@ class Rotating:
         return self.cluster.running[0].replica.chains[key_id].key.address
 
     def sign(self, key_id, *heights):
-        """Return how many of these votes a key signs, for the nodes of changing replicas."""
+        """Request a prevote at each height through alternating replicas, and return how many were signed."""
         answers = []
         for count, height in enumerate(heights):
             process = self.cluster.running[height % len(self.cluster.running)]
@@ -81,13 +81,13 @@ class Rotating:
         return sum(isinstance(answer, Signed) for answer in answers)
 
     def apply_transaction(self, key_id):
-        """Have the chain use a key for 30 blocks."""
+        """Make the chain use this key for 30 blocks."""
         self.ledger.validators = {self.address(key_id)}
         assert self.sign(key_id, 12, 41) == 2
         self.ledger.committed[self.address(key_id)] = 41
 
     def send(self, sender, message):
-        """Send a message of a replica's own invention to the others."""
+        """Send a forged message from one replica to the others."""
         process = self.cluster.process(sender)
         for name in self.cluster.others_than(sender):
             process.run(lambda name=name: process.network.send(name, message))
@@ -112,7 +112,7 @@ def prepared(site):
 
 
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 12))])
-def test_interrupted_rotation_is_finished_on_any_replica_and_replaces_the_old_key(tmp_path, seed):
+def test_interrupted_rotation_can_be_finished_on_any_replica(tmp_path, seed):
     site, random = Rotating(tmp_path, seed), Random(seed)
     for _ in range(3):
         site.rotate(random.choice(site.names), seconds=random.choice([0.1, 0.2, 0.4]))
@@ -126,7 +126,7 @@ def test_interrupted_rotation_is_finished_on_any_replica_and_replaces_the_old_ke
     assert site.sign(NEXT, *range(12, 30)) >= 16
     site.cluster.start(killed)
     site.cluster.run(0.1)
-    assert site.sign(NEXT, 39, 40)  # Without a sentry, the restarted guard may skip the height after a gap.
+    assert site.sign(NEXT, 39, 40)  # without a sentry, the restarted guard may skip the height after a gap
     site.ledger.validators, site.ledger.committed[site.address(NEXT)] = {site.address(NEXT)}, 40
     assert site.becomes(CHAIN, KeyState.RETIRED)
     assert all(process.chain.guard.record.is_exported for process in site.cluster.running)
@@ -134,7 +134,7 @@ def test_interrupted_rotation_is_finished_on_any_replica_and_replaces_the_old_ke
 
 
 @pytest.mark.parametrize("lacking", ["votes", "block", "departure"])
-def test_old_key_keeps_signing_until_guards_and_rpc_both_show_the_change(prepared, lacking):
+def test_old_key_keeps_signing_until_guards_and_rpc_both_show_rotation(prepared, lacking):
     new = prepared.address(NEXT)
     if lacking != "votes":
         assert prepared.sign(NEXT, 40)
@@ -144,7 +144,7 @@ def test_old_key_keeps_signing_until_guards_and_rpc_both_show_the_change(prepare
     assert prepared.cluster.ask(prevote(11)).signed
 
 
-def test_planted_key_of_another_validator_is_discarded_and_never_replaces_the_working_key(site):
+def test_planted_key_of_another_validator_is_discarded(site):
     site.ledger.validators.add(PLANTED.address)
     site.ledger.committed = {PLANTED.address: 9, KEY.address: 9}
     site.send(site.names[2], NewKey(NEXT, key=encode_key(PLANTED)))
@@ -154,7 +154,7 @@ def test_planted_key_of_another_validator_is_discarded_and_never_replaces_the_wo
         assert process.replica.key_rotation.retirement.standing(process.replica.chains[NEXT]).is_foreign
 
 
-def test_abort_reaches_a_replica_that_was_offline_and_the_next_rotation_has_another_key(prepared):
+def test_abort_reaches_offline_replica_and_next_rotation_uses_new_key(prepared):
     first, _, offline = prepared.names
     prepared.cluster.kill(offline)
     prepared.on(first, lambda rotation, keys: rotation.abort(keys, NEXT))
@@ -175,7 +175,7 @@ def test_discarded_key_signs_if_its_transaction_was_already_sent(prepared):
         prepared.on(prepared.names[0], lambda rotation, keys: rotation.abort(keys, NEXT))
 
 
-def test_key_made_for_other_members_is_not_offered(prepared):
+def test_key_created_for_other_members_is_not_offered(prepared):
     entries = prepared.cluster.hosts[prepared.names[1]].keyring.entries
     entries[NEXT] = replace(entries[NEXT], made_for="other members")
     assert prepared.rotate(prepared.names[1]) == (THIRD, None)
@@ -189,7 +189,7 @@ def test_two_keys_created_at_once_are_both_discarded(site):
     assert site.rotate(site.names[2]) == (THIRD, None)
 
 
-def test_store_that_fails_on_another_replica_is_named_and_the_rotation_continues_once_it_works(site):
+def test_failing_key_store_on_peer_is_reported_and_rotation_resumes_after_repair(site):
     keyring = site.cluster.hosts[site.names[1]].keyring
     keyring.problem = "denied"
     _, obstacle = site.rotate(site.names[0], seconds=3)
@@ -198,7 +198,7 @@ def test_store_that_fails_on_another_replica_is_named_and_the_rotation_continues
     assert site.rotate(site.names[0]) == (NEXT, None)
 
 
-def test_replica_without_the_signing_key_serves_no_node_until_it_has_fetched_it(prepared):
+def test_replica_serves_no_node_until_it_has_fetched_signing_key(prepared):
     name, keyring = prepared.names[2], prepared.cluster.hosts[prepared.names[2]].keyring
     prepared.lose_key(name, NEXT)
     prepared.apply_transaction(NEXT)
@@ -212,7 +212,7 @@ def test_replica_without_the_signing_key_serves_no_node_until_it_has_fetched_it(
     assert prepared.sign(NEXT, 42, 43, 44) == 3
 
 
-def test_one_member_cannot_drive_another_from_its_node_by_inventing_a_key(site):
+def test_invented_key_does_not_make_other_members_ineligible(site):
     invented = KeyReport(NEXT, KeyState.SIGNING, PLANTED.pub_key, is_active=True)
     site.send(site.names[2], KeyTable(CHAIN, (invented,)))
     site.cluster.run(2)
@@ -220,7 +220,7 @@ def test_one_member_cannot_drive_another_from_its_node_by_inventing_a_key(site):
 
 
 @pytest.mark.parametrize("pub_key", [b"", bytes(33)])
-def test_report_of_an_impossible_key_is_ignored(site, pub_key):
+def test_report_of_malformed_key_is_ignored(site, pub_key):
     site.send(
         site.names[2], KeyTable(CHAIN, (KeyReport(NEXT, KeyState.DISCARDED, pub_key, in_shares=True, is_active=True),))
     )
@@ -229,8 +229,8 @@ def test_report_of_an_impossible_key_is_ignored(site, pub_key):
 
 
 @pytest.mark.parametrize("proof", [b"", PLANTED.sign(b"anything")], ids=["none", "by another key"])
-def test_identity_alone_does_not_obtain_a_key(prepared, proof):
-    """A stolen disk has the identity, but not the passphrase or credential for the old key."""
+def test_identity_alone_cannot_fetch_key(prepared, proof):
+    """A stolen disk contains the identity key, but not the passphrase or credential for the old key."""
     thief = prepared.cluster.process(prepared.names[2])
     received = []
     thief.replica.key_rotation.exchange.receive_key = lambda _keys, _other, message: received.append(message)
@@ -238,7 +238,7 @@ def test_identity_alone_does_not_obtain_a_key(prepared, proof):
     assert received == []
 
 
-def test_hostile_member_cannot_add_keys_without_end(site):
+def test_malicious_member_cannot_add_unlimited_keys(site):
     for number in range(2, MAX_LIVE_KEYS + 3):
         site.send(site.names[2], NewKey(f"{CHAIN}#{number}", key=encode_key(Ed25519Key(bytes([number]) * 32))))
     assert len(site.cluster.process(site.names[0]).replica.chains) == MAX_LIVE_KEYS
@@ -247,7 +247,7 @@ def test_hostile_member_cannot_add_keys_without_end(site):
         site.rotate(site.names[0])
 
 
-def test_all_keys_of_a_chain_are_checked_again_when_a_peer_starts_serving_its_node(prepared):
+def test_all_keys_of_chain_are_rechecked_when_peer_starts_serving_node(prepared):
     replica = prepared.cluster.process(prepared.names[0]).replica
     for key in replica.chains.values():
         key.check()

@@ -1,6 +1,6 @@
-"""All replicas died during a request, and one guard has a vote that nobody signed. Then the members change.
+"""Tests for a membership change after a crash left one guard holding a vote that was never signed.
 
-A node that still needs that vote must get it. If another signer had the key meanwhile, it must not be signed.
+A node that still needs that vote must get it, unless another signer has used the key in the meantime.
 """
 
 import pytest
@@ -19,7 +19,7 @@ from tests.support.votes import BLOCK_B, CHAIN, precommit
 
 
 class Unsigned:
-    """All run again. One guard has a vote at 101, and another guard was lost."""
+    """A restarted cluster in which one guard holds an unsigned vote at height 101 and another guard was lost."""
 
     def __init__(self, folder):
         self.cluster = Cluster(folder).up()
@@ -43,12 +43,12 @@ def unsigned(tmp_path):
 
 
 @pytest.mark.parametrize("which", [0, 1])
-def test_the_node_still_gets_a_signature_that_one_replica_left(unsigned, which):
+def test_unsigned_vote_is_signed_after_membership_change(unsigned, which):
     unsigned.change((unsigned.holds, unsigned.other)[which])
     assert unsigned.cluster.ask(precommit(101)).signed
 
 
-def test_nothing_is_signed_where_another_signer_signed_something_else(unsigned):
+def test_unsigned_vote_is_refused_if_another_signer_signed_that_height(unsigned):
     cluster, host = unsigned.cluster, unsigned.cluster.hosts[unsigned.other]
     cluster.judge.signed_elsewhere(copy_state(host, 101, BLOCK_B))
     cluster.run(1)
@@ -57,7 +57,7 @@ def test_nothing_is_signed_where_another_signer_signed_something_else(unsigned):
     assert cluster.ask(precommit(102)).signed
 
 
-def test_guards_above_the_unsigned_vote_stay_there(unsigned):
+def test_guards_above_unsigned_vote_keep_their_watermark(unsigned):
     cluster = unsigned.cluster
     for name in (unsigned.holds, unsigned.other):
         write_state(cluster.hosts[name], 200)

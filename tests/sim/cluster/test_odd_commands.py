@@ -1,4 +1,4 @@
-"""Any JSON at the control socket gets an answer, because an error there would end a signing replica."""
+"""Check that the control socket replies to arbitrary JSON, since an exception there would crash the replica."""
 
 from itertools import product
 
@@ -34,7 +34,7 @@ ODD = (
 
 
 @pytest.mark.parametrize("threshold", [0, 2])
-def test_a_request_of_any_shape_is_answered(tmp_path, threshold):
+def test_malformed_request_gets_reply(tmp_path, threshold):
     cluster = Cluster(tmp_path, 3, threshold=threshold).up()
     replica = cluster.process("node-0").replica
     requests = [{"do": odd, "chain": chain} for odd, chain in product(ODD, (*ODD, CHAIN))]

@@ -1,4 +1,4 @@
-"""What the others believe if one replica lies, or its guard forgets votes. Each test goes up to the possible harm."""
+"""Tests for how peers treat a replica that lies or whose guard is rolled back, up to the harm it could cause."""
 
 import pytest
 from msgspec.structs import replace
@@ -22,7 +22,7 @@ OTHER_CHAIN = "nobody-signs-for-this-1"
 
 @pytest.fixture
 def cluster(tmp_path):
-    """Three replicas. The node is connected to the leader, and has one signature."""
+    """Three replicas that have signed one vote, with the node connected to the leader."""
     return ready(Cluster(tmp_path, sentries=2))
 
 
@@ -35,12 +35,12 @@ def ready(cluster):
 
 
 def report_guard(process, member, claim):
-    """Deliver a replica's heartbeat with a false status of its guard to a process."""
+    """Deliver a heartbeat from `member` to `process`, with a false guard status."""
     process.replica.received(member, replace(process.replica.others.get(member).status, guards=(claim,)))
 
 
 def signed_sequence(host, nonce, sequence):
-    """The signed statement of a replica about its guard file, from an earlier process."""
+    """Return a replica's signed statement of its guard's sequence number, as if from an earlier process."""
     signed = signs(host.key.seed)(GuardProgress(nonce, b"earlier", sequence))
     return SignedSequence(CHAIN, signed.body, signed.key, signed.signature)
 
@@ -50,7 +50,7 @@ def accepted_by(process):
 
 
 class TestAcknowledgementsOfBefore:
-    def test_answers_of_a_peers_guard_from_before_its_rollback_do_not_count(self, tmp_path):
+    def test_peer_guard_replies_from_before_rollback_do_not_count(self, tmp_path):
         cluster = ready(Cluster(tmp_path, size=5))
         holder = cluster.process(cluster.holder)
         back, third, *rest = cluster.others
@@ -67,7 +67,7 @@ class TestAcknowledgementsOfBefore:
         cluster.heal()
         assert cluster.run(5, until=lambda: asked.signed)
 
-    def test_answers_of_the_own_guard_from_before_its_rollback_do_not_count(self, cluster):
+    def test_local_guard_replies_from_before_rollback_do_not_count(self, cluster):
         holder = cluster.process(cluster.holder)
         second, third = cluster.others
         cluster.links.block([(second, holder.host.name), (third, holder.host.name)])
@@ -87,15 +87,15 @@ class TestAcknowledgementsOfBefore:
 
 
 class TestTheView:
-    """Another replica's report of a signature counts only if it is valid."""
+    """A signature reported by a peer counts only if it is valid."""
 
     @staticmethod
     def shown(process):
-        """The last signature in /status."""
+        """Return the last signature shown in `/status`."""
         return ChainStatuses(process.ports.recent, process.ports.environment).status(process.chain, None).last_signed
 
     @pytest.mark.parametrize("what", ["another place", "another key", "other bytes", "no vote", "no chain of ours"])
-    def test_an_invalid_signature_is_not_shown_and_hides_no_valid_one(self, cluster, what):
+    def test_invalid_signature_is_not_shown_and_hides_no_valid_one(self, cluster, what):
         liar = cluster.others[0]
         honest = [cluster.process(name) for name in cluster.hosts if name != liar]
         released = honest[0].chain.signatures.last

@@ -1,4 +1,4 @@
-"""After a membership change, the other machines still have their old peer lists."""
+"""Tests for hosts whose peer lists are out of date after a membership change."""
 
 import re
 
@@ -24,7 +24,7 @@ def machines(tmp_path, monkeypatch):
 
 @pytest.fixture
 def shrunk(machines):
-    """Five replicas have become three. Only node-0 knows that in its peer list."""
+    """A cluster that shrank from five replicas to three, in which only node-0 has an updated peer list."""
     cluster = machines.cluster
     machines.found(FIVE)
     assert machines.change("node-0", THREE)["ok"]
@@ -45,24 +45,24 @@ def check(machines, name, **request):
     return operate(machines.cluster.process(name).replica, {"do": "check approvals", "chain": CHAIN, **request})
 
 
-def test_founders_have_approved_each_other(machines):
+def test_initial_members_have_approved_each_other(machines):
     machines.found(THREE)
     assert differences(machines, "node-0") == []
 
 
-def test_removed_replicas_are_reported_for_each_machine_that_still_lists_them(shrunk):
+def test_removed_replicas_are_reported_for_each_host_that_still_lists_them(shrunk):
     found = [(one.replica, one.is_local, one.unapproved, one.surplus) for one in differences(shrunk, "node-1")]
     assert found == [("node-1", True, (), FIVE[3:]), ("node-2", False, (), FIVE[3:])]
 
 
-def test_refusal_names_one_complete_command_for_each_machine(shrunk):
+def test_refusal_gives_complete_command_for_each_host(shrunk):
     remedies = re.findall(r"`cmkms cluster add (.+)` on (.+)", check(shrunk, "node-0")["why"])
     assert [where for _, where in remedies] == ["node-1", "node-2"]
     pins = [(line.partition("=")[0], line.partition("#")[2]) for line in remedies[0][0].split()]
     assert pins == [(name, shrunk.hosts[name].key.public_key.hex()) for name in ("node-0", "node-2")]
 
 
-def test_member_that_was_added_elsewhere_is_not_approved(machines):
+def test_member_added_on_another_host_is_not_approved(machines):
     cluster, four = machines.cluster, FIVE[:4]
     machines.found(THREE)
     cluster.kill("node-0")
@@ -90,7 +90,7 @@ def test_renewed_guard_rejoins_although_most_of_its_peer_list_is_gone(shrunk):
     assert cluster.ask(prevote(101), within=30).signed
 
 
-def test_new_chain_waits_until_the_peer_lists_agree(shrunk):
+def test_new_chain_waits_until_peer_lists_agree(shrunk):
     cluster = shrunk.cluster
     assert [found.replica for found in outdated_lists(cluster.process("node-0").replica)] == [*THREE[1:]]
     cluster.kill(*THREE[1:])

@@ -1,6 +1,6 @@
-"""Faults that seeds and real processes have found, as the steps that led to them.
+"""Regression tests for bugs found by simulation seeds and by real processes.
 
-Their seeds are useless, because each change of the simulator changes all lives.
+Each test spells out the steps that triggered the bug, because any change to the simulator changes what a seed does.
 """
 
 import pytest
@@ -16,9 +16,10 @@ from tests.sim.cluster.operators import change
 from tests.support.votes import CHAIN, prevote
 
 
-def test_a_marker_from_the_page_cache_survives_a_power_cut(tmp_path):
-    """A process is killed before the marker is on disk. The next one finds it in the cache and arms its guard. After
-    a power cut the marker is missing, and must not make the guard unusable.
+def test_guard_survives_losing_unsynced_activation_marker(tmp_path):
+    """A process is killed before its marker is durable, and its successor activates from the cached copy.
+
+    If a power failure then removes the marker, the guard must remain usable.
     """
     cluster = dies_with_an_unsynced_marker(tmp_path)
     cluster.start("node-1")
@@ -42,9 +43,11 @@ def dies_with_an_unsynced_marker(folder):
     raise LookupError("no activation dies there")
 
 
-def test_a_late_node_is_refused_even_if_one_guard_accepted_its_vote(tmp_path):
-    """Another guard was past it, and the third was broken. Then the first continues, too, and must be asked again.
-    Otherwise the node gets neither a signature nor a refusal.
+def test_lagging_node_is_refused_even_if_one_guard_accepted_its_vote(tmp_path):
+    """A second guard is already past the vote, and the third is disabled.
+
+    When the first guard moves on too, it must be queried again. Otherwise the node gets neither a signature nor a
+    refusal.
     """
     cluster = Cluster(tmp_path, sentries=2).up()
     laggard, _ = cluster.sentries
@@ -68,8 +71,8 @@ def test_a_late_node_is_refused_even_if_one_guard_accepted_its_vote(tmp_path):
     assert isinstance(asked.answer, Rejected)
 
 
-def test_a_chain_that_is_activated_while_a_lease_expires_is_signed(tmp_path, monkeypatch):
-    """Nothing reports that, so three replicas could wait forever."""
+def test_chain_activated_during_lease_lapse_can_sign(tmp_path, monkeypatch):
+    """No event reports this case, so all three replicas could wait forever."""
     whole, activated, lapsed = Leadership.leads, Chain._apply_roster, []
 
     def be_activated(*args):
@@ -89,10 +92,8 @@ def test_a_chain_that_is_activated_while_a_lease_expires_is_signed(tmp_path, mon
 
 @pytest.mark.parametrize("goes", [Cluster.leave, Cluster.kill], ids=["in good order", "by kill -9"])
 @pytest.mark.parametrize("seed", range(1, 4))
-def test_the_leader_stays_if_no_replica_reaches_two_guards(tmp_path, seed, goes):
-    """One replica lost its guard, and another is offline. The others must not transfer the leadership back and forth
-    because of outdated reports.
-    """
+def test_leader_stays_if_no_replica_reaches_two_guards(tmp_path, seed, goes):
+    """One guard is disabled and another replica is offline. Stale reports must not make leadership flap."""
     cluster = Cluster(tmp_path, seed=seed).up()
     without, gone = cluster.others
     cluster.disable(without)
@@ -107,8 +108,8 @@ def leases(cluster):
     return sum(line == "this replica leads" for _, _, line in cluster.lines)
 
 
-def test_members_can_change_again_after_the_leader_was_removed(tmp_path):
-    """One of the three remaining replicas of five must not wait for the removed leader during the next change."""
+def test_membership_can_change_again_after_leader_was_removed(tmp_path):
+    """The three remaining replicas must not wait for the removed leader during the next change."""
     cluster = Cluster(tmp_path, 5, seed=3).up()
     holder, (driver, *others) = cluster.holder, cluster.others
     change(cluster, driver, driver, *others[:2])
@@ -118,7 +119,7 @@ def test_members_can_change_again_after_the_leader_was_removed(tmp_path):
     assert [member.id for member in cluster.process(driver).chain.roster.members] == [driver]
 
 
-def test_a_guard_restored_to_an_earlier_roster_is_refused(tmp_path):
+def test_guard_restored_to_earlier_roster_is_refused(tmp_path):
     cluster = Cluster(tmp_path, 5).up()
     assert cluster.ask(prevote(10)).signed
     name, *others = sorted(cluster.hosts)[:3]

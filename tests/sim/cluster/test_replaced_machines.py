@@ -1,4 +1,4 @@
-"""A majority of the members is connected. The chain continues, even if some of them are new or were offline."""
+"""Check that signing continues while a majority is connected, even if some hosts are new or were offline."""
 
 import pytest
 
@@ -19,9 +19,9 @@ def machines(tmp_path, monkeypatch):
 
 @pytest.fixture
 def replaced(machines):
-    """node-2 is a new machine with its old id, which the others know. Its guard is no member yet."""
+    """A cluster in which node-2 is a new host with the old replica ID, whose guard is not a member yet."""
     cluster = machines.cluster
-    # The latest change is reported to each replica that connects.
+    # Change the membership once, so that there is a change to report to each replica that connects.
     renew_guard(cluster, "node-1")
     assert machines.change("node-0", THREE)["ok"]
     cluster.run(3)
@@ -33,8 +33,8 @@ def replaced(machines):
     return machines
 
 
-def test_the_others_sign_while_a_new_machine_leads(replaced):
-    """A vote must not wait for its guard while every replica reports that it can sign."""
+def test_signing_continues_while_new_host_is_leader(replaced):
+    """A vote must not wait for the leader's non-member guard while every replica reports that it can sign."""
     cluster = replaced.cluster
     if cluster.holder != "node-2":
         assert cluster.process(cluster.holder).replica.leadership.hand_over("node-2")
@@ -44,7 +44,7 @@ def test_the_others_sign_while_a_new_machine_leads(replaced):
     assert cluster.ask(prevote(103)).signed
 
 
-def test_the_others_sign_during_a_rolling_restart(replaced):
+def test_signing_continues_during_rolling_restart(replaced):
     cluster = replaced.cluster
     for height, name in enumerate(("node-0", "node-1"), 102):
         cluster.leave(name)
@@ -54,8 +54,8 @@ def test_the_others_sign_during_a_rolling_restart(replaced):
         assert cluster.ask(prevote(height)).signed
 
 
-def test_a_repaired_replica_returns_while_another_fails(machines):
-    """node-3 replaced node-1 meanwhile. Only one replica is left that knows the last signature."""
+def test_repaired_replica_returns_while_another_fails(machines):
+    """node-3 has replaced node-1 in the meantime, and only one replica that knows the last signature is left."""
     cluster, present = machines.cluster, ("node-0", "node-2", "node-3")
     everybody = (*THREE, "node-3")
     cluster.kill(*THREE)
@@ -76,11 +76,11 @@ def test_a_repaired_replica_returns_while_another_fails(machines):
 
 
 class TestAskedToGiveItsGuardUp:
-    """Only the operator of its own machine can replace a guard, and never one that counts."""
+    """A guard can be replaced only by a command on its own host, and never while it counts toward a quorum."""
 
     @pytest.fixture
     def asked(self, machines):
-        """Send the command to a replica. Returns whether it obeys."""
+        """A function that asks a replica to renew its guard and returns whether it complied."""
 
         def ask(name, by=""):
             process = machines.cluster.process(name)
@@ -94,17 +94,17 @@ class TestAskedToGiveItsGuardUp:
 
         return ask
 
-    def test_a_working_guard_is_kept(self, asked):
+    def test_working_guard_is_kept(self, asked):
         assert not asked("node-0")
 
-    def test_a_disabled_guard_is_replaced(self, machines, asked):
+    def test_disabled_guard_is_replaced_only_on_local_request(self, machines, asked):
         machines.cluster.disable("node-0")
         assert not asked("node-0", "node-2")
         assert asked("node-0")
 
 
-def test_members_stay_while_another_signer_has_the_key(machines):
-    """A new one would not know the last signature, and sign."""
+def test_membership_cannot_change_while_key_is_exported(machines):
+    """A new member would not know the last signature, and could double-sign."""
     moves, pair = machines.cluster.process("node-0").chain.key_handover, ("node-0", "node-1")
     moves.give_away()
     machines.cluster.run(1)

@@ -1,4 +1,4 @@
-"""A home was restored from a backup from before the last change of members, or without its marker."""
+"""Tests for a home restored from a backup that predates a membership change or lacks the activation marker."""
 
 from shutil import copytree, rmtree
 
@@ -14,8 +14,8 @@ from tests.support.guard_homes import ACTIVATED, kind_of, open_offline
 from tests.support.votes import CHAIN, prevote
 
 
-def test_a_restored_home_never_signs_alone_beside_the_others(tmp_path):
-    """It must not become the leader and sign a conflicting vote."""
+def test_restored_standalone_home_never_signs_alongside_cluster(tmp_path):
+    """It must not become its own leader and sign a conflicting vote."""
     cluster = Cluster(tmp_path).up()
     assert cluster.ask(prevote(100)).signed
     change(cluster, "node-0", "node-0")
@@ -39,8 +39,8 @@ def test_a_restored_home_never_signs_alone_beside_the_others(tmp_path):
 
 
 @pytest.mark.parametrize("members", [("node-0",), ("node-0", "node-1")], ids=["alone", "with others"])
-def test_without_its_marker_a_guard_uses_its_last_member_list(tmp_path, members):
-    """No command may tell the operator of a single replica to give up its guard for others."""
+def test_guard_without_marker_uses_its_last_membership(tmp_path, members):
+    """In particular, a standalone replica's operator must not be told to give up the guard and rejoin others."""
     cluster = Cluster(tmp_path).up()
     assert cluster.ask(prevote(100)).signed
     change(cluster, "node-0", *members)
@@ -58,8 +58,8 @@ def test_without_its_marker_a_guard_uses_its_last_member_list(tmp_path, members)
     assert cluster.ask(prevote(101)).signed
 
 
-def test_a_guard_that_is_restored_after_its_replacement_disables_itself(tmp_path):
-    """Otherwise it could rejoin as a member that believes itself healthy, while the others ignore it."""
+def test_guard_restored_after_its_replacement_disables_itself(tmp_path):
+    """Otherwise it could rejoin and report itself as healthy while its peers ignore it."""
     cluster, backup = Cluster(tmp_path).up(), tmp_path / "backup"
     home = cluster.hosts["node-0"].home.path
     image = cluster.image("node-0")

@@ -1,4 +1,4 @@
-"""Two replicas sign alone with one key, because each was activated separately. Then they connect to each other."""
+"""Test two standalone replicas that were activated separately with the same key and later connect to each other."""
 
 from cmkms.core.guard.status import GuardPhase
 from cmkms.replica.chain.rival_cluster import PATIENCE_SECONDS
@@ -8,7 +8,7 @@ from tests.support.votes import prevote
 ONE, OTHER = "node-0", "node-1"
 
 
-def test_one_of_two_single_replicas_with_one_key_stops_permanently(tmp_path, monkeypatch):
+def test_one_of_two_standalone_replicas_with_same_key_stops_permanently(tmp_path, monkeypatch):
     machines = Machines(tmp_path, 1, monkeypatch)
     cluster, hosts = machines.cluster, machines.hosts
     machines.found((ONE,))

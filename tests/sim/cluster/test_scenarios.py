@@ -1,4 +1,4 @@
-"""Replicas that die during their activation, and guards that forget votes."""
+"""Tests for replicas that crash during activation, and for guards that lose accepted votes."""
 
 import pytest
 
@@ -14,7 +14,7 @@ ONE, TWO = precommit(10), precommit(10, block=BLOCK_B)
 
 @pytest.fixture
 def cluster(tmp_path):
-    """The first node is connected to the leader, the second to another replica."""
+    """A cluster with one node connected to the leader and a second connected to a follower."""
     cluster = Cluster(tmp_path, sentries=2).up()
     cluster.sentries[0].connect(cluster.holder)
     cluster.sentries[1].connect(cluster.others[0])
@@ -23,7 +23,7 @@ def cluster(tmp_path):
 
 class TestActivation:
     @pytest.mark.parametrize("operation", range(1, 40, 3))
-    def test_a_replica_killed_anywhere_in_its_activation_is_activated_with_the_others(self, tmp_path, operation):
+    def test_activation_completes_after_crash_at_any_disk_operation(self, tmp_path, operation):
         cluster = Cluster(tmp_path)
         host = cluster.hosts["node-1"]
         host.disk.kill_at = operation
@@ -39,10 +39,10 @@ class TestActivation:
 
 
 class TestAGuardForgets:
-    """Its vote counts permanently. If it forgot it and accepted another one, two votes could be signed."""
+    """An accepted vote counts forever, so a guard that forgot it and accepted another could cause a double-sign."""
 
-    def test_a_new_guard_file_accepts_nothing(self, cluster):
-        """It accepted one block with the leader, and would accept the other with the third replica."""
+    def test_new_guard_file_accepts_nothing(self, cluster):
+        """The lost guard accepted one block with the leader, and would accept another with the third replica."""
         holder, (forgets, third) = cluster.holder, cluster.others
         cluster.links.block([(third, holder), (holder, third), (forgets, holder)])
         cluster.sentries[0].ask(ONE)
@@ -65,8 +65,8 @@ class TestAGuardForgets:
         assert cluster.ask(prevote(11)).signed
 
     @pytest.mark.parametrize("remembers", [False, True])
-    def test_a_restored_guard_does_not_count_if_another_replica_saw_it_ahead(self, cluster, remembers):
-        """Also if the forgotten signature is in its home, because it may have forgotten more."""
+    def test_restored_guard_does_not_count_if_peer_saw_it_further_ahead(self, cluster, remembers):
+        """This holds even if its home still has the last signature, because it may have lost more than that."""
         holder, (forgets, third) = cluster.holder, cluster.others
         before = cluster.image(forgets)
         cluster.links.block(cluster.links.ways(holder, third))

@@ -1,4 +1,4 @@
-"""A split key signs like a whole one, through failures and renewals. Every given share is judged."""
+"""Tests for threshold signing through failures and share renewals. The judge checks every signature share."""
 
 import pytest
 
@@ -14,7 +14,7 @@ def cluster(tmp_path):
     return Cluster(tmp_path, threshold=2).up()
 
 
-def test_a_silent_signer_is_replaced_by_another(cluster):
+def test_unresponsive_cosigner_is_replaced(cluster):
     assert cluster.ask(precommit(1)).signed
     for name in sorted(set(cluster.hosts) - {cluster.holder}):
         cluster.stop(name)
@@ -22,7 +22,7 @@ def test_a_silent_signer_is_replaced_by_another(cluster):
         cluster.resume(name)
 
 
-def test_distant_replicas_are_rarely_asked_twice(cluster):
+def test_distant_cosigners_are_rarely_asked_twice(cluster):
     cluster.links.slow = {way: (0.04, 0.04) for pair in cluster.links.all_pairs() for way in cluster.links.ways(*pair)}
     cluster.run(2.0)
     before = len(cluster.judge._nonces)
@@ -31,7 +31,7 @@ def test_distant_replicas_are_rarely_asked_twice(cluster):
     assert len(cluster.judge._nonces) - before < 50
 
 
-def test_raw_bytes_are_signed_together_for_the_node_of_any_replica(cluster):
+def test_any_replica_can_get_raw_bytes_cosigned(cluster):
     request = SignRawBytesRequest(CHAIN, bytes(35_000), "compactBlock")
     signatures = []
     for number, process in enumerate(cluster.running, 1):
@@ -40,7 +40,7 @@ def test_raw_bytes_are_signed_together_for_the_node_of_any_replica(cluster):
     assert all(is_signature(raw_sign_bytes(request), signature) for signature in signatures)
 
 
-def test_a_replica_without_a_share_does_not_lead(tmp_path):
+def test_replica_without_share_does_not_become_leader(tmp_path):
     cluster = Cluster(tmp_path, threshold=2)
     for path in cluster.hosts["node-0"].home.chain_dir(CHAIN).glob("share-*"):
         path.unlink()
@@ -49,7 +49,7 @@ def test_a_replica_without_a_share_does_not_lead(tmp_path):
     assert cluster.ask(prevote(1), within=0.5).signed
 
 
-def test_a_lost_share_is_replaced_if_more_than_a_majority_signs(tmp_path):
+def test_lost_share_is_replaced_when_threshold_exceeds_majority(tmp_path):
     cluster = Cluster(tmp_path, 5, threshold=4)
     for path in cluster.hosts["node-0"].home.chain_dir(CHAIN).glob("share-*"):
         path.unlink()
@@ -57,12 +57,12 @@ def test_a_lost_share_is_replaced_if_more_than_a_majority_signs(tmp_path):
     assert cluster.run(10.0, until=lambda: cluster.process("node-0").chain.sharing.current is not None)
 
 
-def test_false_shares_of_one_replica_do_not_prevent_signing(cluster):
+def test_false_share_reports_from_one_replica_do_not_prevent_signing(cluster):
     first, liar = cluster.holder, cluster.process(cluster.others[0]).chain.sharing
     old, send = liar.current, liar._send
 
     def lie(member, message):
-        """It tells the leader that it only has the old share, and tells the other replica the truth."""
+        """Tell the leader that only the old share is stored, and tell the other replica the truth."""
         if isinstance(message, State) and member == first:
             message = State(message.key, (StoredEpoch(old.id, old.number, staged=False),))
         send(member, message)
@@ -73,7 +73,7 @@ def test_false_shares_of_one_replica_do_not_prevent_signing(cluster):
     assert cluster.ask(prevote(1), within=1.0).signed
 
 
-def test_raw_bytes_allowed_by_one_replica_only_time_out_and_votes_continue(cluster):
+def test_raw_bytes_allowed_by_only_one_replica_time_out_without_blocking_votes(cluster):
     chain = next(process.chain for process in cluster.running if process.holds)
     chain.transport.raw_bytes.ids = {"only here"}
     chain.transport.raw_bytes.sign(SignRawBytesRequest(CHAIN, b"content", "only here"), pytest.fail)

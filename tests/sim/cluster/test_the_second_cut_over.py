@@ -1,4 +1,4 @@
-"""A plain node used the key for a while. The key returns to replicas whose guards were activated before."""
+"""Tests for moving a key back to an already activated cluster after a node has signed with it directly."""
 
 import pytest
 from msgspec.structs import replace
@@ -23,8 +23,8 @@ def cluster(tmp_path):
     return Cluster(tmp_path).up()
 
 
-def test_after_an_import_on_all_replicas_nothing_conflicts_with_the_node(cluster):
-    """Members do not wait for a state file. They continue at their watermark, even if one gets a file."""
+def test_import_on_all_replicas_prevents_conflict_with_node(cluster):
+    """Active members resume from their watermarks without waiting for a state file, even if one of them gets one."""
     assert cluster.ask(precommit(100)).signed
     cluster.kill(*cluster.hosts)
     for host in cluster.hosts.values():
@@ -38,8 +38,8 @@ def test_after_an_import_on_all_replicas_nothing_conflicts_with_the_node(cluster
     assert cluster.ask(precommit(201)).signed
 
 
-def test_a_state_file_copied_to_one_running_replica_raises_all_guards(cluster):
-    """No replica has to be stopped, and no guard stays below the node's last signature."""
+def test_state_file_copied_to_one_running_replica_raises_all_guards(cluster):
+    """No replica has to be stopped, and no guard is left below the node's last signature."""
     assert cluster.ask(precommit(100)).signed
     name = cluster.others[0]
     cluster.judge.signed_elsewhere(copy_state(cluster.hosts[name], 200))
@@ -53,7 +53,7 @@ def test_a_state_file_copied_to_one_running_replica_raises_all_guards(cluster):
     assert cluster.ask(precommit(201)).signed
 
 
-def test_an_incomplete_state_file_is_waited_for(cluster):
+def test_incomplete_state_file_is_retried(cluster):
     host = cluster.hosts["node-0"]
     cluster.judge.signed_elsewhere(copy_state(host, 200))
     whole = host.files.state_file.read_bytes()
@@ -65,8 +65,8 @@ def test_an_incomplete_state_file_is_waited_for(cluster):
     assert not cluster.ask(precommit(199)).signed
 
 
-def test_the_others_report_a_refused_state_file_until_it_is_applied(cluster):
-    """The others must report it, because an operator may ask them before starting a node. The guard still counts."""
+def test_peers_report_rejected_state_file_until_it_is_applied(cluster):
+    """An operator may check any replica before starting a node. The affected guard still counts."""
     host = cluster.hosts["node-0"]
     host.files.state_file.write_text('{"height": "2')
     cluster.run(0.5)
@@ -84,8 +84,8 @@ def test_the_others_report_a_refused_state_file_until_it_is_applied(cluster):
     assert guards.note is None
 
 
-def test_a_second_state_file_during_the_rename_of_the_first_counts(cluster, monkeypatch):
-    """It must not be renamed unread instead of the first file, because the guards would stay below it."""
+def test_state_file_replaced_while_being_applied_is_not_lost(cluster, monkeypatch):
+    """The second file must not be renamed unread in place of the first, or the guards would stay below it."""
     host = cluster.hosts["node-0"]
     copies = [250]
 
@@ -101,8 +101,8 @@ def test_a_second_state_file_during_the_rename_of_the_first_counts(cluster, monk
     assert not cluster.ask(precommit(249)).signed
 
 
-def test_a_state_file_without_a_signature_needs_an_import_by_most_guards(cluster):
-    """A renamed file is no proof: with an import at one of three, the others could sign below it."""
+def test_state_file_without_signature_must_be_imported_by_majority(cluster):
+    """If only one of three replicas imported it, the other two could still sign below it."""
     assert cluster.ask(precommit(100)).signed
     first, second = (cluster.hosts[name] for name in cluster.others)
     for host in (first, second):
@@ -116,8 +116,8 @@ def test_a_state_file_without_a_signature_needs_an_import_by_most_guards(cluster
     assert not cluster.ask(precommit(150)).signed
 
 
-def test_the_last_vote_is_answered_if_one_guard_has_another_and_one_is_offline(cluster):
-    """A validator alone on its chain requests its last vote again after a restart, with a new timestamp."""
+def test_last_vote_is_repeated_with_one_conflicting_guard_and_one_offline(cluster):
+    """A chain's only validator requests its last vote again after a restart, with a new timestamp."""
     second, third = cluster.others
     leave_a_vote(cluster, 101)
     cluster.heal()
@@ -131,14 +131,14 @@ def test_the_last_vote_is_answered_if_one_guard_has_another_and_one_is_offline(c
 
 
 def _reported_reason(cluster, host):
-    """The remedy for this replica's operator, as the others report it."""
+    """Return the problem that a peer reports for this host's guard."""
     other = next(process for process in cluster.running if process.host is not host)
     return other.replica.others.guards(CHAIN)[host.name].claim.reason
 
 
 @pytest.mark.parametrize("running", [True, False], ids=["while it runs", "before its start"])
-def test_a_state_file_at_a_replica_that_does_not_sign_must_be_moved(tmp_path, running):
-    """A guard that missed two changes of members must not rename the file, because the others would sign below it."""
+def test_state_file_on_non_member_must_be_moved(tmp_path, running):
+    """A replica that missed two membership changes must not consume the file, or the others would sign below it."""
     cluster = Cluster(tmp_path, 5).up()
     spare = cluster.others[0]
     cluster.kill(spare, machine=True)
@@ -165,7 +165,7 @@ def test_a_state_file_at_a_replica_that_does_not_sign_must_be_moved(tmp_path, ru
 
 @pytest.fixture
 def astray(cluster):
-    """All run again. The former leader's guard has a vote at 101 that nobody signed."""
+    """A restarted cluster in which the former leader's guard holds an unsigned vote at height 101."""
     leave_a_vote(cluster, 101)
     cluster.heal()
     cluster.run(2)
@@ -173,8 +173,8 @@ def astray(cluster):
 
 
 @pytest.mark.parametrize("seconds", [0, 0.002, 0.005])
-def test_the_last_vote_is_answered_as_soon_as_the_state_file_is_renamed(astray, seconds):
-    """The stray vote of one guard must not refuse it permanently."""
+def test_last_vote_is_repeated_as_soon_as_state_file_is_renamed(astray, seconds):
+    """One guard's stray vote must not cause a permanent refusal."""
     host = astray.hosts[astray.others[0]]
     astray.judge.signed_elsewhere(copy_state(host, 101, BLOCK_B))
     assert astray.run(5, until=lambda: not host.files.state_file.exists())

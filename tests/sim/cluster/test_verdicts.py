@@ -1,4 +1,4 @@
-"""The status of a cluster, and what happens to the next vote."""
+"""Check that the cluster's reported health and fault tolerance match what happens to the next vote."""
 
 from shutil import copytree
 
@@ -13,7 +13,7 @@ from tests.sim.cluster.operators import begin, change, renew_guard
 from tests.support.votes import CHAIN, prevote
 
 SOON = 1.0
-"""A second. An election takes half of it."""
+"""Time for the cluster to settle. An election takes half of it."""
 
 
 def verdicts(cluster):
@@ -21,13 +21,13 @@ def verdicts(cluster):
 
 
 def common_status(cluster):
-    """The common status of all replicas: whether they can sign, and how many more may fail."""
+    """Assert that all replicas agree, and return whether they can sign and how many more may fail."""
     [alike] = {(verdict.can_sign, verdict.spare) for verdict in verdicts(cluster).values()}
     return alike
 
 
 def lose_share(cluster, name):
-    """Its share is missing at the next start."""
+    """Restart a replica without its key share."""
     cluster.kill(name)
     home = cluster.hosts[name].home
     store = ShareStore(home, CHAIN, read_key_marker(home, CHAIN))
@@ -37,7 +37,7 @@ def lose_share(cluster, name):
     cluster.run(SOON)
 
 
-def test_with_four_of_five_signers_one_replica_can_fail(tmp_path):
+def test_four_of_five_threshold_tolerates_one_failure(tmp_path):
     cluster = Cluster(tmp_path, 5, threshold=4).up()
     assert common_status(cluster) == (True, 1)
     cluster.kill(cluster.others[0])
@@ -50,8 +50,8 @@ def test_with_four_of_five_signers_one_replica_can_fail(tmp_path):
     assert not cluster.run(SOON, until=lambda: cluster.judge.signed)
 
 
-def test_a_cut_between_two_replicas_leaves_no_spare(tmp_path):
-    """All report the same. Without the third replica, neither of the two could lead."""
+def test_partition_between_two_replicas_leaves_no_fault_tolerance(tmp_path):
+    """All replicas agree on this: without the third replica, neither of the two could become leader."""
     cluster = Cluster(tmp_path).up()
     one, other = cluster.others
     cluster.links.block(cluster.links.ways(one, other))
@@ -60,7 +60,7 @@ def test_a_cut_between_two_replicas_leaves_no_spare(tmp_path):
     assert cluster.process(one).replica.others.reported(other)[0] == cluster.holder
 
 
-def test_an_offline_replica_differs_from_one_that_left_a_moment_ago(tmp_path):
+def test_offline_replica_is_distinguished_from_one_that_just_left(tmp_path):
     cluster = Cluster(tmp_path).up()
     gone = cluster.others[0]
     cluster.kill(gone)
@@ -71,7 +71,7 @@ def test_an_offline_replica_differs_from_one_that_left_a_moment_ago(tmp_path):
         } == {left}
 
 
-def test_a_replica_without_a_share_is_no_spare(tmp_path):
+def test_replica_without_share_adds_no_fault_tolerance(tmp_path):
     cluster = Cluster(tmp_path, threshold=2).up()
     holder, (one, other) = cluster.holder, cluster.others
     lose_share(cluster, one)
@@ -85,7 +85,7 @@ def test_a_replica_without_a_share_is_no_spare(tmp_path):
     assert not cluster.run(SOON, until=lambda: cluster.judge.signed)
 
 
-def test_below_the_starting_height_status_shows_the_next_height(tmp_path):
+def test_status_shows_starting_height_while_node_is_below_it(tmp_path):
     cluster = Cluster(tmp_path)
     for host in cluster.hosts.values():
         host.never_signed = False
@@ -103,7 +103,7 @@ def test_below_the_starting_height_status_shows_the_next_height(tmp_path):
     assert cluster.ask(prevote(46)).signed
 
 
-def test_a_home_from_before_the_last_change_is_named_with_its_remedy(tmp_path):
+def test_home_from_before_last_change_is_reported_with_remedy(tmp_path):
     cluster = Cluster(tmp_path).up()
     old = cluster.others[0]
     before = cluster.image(old)
@@ -112,7 +112,7 @@ def test_a_home_from_before_the_last_change_is_named_with_its_remedy(tmp_path):
     renew_guard(cluster, old)
     change(cluster, cluster.holder)
     assert common_status(cluster) == (True, 1)
-    # No running replica knows the newer one.
+    # Restart all replicas, so that none remembers the newer guard.
     cluster.kill(*cluster.hosts)
     cluster.roll_back(old, before)
     copytree(backup, home, dirs_exist_ok=True)
@@ -124,7 +124,7 @@ def test_a_home_from_before_the_last_change_is_named_with_its_remedy(tmp_path):
     assert f"`cmkms cluster renew-guard {old}`" in why
 
 
-def test_replicas_whose_keys_are_out_of_reach_are_no_spare(tmp_path):
+def test_replicas_with_unreachable_key_store_add_no_fault_tolerance(tmp_path):
     cluster = Cluster(tmp_path).up()
     for name in cluster.others:
         cluster.process(name).chain.key.trouble = KeyStoreFails("the HSM does not answer")

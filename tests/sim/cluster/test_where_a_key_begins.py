@@ -1,4 +1,4 @@
-"""A key starts at its operator's height, and never below the last signature that any replica knows."""
+"""Tests for the initial watermark: the operator's chosen height, but never below any replica's last signature."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from tests.sim.cluster.operators import begin, change, copy_state
 from tests.support.votes import BLOCK_B, CHAIN, precommit
 
 _BOUND = 19
-"""The disk operation after which a guard is bound, without a marker."""
+"""The disk operation after which a guard is bound but has no activation marker yet."""
 
 
 @pytest.fixture
@@ -23,13 +23,13 @@ def cluster(tmp_path):
 
 
 def _up(cluster, *names, at=0):
-    """Start these replicas, and set the starting height at one of them."""
+    """Start these replicas and activate the key on one of them."""
     cluster.start(*names)
     cluster.run(0.5)
     assert begin(cluster, cluster.running[at].host.name)["ok"]
 
 
-def test_no_state_file_starts_a_key(cluster):
+def test_state_file_alone_does_not_activate_key(cluster):
     copy_state(cluster.hosts["node-1"], 100)
     cluster.start()
     cluster.run(3)
@@ -37,7 +37,7 @@ def test_no_state_file_starts_a_key(cluster):
     assert cluster.process("node-2").chain.waiting_for == NotReady(NotActivated(CHAIN))
 
 
-def test_all_replicas_start_at_the_highest_known_height(cluster):
+def test_all_replicas_start_at_highest_known_height(cluster):
     copy_state(cluster.hosts["node-0"], 100)
     cluster.start()
     cluster.run(1)
@@ -48,7 +48,7 @@ def test_all_replicas_start_at_the_highest_known_height(cluster):
     _begins_above_200(cluster)
 
 
-def test_the_others_start_without_a_missing_replica_that_joins_later(cluster):
+def test_activation_without_missing_replica_that_joins_later(cluster):
     copy_state(cluster.hosts["node-0"], 200)
     cluster.start("node-0", "node-1")
     cluster.run(1)
@@ -65,8 +65,8 @@ def test_the_others_start_without_a_missing_replica_that_joins_later(cluster):
     assert cluster.ask(precommit(203)).signed
 
 
-def test_an_excluded_replica_never_starts_another_activation(cluster):
-    """Two operators exclude a different replica each. At most one of the two activations succeeds."""
+def test_excluded_replica_never_starts_second_activation(cluster):
+    """Two operators each exclude a different replica. At most one of the two activations may succeed."""
     for host in cluster.hosts.values():
         copy_state(host, 200)
     cluster.links.block([("node-0", "node-2"), ("node-2", "node-0")])
@@ -79,10 +79,8 @@ def test_an_excluded_replica_never_starts_another_activation(cluster):
     assert len(rosters) <= 1
 
 
-def test_only_a_waiting_node_shows_the_height_of_the_chain(cluster):
-    """A node asked a waiting replica once, while the old signer was restarted. Then the old signer continued for an
-    hour.
-    """
+def test_only_waiting_node_indicates_current_chain_height(cluster):
+    """A node sent one request while the old signer was restarting, and the old signer then kept signing."""
 
     def known():
         return operate(cluster.process("node-0").replica, {"do": "known", "chain": CHAIN})
@@ -103,16 +101,14 @@ def test_only_a_waiting_node_shows_the_height_of_the_chain(cluster):
 def _begins_above_200(cluster):
     assert cluster.run(5, until=lambda: all(process.chain.is_active for process in cluster.running))
     assert not cluster.ask(precommit(150)).signed
-    # A state file may be one block old.
+    # The state file may be one block out of date.
     assert not cluster.ask(precommit(201)).signed
     assert cluster.ask(precommit(202)).signed
 
 
 @pytest.mark.parametrize("phase", [GuardPhase.BOUND, GuardPhase.ARMED], ids=["all are bound", "the first is armed"])
-def test_a_state_file_that_arrives_during_activation_raises_all_guards(cluster, phase):
-    """Its replica is armed above the file and renames it. The others, which are armed at that moment, must know it,
-    too.
-    """
+def test_state_file_arriving_during_activation_raises_all_guards(cluster, phase):
+    """Its replica activates above the file and renames it, so guards that activate at the same time must rise too."""
     copy_state(cluster.hosts["node-0"], 100)
     _up(cluster)
     while min(process.chain.guard.phase for process in cluster.running) < GuardPhase.BOUND or not any(
@@ -127,8 +123,8 @@ def test_a_state_file_that_arrives_during_activation_raises_all_guards(cluster, 
 
 
 @pytest.mark.parametrize("operations", [_BOUND, _BOUND + 2], ids=["bound", "its marker written"])
-def test_a_state_file_of_an_offline_replica_raises_all_unarmed_guards(tmp_path, operations):
-    """Its first message after a restart must contain the file, or the others are armed below it."""
+def test_state_file_of_offline_replica_raises_all_inactive_guards(tmp_path, operations):
+    """Its first message after restarting must include the file, or the others would activate below it."""
     cluster = Cluster(tmp_path, seed=35)
     late = cluster.hosts["node-2"]
     for host in cluster.hosts.values():

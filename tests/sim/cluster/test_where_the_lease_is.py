@@ -1,4 +1,4 @@
-"""The replica that serves the node becomes the leader, and stays it."""
+"""Tests for leader placement and transfer: the replica that serves the node becomes leader and stays leader."""
 
 import pytest
 
@@ -20,7 +20,7 @@ def serve_a_node(cluster, name, pace=0.3):
     cluster.run(1.0)
 
 
-def test_the_leader_follows_the_node_within_a_second(cluster):
+def test_leadership_follows_node_within_one_second(cluster):
     node = cluster.sentries[0]
     node.pace = 0.3
     for _ in range(3):
@@ -30,7 +30,7 @@ def test_the_leader_follows_the_node_within_a_second(cluster):
         assert cluster.run(1.0, until=lambda: cluster.holder == node.connected)
 
 
-def test_the_leader_does_not_alternate_between_two_nodes(cluster):
+def test_leadership_does_not_flap_between_two_nodes(cluster):
     for node, name in zip(cluster.sentries, cluster.others, strict=True):
         node.connect(name)
         node.pace = 0.3
@@ -42,7 +42,7 @@ def test_the_leader_does_not_alternate_between_two_nodes(cluster):
     assert (cluster.holder, cluster.process(holder).replica.leadership.term) == (holder, term)
 
 
-def test_a_leader_chosen_by_an_operator_stays_though_the_node_is_elsewhere(cluster):
+def test_leader_chosen_by_operator_stays_although_node_is_elsewhere(cluster):
     left, to = cluster.holder, cluster.others[1]
     serve_a_node(cluster, left)
     assert hand_over(cluster, to, left) == f"{left} is the leader already"
@@ -56,7 +56,7 @@ def test_a_leader_chosen_by_an_operator_stays_though_the_node_is_elsewhere(clust
 
 
 @pytest.mark.parametrize("at", [0, 1])
-def test_an_operator_can_choose_the_leader_at_any_replica(cluster, at):
+def test_handover_can_be_requested_on_any_replica(cluster, at):
     left, here, to = cluster.holder, cluster.others[0], cluster.others[at]
     serve_a_node(cluster, left)
     assert not hand_over(cluster, here, to)
@@ -65,16 +65,16 @@ def test_an_operator_can_choose_the_leader_at_any_replica(cluster, at):
     assert cluster.holder == to
 
 
-def test_if_the_chosen_leader_stops_another_leads_immediately(cluster):
-    """Otherwise each restart in a rolling upgrade costs an election, which is half a second without a signature."""
+def test_another_replica_leads_immediately_if_handover_target_stops(cluster):
+    """Otherwise each restart in a rolling upgrade would need an election, which stalls signing for half a second."""
     left, to = cluster.holder, cluster.others[0]
     cluster.begin_to_leave(to)
     assert not hand_over(cluster, left, to)
     assert cluster.run(0.1, until=lambda: cluster.holder not in {"", to})
 
 
-def test_a_stopping_replica_does_not_get_the_leadership_back(cluster):
-    """If it refused, the node would wait for an election."""
+def test_stopping_replica_does_not_regain_leadership(cluster):
+    """It would decline the transfer, and the node would have to wait for an election."""
     left = cluster.holder
     serve_a_node(cluster, left, pace=0.05)
     cluster.process(left).replica.resign()
@@ -85,13 +85,13 @@ def test_a_stopping_replica_does_not_get_the_leadership_back(cluster):
 
 
 def hand_over(cluster, name, to=""):
-    """Run `cmkms cluster handover` there. Returns why not."""
+    """Run `cmkms cluster handover` on a replica and return the reason for any refusal."""
     return operate(cluster.process(name).replica, {"do": "hand over", "to": to}).get("why", "")
 
 
 @pytest.mark.parametrize("seed", [2, 7])
-def test_no_second_leader_is_elected_after_a_vote(tmp_path, seed):
-    """One of the three members has not heard the leader for a while, and the two new ones never have."""
+def test_membership_change_never_produces_two_leaders(tmp_path, seed):
+    """One of the three members has not heard from the leader for a while, and the two new members never have."""
     cluster = Cluster(tmp_path, 5, seed=seed).up()
     leader, third, cut_off = [cluster.holder, *cluster.others][:3]
     change(cluster, leader, leader, third, cut_off)

@@ -1,4 +1,4 @@
-"""`python -m tests.sim.core`: searches for a way in which the code around the core can cause a double signature."""
+"""`python -m tests.sim.core`: search for a way in which code outside the safety core can cause a double-sign."""
 
 import argparse
 import json
@@ -15,13 +15,13 @@ from tests.support.provenance import COMMAND, COMMIT
 
 
 def say(line):
-    """Print to the terminal."""
+    """Print a line and flush it."""
     sys.stdout.write(line + "\n")
     sys.stdout.flush()
 
 
 def main():
-    """Return 0 if no key signed twice; with `--mistakes`, if each mistake caused a double signature."""
+    """Return 0 if there was no double-sign or, with `--mistakes`, if every seeded bug caused one."""
     parser = argparse.ArgumentParser(prog="python -m tests.sim.core", description=__doc__)
     parser.add_argument("--minutes", type=float, default=1.0, help="how long to search; with --mistakes, for each")
     parser.add_argument("--jobs", type=int, default=2)

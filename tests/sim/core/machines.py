@@ -1,6 +1,6 @@
-"""Machines with only the core of cmkms, on real files, and a judge that sees each signature.
+"""Hosts that run only the safety core of cmkms, on real files, and a judge that sees every signature.
 
-A machine may be killed at any disk operation. Synced data stays; `tests/sim/guard/` tries disks that forget.
+A host can be killed at any disk operation, but keeps its synced data. `tests/sim/guard/` covers disks that lose data.
 """
 
 import hashlib
@@ -26,31 +26,31 @@ from tests.support.guard_records import CHAIN, KEY_HASH, make_guard_files
 
 
 class SignedTwiceError(AssertionError):
-    """A double signature."""
+    """The key double-signed."""
 
 
 class Killed(BaseException):
-    """The process ends here."""
+    """Raised to simulate the death of a process."""
 
 
 class Judge:
-    """Knows the height, round and step of each signature from the author of the bytes, and never asks the product."""
+    """Detects double-signs, taking each message's HRS from the test that built it rather than from cmkms."""
 
     def __init__(self):
         self.places = {}
-        """Height, round and step by sign-bytes."""
+        """The (height, round, step) of each message, keyed by its sign-bytes."""
         self.signed = {}
         self.shares = {}
         self.lines = []
 
     def see(self, sign_bytes):
-        """The key has made a signature."""
+        """Record a signature, and raise `SignedTwiceError` if it conflicts with an earlier one."""
         place = self.places[sign_bytes]
         if self.signed.setdefault(place, sign_bytes) != sign_bytes:
             raise SignedTwiceError(f"two signatures at {place}")
 
     def see_share(self, machine, sign_bytes, roster, needed):
-        """A machine has made a share. With `needed` shares for one roster, anybody has a signature."""
+        """Record a signature share. `needed` shares under one roster count as a signature."""
         givers = self.shares.setdefault((sign_bytes, roster), set())
         givers.add(machine)
         if len(givers) >= needed:
@@ -58,11 +58,11 @@ class Judge:
 
 
 class DyingDisk(Disk):
-    """The real disk. A process may die before or after any change."""
+    """A real disk that can kill the process just before or after any modification."""
 
     def __init__(self):
         self.left = None
-        """The number of changes that the process survives; None: all."""
+        """The number of modifications until the process is killed, or None to never kill it."""
 
     def change(self, do, *args):
         if self.left is not None:
@@ -92,15 +92,15 @@ class DyingDisk(Disk):
 
 @cache
 def identity_of(name):
-    """The hash of a machine's identity key."""
+    """Return the hash of a host's identity key."""
     return signs(hashlib.sha256(name.encode()).digest())(GuardProgress(b"", b"", 0)).identity
 
 
 class Machine:
-    """One machine: its home, its identity, and the core of its process, if one is running."""
+    """A host with its home, its identity and, while a process is running, the safety core."""
 
     def __init__(self, folder, name, listed, judge, now):
-        """`listed`: the replicas in its peer list. `now` returns the time."""
+        """Create the host. `listed` is its peer list, and `now` returns the current time."""
         self.name, self.judge = name, judge
         self.clocks = GuardClocks(wall=now, monotonic=now)
         self.sign = signs(hashlib.sha256(name.encode()).digest())
@@ -113,7 +113,7 @@ class Machine:
         self.guard = None
 
     def start(self):
-        """Start a process: open the guard's file, or make the first one."""
+        """Start a process, opening the guard file or creating it if there is none."""
         self.disk.left = None
         files, disk = self.files, self.disk
         disk.make_dir(files.path.parent)
@@ -144,13 +144,13 @@ class Machine:
         return messages
 
     def stop(self):
-        """End the process immediately."""
+        """Stop the process immediately."""
         if self.guard is not None:
             self.guard.close()
         self.guard = None
 
     def lose_guard(self):
-        """Its operator replaces the guard, because the disk was lost. The home has a note about it."""
+        """Replace the guard as an operator would after a disk loss, and mark the home as waiting to rejoin."""
         self.stop()
         shutil.rmtree(self.files.path.parent)
         self.files.joins_file.parent.mkdir(exist_ok=True)

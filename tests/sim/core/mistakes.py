@@ -1,4 +1,4 @@
-"""Deadly mistakes in the core, made on purpose, one at a time. The search must find each of them."""
+"""Seeded bugs in the safety core, injected one at a time. The search must find a double-sign for each."""
 
 from pathlib import Path
 from types import SimpleNamespace
@@ -22,18 +22,18 @@ _NOWHERE = Path("/nowhere")
 
 
 def mistake(put_in):
-    """Register a mistake under its name."""
+    """Register a seeded bug under its function's name."""
     MISTAKES[put_in.__name__.replace("_", " ")] = put_in
     return put_in
 
 
 def _lax_file(product):
-    """Each write is checked again against the one before. So a mistake in the decision alone has no effect."""
+    """Disable the guard file's own check on each write, which would otherwise mask a wrong decision."""
     product.setattr(record_file, "_not_a_successor", lambda _older, _newer: None)
 
 
 def _accepts(product, kind):
-    """Let a guard accept instead of giving one of its other answers."""
+    """Make the guard accept a vote wherever it would have returned a `kind` verdict."""
     rule = decide.decide
 
     def lax(state, request):
@@ -44,7 +44,7 @@ def _accepts(product, kind):
     product.setattr(guard, "decide", lax)
 
 
-# ------------------------------------------------------------------------------------------------------------ a guard
+# ------------------------------------------------------------------------------------------------------------ the guard
 
 
 @mistake
@@ -75,7 +75,7 @@ def accept_for_any_roster(product):
 
 @mistake
 def answer_before_it_is_written(product):
-    """The record is only in memory, and written with the next one."""
+    """Keep each record in memory only, and write it when the next one arrives."""
 
     def later(disk_file, record):
         late = getattr(disk_file, "late", None)
@@ -88,7 +88,7 @@ def answer_before_it_is_written(product):
     product.setattr(GuardFile, "write", later)
 
 
-# ------------------------------------------------------------------------------------------------------- a signature
+# -------------------------------------------------------------------------------------------------------------- signing
 
 
 @mistake
@@ -156,7 +156,7 @@ class _Anything(bytes):
     __hash__ = bytes.__hash__
 
 
-# ------------------------------------------------------------------------------------------------------- a beginning
+# ----------------------------------------------------------------------------------------------------------- activation
 
 
 @mistake
@@ -184,7 +184,7 @@ def begin_once_more_in_a_home_that_has_signed(product):
     product.setattr(Guard, "bind", anywhere)
 
 
-# ------------------------------------------------------------------------------------------------ a change of members
+# --------------------------------------------------------------------------------------------------- membership changes
 
 
 @mistake

@@ -1,4 +1,4 @@
-"""Runs lives of the core with lies around it, one after the other, as many as there is time for."""
+"""Run the adversary against the safety core for as many seeds as time allows."""
 
 import tempfile
 import time
@@ -17,12 +17,12 @@ from tests.sim.core.outside import Outside
 
 SIZES = (3, 5, 3, 1)
 STEPS = 1500
-MEMORY = Path("/dev/shm")  # noqa: S108 - what is lost with the power is no matter here
+MEMORY = Path("/dev/shm")  # noqa: S108 - these files need not survive a power failure
 _AT_ONCE = 25
 
 
 def live(seed):
-    """Run one life. Returns what was seen in it, and what went wrong."""
+    """Run one seed, and return its event counts and a description of any double-sign."""
     with tempfile.TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as folder:
         life = Outside(Path(folder), seed, SIZES[seed % len(SIZES)])
         try:
@@ -44,7 +44,7 @@ def _live_some(first):
 
 
 def search(seconds, jobs, first=0):
-    """Yield the number of lives, what was seen in them, and each double signature."""
+    """Yield the number of runs, the event counts and any double-signs for each batch of seeds."""
     end = time.monotonic() + seconds
     with ProcessPoolExecutor(jobs) as pool:
         starts = count(first, _AT_ONCE)
@@ -58,7 +58,7 @@ def search(seconds, jobs, first=0):
 
 @contextmanager
 def made(name):
-    """Make one mistake in the core."""
+    """Inject one seeded bug into the core for the duration of the context."""
     with pytest.MonkeyPatch.context() as product:
         key._guard_nonces.cache_clear()
         MISTAKES[name](product)
@@ -69,7 +69,7 @@ def made(name):
 
 
 def hunt(name, seconds):
-    """Search for a life in which this mistake causes a double signature. Returns its seed, or None."""
+    """Return the first seed for which this bug causes a double-sign, or None if time runs out."""
     end = time.monotonic() + seconds
     with made(name):
         for seed in count():

@@ -1,4 +1,4 @@
-"""Nothing around the core can cause a double signature, and the search would find it."""
+"""Check that no code outside the safety core can cause a double-sign, and that the search would detect one."""
 
 from itertools import count
 
@@ -15,25 +15,25 @@ PLAIN = (
     "count one guard twice",
     "give a share without asking the guard",
 )
-"""Mistakes that the first lives show."""
+"""Seeded bugs that the first few seeds expose."""
 
 
 @pytest.mark.parametrize("lives", [LIVES // 2, pytest.param(LIVES, marks=pytest.mark.slow)])
-def test_no_key_signs_twice_among_lies(lives):
+def test_adversary_cannot_cause_double_sign(lives):
     seen = [live(seed) for seed in range(lives)]
     assert [why for _, why in seen if why] == []
     assert sum(what["signatures"] for what, _ in seen) > lives
 
 
 @pytest.mark.parametrize("name", PLAIN)
-def test_a_mistake_in_the_core_is_found(name):
+def test_seeded_core_bug_is_found(name):
     with made(name):
         assert next(seed for seed in count() if live(seed)[1]) < LIVES
 
 
 @pytest.mark.parametrize("name", MISTAKES)
-def test_each_mistake_finds_the_code_it_changes(name):
-    """A mistake whose code has moved would otherwise only show in the long searches."""
+def test_each_seeded_bug_still_applies(name):
+    """Otherwise a bug whose target code has moved would be noticed only in the long searches."""
     with made(name):
         live(0)
 
@@ -42,5 +42,5 @@ def test_each_mistake_finds_the_code_it_changes(name):
 @pytest.mark.proof
 @pytest.mark.timeout(700)
 @pytest.mark.parametrize("name", sorted(MISTAKES.keys() - {*PLAIN}))
-def test_a_rare_mistake_in_the_core_is_found(name):
+def test_rare_seeded_core_bug_is_found(name):
     assert hunt(name, 600) is not None

@@ -1,9 +1,9 @@
-"""Activations of several guards as states to search: what every guard file is bound to, and every status that it
-reported.
+"""A state-space model of cluster activation: what each guard file is bound to, and every status it has reported.
 
-The adversary is stronger than any network. The status of an unbound file may be seen at any later time, with any height
-that its replica could give, and with agreement to any activation. The status of a bound or armed file may be seen
-forever, mixed with others. A process may forget the members of its guard. Every step comes from the real `next_step`.
+The adversary is stronger than any real network. An unbound file's status can be delivered at any later time, with any
+height that its replica could report and with agreement to any activation. A bound or active file's status can be
+replayed forever, in any combination with others. A process may also forget its guard's members. All transitions come
+from the production `next_step`.
 """
 
 from __future__ import annotations
@@ -28,15 +28,11 @@ OTHER = InitialWatermark(WatermarkKind.STATE, hrs(5, 0, 3), precommit(5, number=
 
 
 _ACTIVATIONS = []
-"""All activations that a file was ever bound to. States use their numbers, which are compared a thousand times
-faster.
-"""
+"""Every activation that a file has been bound to. States store indices, which are much faster to compare."""
 
 
 class File(Struct, frozen=True):
-    """One guard file, of a home's first nonce (0) or a later one. `activation`: the one that it is bound to
-    permanently.
-    """
+    """A guard file. `activation` is the index of the activation that it is permanently bound to, or -1."""
 
     activation: int = -1
     armed: bool = False
@@ -54,7 +50,7 @@ class File(Struct, frozen=True):
 
 
 class Home(Struct, frozen=True):
-    """Every file that a home ever had. The last is the present one."""
+    """Every guard file that a home has had. The last one is current."""
 
     files: tuple[File, ...] = (File(),)
 
@@ -81,7 +77,7 @@ def identity(number):
 
 @cache
 def candidate(number, nonce, file, floor, agrees=b""):
-    """The status that a replica reports about that file. Cached, so that statuses are compared by identity."""
+    """Return the status that a replica reports for a file. It is cached so that it can be compared by identity."""
     phase, roster_id, at = GuardPhase.UNBOUND, NO_ROSTER, NEVER
     bound = file.bound
     if bound is not None:
@@ -100,7 +96,7 @@ _AGREEING = {}
 
 
 def step(members, mine, others, known):
-    """Call `next_step` once for each set of statuses, which are cached (`candidate`) and compared by identity."""
+    """Call `next_step`, memoized by the identity of the statuses that `candidate` returns."""
     key = (members, id(known), id(mine), *map(id, others))
     if key not in _STEPS:
         names = tuple(name(number) for number in range(members))
@@ -110,7 +106,7 @@ def step(members, mine, others, known):
 
 
 def agreeing(other, digest):
-    """An unbound guard agrees to any activation."""
+    """Return `other` with its status agreeing to `digest`, if it is unbound."""
     if other.claim.phase is not GuardPhase.UNBOUND:
         return other
     key = (id(other), digest)
@@ -120,7 +116,7 @@ def agreeing(other, digest):
 
 
 def ever_claimed(number, home, floors):
-    """Every status of that home that may still arrive: of each file, in its present and earlier states."""
+    """Yield every status from this home that could still arrive, for each file's current and past states."""
     for nonce, file in enumerate(home.files):
         past = [file, replace(file, armed=False)] if file.armed else [file] if file.activation >= 0 else []
         for was in past:
@@ -130,7 +126,7 @@ def ever_claimed(number, home, floors):
 
 
 def moves(state, floors):
-    """Every state after one guard has bound or armed, with any mixture of statuses at its replica."""
+    """Yield every state in which one more guard has bound or activated, given any combination of statuses."""
     for number, home in enumerate(state):
         if home.file.armed:
             continue
@@ -163,9 +159,9 @@ def _after(members, file, mine, others, known):
 
 
 def with_a_new_home(state, *, files, homes):
-    """Every state after one home was made again, while no more than `homes` of them were.
+    """Yield every state in which one more home has been recreated.
 
-    No home has more than `files` files in its life.
+    At most `homes` homes are recreated, and each has at most `files` guard files over time.
     """
     already = sum(len(home.files) > 1 for home in state)
     for number, home in enumerate(state):
@@ -174,7 +170,7 @@ def with_a_new_home(state, *, files, homes):
 
 
 def started_over(state, *, files, armed_lost):
-    """Every state after one unarmed guard was replaced; also up to `armed_lost` armed ones."""
+    """Yield every state in which one more guard has been replaced. At most `armed_lost` of them may be active."""
     lost = sum(file.armed for home in state for file in home.files[:-1])
     for number, home in enumerate(state):
         if len(home.files) < files and (not home.file.armed or lost < armed_lost):
@@ -182,9 +178,7 @@ def started_over(state, *, files, armed_lost):
 
 
 def fair_run(state, floors):
-    """Connect all replicas with their present statuses, until nothing changes any more. Returns the last step of
-    each.
-    """
+    """Exchange current statuses until nothing changes, and return the final state and each replica's last step."""
     agrees = [b""] * len(state)
     while True:
         seen = [

@@ -1,9 +1,9 @@
-"""A disk in memory with every fault of a real one: it forgets, fails, lies and dies.
+"""An in-memory disk with realistic faults: lost writes, I/O errors, bit rot and crashes.
 
-Written data is in the page cache. Only a sync, or the kernel by itself, brings it to the platter. A killed process
-loses nothing of the cache. A power cut loses all of it, except that each dirty sector or page may have been written. A
-failed sync marks the cache as clean and leaves the platter in any state (Linux since 4.13, known as fsyncgate). Sectors
-are never torn, because every drive guarantees that.
+Writes go to the page cache and become durable only through a sync or kernel writeback. Killing a process preserves the
+cache. A power failure discards it, although any dirty sector or page may have been written first. A failed sync marks
+the cache clean and leaves the disk in an arbitrary state (Linux since 4.13, known as fsyncgate). Sectors are never
+torn, because drives write them atomically.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ PAGE_BYTES = 4096
 
 
 class Killed(BaseException):
-    """The process ends here."""
+    """Raised to simulate the death of a process."""
 
 
 @dataclass
 class Medium:
-    """One file: the content in the kernel's cache, and on the platter."""
+    """A file's contents, both in the page cache and on durable storage (`platter`)."""
 
     cache: bytearray
     platter: bytearray
@@ -44,7 +44,7 @@ class Medium:
             self.dirty.discard(sector)
 
     def some_dirty(self, chance, *, pages):
-        """Choose the dirty sectors that reach the platter: single ones, or whole pages."""
+        """Choose which dirty sectors become durable, either individually or as whole pages."""
         if not pages:
             return {sector for sector in sorted(self.dirty) if chance()}
         per_page = PAGE_BYTES // SECTOR_BYTES
@@ -53,29 +53,29 @@ class Medium:
 
 
 class SimulatedDisk:
-    """`cmkms.core.guard.disk_operations.Disk` in memory. Several processes use it one after the other."""
+    """An in-memory `cmkms.core.guard.disk_operations.Disk`, used by a succession of processes."""
 
     def __init__(self):
         self.media = {}
         self.life = 1
         self.operations = 0
         self.kill_at = 0
-        """Die at this disk operation (1 is the first); 0: live on."""
+        """The disk operation at which to kill the process, counting from 1, or 0 for never."""
         self.write_error = None
-        """The next write fails once with this error."""
+        """An error to raise once, on the next write."""
         self.written_before_error = 0
-        """Bytes of a failing write that reach the cache."""
+        """How many bytes of the failing write reach the cache."""
         self.sync_error = None
-        """The next sync fails once with this error, and its pages are marked as clean."""
+        """An error to raise once, on the next sync, which still marks its pages clean."""
         self.flushed_before_error = lambda: False
-        """Whether a sector of a failing sync reaches the platter."""
+        """Decides whether each sector of the failing sync becomes durable."""
         self.full = False
-        """No new file can be made."""
+        """Whether creating a file fails with ENOSPC."""
 
-    # ------------------------------------------------------------------------------------------------ what befalls it
+    # ----------------------------------------------------------------------------------------------------------- faults
 
     def kill(self):
-        """End the process. Its locks are released, and the page cache stays."""
+        """Kill the process, which releases its locks but preserves the page cache."""
         self.life += 1
         self.kill_at = 0
         self.write_error = self.sync_error = None
@@ -83,7 +83,7 @@ class SimulatedDisk:
             medium.locked_by = 0
 
     def cut_power(self, chance=lambda: False, *, pages=False):
-        """Cut the power. `chance` decides which unsynced data reaches the platter."""
+        """Cut the power. `chance` decides which unsynced data becomes durable."""
         self.kill()
         for medium in self.media.values():
             medium.flush(medium.some_dirty(chance, pages=pages))
@@ -91,24 +91,24 @@ class SimulatedDisk:
             medium.dirty.clear()
 
     def write_back(self, chance, *, pages=False):
-        """Let the kernel write some dirty sectors."""
+        """Flush some dirty sectors, as kernel writeback would."""
         for medium in self.media.values():
             medium.flush(medium.some_dirty(chance, pages=pages))
 
     def rot(self, path, offset):
-        """Damage one byte permanently."""
+        """Permanently corrupt one byte."""
         medium = self.media[path]
         medium.platter[offset] ^= 0xFF
         medium.cache[offset] = medium.platter[offset]
 
     def mark_lost(self, path):
-        """Remove a file."""
+        """Delete a file."""
         del self.media[path]
 
     def exists(self, path):
         return path in self.media
 
-    # ------------------------------------------------------------------------------------------ what the guard asks for
+    # ----------------------------------------------------------------------------------------------- the Disk interface
 
     def open_locked(self, path):
         medium = self.media.get(path)
@@ -132,17 +132,17 @@ class SimulatedDisk:
         self.passes()
 
     def make_dir(self, path):
-        """Directories are not simulated."""
+        """Do nothing, because directories are not simulated."""
 
     def passes(self):
-        """Count an operation at which a process can be killed."""
+        """Count an operation, and kill the process if it is the one chosen by `kill_at`."""
         self.operations += 1
         if self.operations == self.kill_at:
             raise Killed
 
 
 class SimulatedFile:
-    """`cmkms.core.guard.disk_operations.OpenFile`. Belongs to one process."""
+    """An in-memory `cmkms.core.guard.disk_operations.OpenFile`, valid only in the process that opened it."""
 
     def __init__(self, disk, path, medium):
         self._disk = disk

@@ -1,4 +1,4 @@
-"""One guard in many processes, on a simulated disk, and everything that it ever ACCEPTED."""
+"""A test harness that runs one guard across many restarts on a simulated disk and tracks every accepted vote."""
 
 import copy
 import errno
@@ -34,7 +34,7 @@ class _Host(Offline):
 
 
 class Lives:
-    """Drives Guard and GuardFile. `accepted`: every accepted vote, in any process."""
+    """Drives a `Guard` and its `GuardFile`. `accepted` holds every vote accepted by any process."""
 
     def __init__(self, at=NEVER, sign_bytes=None):
         self.disk = SimulatedDisk()
@@ -50,9 +50,7 @@ class Lives:
         return self.guard is not None and self.guard.disabled_state.disabled is not None
 
     def start(self):
-        """Start a process, with the steps of `open_guard` after activation. The file of a disabled guard is checked
-        first.
-        """
+        """Start a process as `open_guard` does for an active guard, checking for the disabled marker first."""
         assert self.guard is None, "this life has begun"
         try:
             self.guard = self._open()
@@ -71,11 +69,11 @@ class Lives:
             return Guard(FILES, None, fuse, CLOCKS, self.host)
         assert file.record.hrs >= self.highest, "the watermark went back over a restart"
         guard = Guard(FILES, file, fuse, CLOCKS, self.host)
-        guard.doubts.check_vote = lambda *_: None  # the doubt has its own tests
+        guard.doubts.check_vote = lambda *_: None  # verification has its own tests
         return guard
 
     def ask(self, sign_bytes):
-        """Send a request to the guard; None if the process dies. Compares each ACCEPTED with all earlier ones."""
+        """Send a request and check any acceptance against all earlier ones. Return None if the process dies."""
         was_fused = self.fused
         asked = request(sign_bytes)
         try:
@@ -94,24 +92,24 @@ class Lives:
         return verdict
 
     def stop(self):
-        """End the process normally."""
+        """Shut the process down cleanly."""
         if self.guard is not None:
             self.guard.close()
         self.guard = None
         self.disk.kill()
 
     def cut_power(self):
-        """Lose the page cache."""
+        """Cut the power, losing the page cache."""
         self.guard = None
         self.disk.cut_power()
 
 
 def ends(disk):
-    """Every possible disk after the process ends now."""
+    """Yield every disk state that a kill or power failure could leave now."""
     killed = copy.deepcopy(disk)
     killed.kill()
     yield killed
-    # The rest of a slot is always zeros, so only changed sectors make a difference.
+    # The rest of a slot is always zeros, so only the changed sectors matter.
     medium = disk.media[GUARD]
     changed = [path for path in sorted(medium.dirty) if differs(disk, path)]
     for kept in product((False, True), repeat=len(changed)):

@@ -1,7 +1,7 @@
-"""Searches all activations of several guards with the real `next_step`: old statuses, overlaps, new homes.
+"""Exhaustive model check of activation, with stale statuses, overlapping activations and recreated homes.
 
-Safety: all armed files belong to one activation, unless every home was made again. Liveness: without further faults all
-guards are armed, or a working remedy is reported.
+Safety: all active guard files belong to one activation, unless every home was recreated. Liveness: once faults stop,
+either all guards activate or a working remedy is reported.
 """
 
 from collections import Counter, deque
@@ -14,7 +14,7 @@ from cmkms.replica.membership.activation_rules import Activated, Blocked
 from tests.sim.guard.activations import LOW, OTHER, STATE, File, Home, fair_run, moves, started_over, with_a_new_home
 
 MOST_STATES = 400_000
-"""The search has an error if it finds more states."""
+"""A sanity bound on the state space. Exceeding it indicates a bug in the model."""
 
 
 def reachable(members, successors):
@@ -30,7 +30,10 @@ def reachable(members, successors):
 
 
 def armed_files(state):
-    """The number of files that were armed in each activation. The starting height is part of an activation."""
+    """Count the files that became active in each activation.
+
+    The starting height is part of an activation's identity.
+    """
     return Counter(file.bound for home in state for file in home.files if file.bound is not None and file.armed)
 
 
@@ -43,7 +46,7 @@ def activations_with_a_majority(state):
 
 
 def search(members, floors, *, files, homes):
-    """Search all activations in which up to `homes` homes are made again."""
+    """Return all states reachable when up to `homes` homes are recreated."""
 
     def successors(state):
         yield from moves(state, floors)
@@ -53,7 +56,7 @@ def search(members, floors, *, files, homes):
 
 
 def search_started_over(members, *, files, armed_lost):
-    """Search all activations in which unarmed guards are replaced, and up to `armed_lost` armed ones are lost."""
+    """Return all states reachable when inactive guards are replaced and up to `armed_lost` active ones are lost."""
 
     def successors(state):
         yield from moves(state, (NEVER_SIGNED,))
@@ -73,21 +76,21 @@ def search_started_over(members, *, files, armed_lost):
         (2, (NEVER_SIGNED, STATE, UNKNOWN), 2, 1),
     ],
 )
-def test_only_one_activation_is_armed_and_all_start_at_one_height(members, floors, files, homes):
+def test_only_one_activation_succeeds_and_all_guards_start_at_same_height(members, floors, files, homes):
     states = search(members, floors, files=files, homes=homes)
     assert max(activations(state) for state in states) == 1
     assert any(all(home.file.armed for home in state) for state in states)
 
 
 @pytest.mark.parametrize(("members", "armed_lost"), [(2, 0), pytest.param(3, 1, marks=pytest.mark.slow)])
-def test_with_new_homes_at_any_time_only_one_activation_has_a_majority(members, armed_lost):
-    """While only a minority of the armed guards is lost. Nothing is promised after the loss of a majority."""
+def test_only_one_activation_reaches_majority_when_homes_are_recreated(members, armed_lost):
+    """This assumes that only a minority of active guards is lost. There is no guarantee beyond that."""
     states = search_started_over(members, files=2, armed_lost=armed_lost)
     assert max(activations_with_a_majority(state) for state in states) == 1
 
 
-def test_a_second_activation_needs_new_homes_everywhere():
-    """The replicas cannot detect that. So an activation needs a state file or `--never-signed`."""
+def test_second_activation_requires_recreating_every_home():
+    """Replicas cannot detect this case, which is why activation requires a state file or `--never-signed`."""
     states = search(2, (NEVER_SIGNED,), files=2, homes=2)
     twice = [state for state in states if activations(state) > 1]
     assert twice
@@ -95,8 +98,8 @@ def test_a_second_activation_needs_new_homes_everywhere():
 
 
 @pytest.mark.parametrize("floors", [(NEVER_SIGNED,) * 3, (STATE, UNKNOWN, UNKNOWN), (STATE, OTHER, LOW)])
-def test_without_faults_every_activation_arms_all_guards(floors):
-    """After any crashes and old statuses, while every home stays the same."""
+def test_activation_completes_once_faults_stop(floors):
+    """This holds after any crashes and stale statuses, provided that no home is recreated."""
     states = reachable(3, lambda state: settled_moves(state, floors))
     assert len(states) > 8
     for state in states:
@@ -106,7 +109,7 @@ def test_without_faults_every_activation_arms_all_guards(floors):
 
 
 def settled_moves(state, floors):
-    """Steps in which each home reports exactly its own height."""
+    """Yield only the moves in which each home reports its true height."""
     for after in moves(state, tuple(dict.fromkeys(floors))):
         if all(file.bound is None or begins_where_all_do(file, floors) for home in after for file in home.files):
             yield after
@@ -121,7 +124,7 @@ def begins_where_all_do(file, floors):
     return (begins.hrs, begins.sign_bytes, begins.accepted_at) == (highest, sign_bytes, latest)
 
 
-def test_after_a_new_home_an_activation_finishes_or_names_a_working_remedy():
+def test_activation_with_recreated_home_completes_or_names_working_remedy():
     floors = (NEVER_SIGNED,) * 3
     ends = set()
     for state in search(3, (NEVER_SIGNED,), files=2, homes=2):
@@ -131,8 +134,8 @@ def test_after_a_new_home_an_activation_finishes_or_names_a_working_remedy():
             continue
         assert any(isinstance(step, Blocked) for step in steps)
         if any(home.file.armed for home in end):
-            # A guard that is not armed is no member, or an armed one that forgot its members has to see it: in another
-            # roster.
+            # Either an inactive guard is not a member, or an active one that forgot its members needs to see it. Both
+            # take a new roster.
             assert all(step.what_to_do.code == "guard-not-member" for step in steps if isinstance(step, Blocked))
             ends.add("a change of who signs")
             continue

@@ -1,7 +1,7 @@
-"""Every crash: the process dies at any step of an acceptance, of the start after it, and of the next start.
+"""Exhaustive crash tests: the process dies at every step of accepting a vote and of the next two restarts.
 
-It is killed (the page cache stays), or the power is cut (any unsynced sectors may be on the platter). Nothing else
-fails. So the guard must never accept two votes, and must always start again.
+It is either killed, which preserves the page cache, or loses power, which preserves any subset of the unsynced sectors.
+Since nothing else fails, the guard must always restart and must never accept conflicting votes.
 """
 
 import copy
@@ -34,13 +34,13 @@ def distinct(before, disks):
 
 
 def crashed_starts(before):
-    """Every state after a start that died before it answered."""
+    """Yield every state that a crash during startup can leave."""
 
     def disks():
         for step in range(1, STEPS_OF_ONE_START + 1):
             after = lives_on(before, before.disk)
             after.disk.kill_at = after.disk.operations + step
-            # `start` has released the locks. The effect of a power cut is still open.
+            # `start` has released the locks, and `ends` adds each possible outcome of a power failure.
             after.start()
             yield from ends(after.disk)
 
@@ -69,7 +69,7 @@ def comes_back_and_keeps_its_word(guard):
 
 
 @pytest.mark.parametrize("crashes", [0, 1, 2])
-def test_a_guard_survives_any_number_of_killed_starts(crashes):
+def test_guard_survives_repeated_crashes_during_startup(crashes):
     states = list(crashed_acceptances())
     for _ in range(crashes):
         states = [after for before in states for after in crashed_starts(before)]

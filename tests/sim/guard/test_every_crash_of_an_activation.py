@@ -1,7 +1,8 @@
-"""Every crash of an activation of several guards: at any step of binding and arming, and of the starts after it.
+"""Exhaustive crash tests for cluster activation: at every step of binding, activating and restarting.
 
-The process is killed, or a power cut keeps any of the unsynced sectors. Nothing else fails. So the guard must start
-without being disabled, unbound or bound to the requested activation, and armed only if its marker was written before.
+The process is killed, or a power failure preserves any subset of the unsynced sectors. Since nothing else fails, the
+guard must never be disabled. It must restart either unbound or bound to the requested activation, and may be active
+only if its marker was written first.
 """
 
 import copy
@@ -31,7 +32,7 @@ UNBOUND = GuardRecord(
     CHAIN, "node-0", KEY_HASH, NONCE, NO_ROSTER, 0, armed=False, hrs=NEVER, sign_bytes=None, accepted_at=0
 )
 STEPS = 40
-"""More disk operations than a start with binding and arming has."""
+"""An upper bound on the disk operations needed to start, bind and activate."""
 BEGINS = InitialWatermark(WatermarkKind.STATE, hrs(50, 0, 3), STORED, NOW)
 
 
@@ -47,7 +48,7 @@ def start(disk):
 
 
 def be_activated(disk):
-    """Start, and do the remaining steps."""
+    """Start the guard and complete the remaining activation steps."""
     guard = start(disk)
     if guard.record.roster_id == NO_ROSTER:
         guard.bind(MEMBERS, BEGINS)
@@ -56,7 +57,7 @@ def be_activated(disk):
 
 
 def deaths(disk, work):
-    """Every possible disk after `work` dies at one of its operations."""
+    """Yield every disk state that a crash at any operation of `work` can leave."""
     seen = set()
     for step in range(1, STEPS):
         dying = copy.deepcopy(disk)
@@ -90,7 +91,7 @@ def is_one_activation_or_none(disk):
 
 
 @pytest.mark.parametrize("crashes", [1, 2])
-def test_an_activation_survives_any_number_of_kills(crashes):
+def test_activation_survives_repeated_crashes(crashes):
     disks = [activated_disk()]
     for _ in range(crashes):
         disks = [left for disk in disks for left in deaths(disk, be_activated)]

@@ -1,6 +1,6 @@
-"""The sequences in which a guard would sign twice. A search found each of them in a design with a missing rule.
+"""Fault sequences that would make a guard double-sign, each found by searching a design with one rule removed.
 
-One guard on a simulated disk. Every test ends where the broken design would have accepted a second vote.
+Each test runs one guard on a simulated disk, up to the point where the flawed design would accept a conflicting vote.
 """
 
 import errno
@@ -24,7 +24,7 @@ def lives():
 
 
 def dies_at(lives, operation):
-    """Let the process die after this number of operations."""
+    """Kill the process at the given disk operation, counting from now."""
     lives.disk.kill_at = lives.disk.operations + operation
 
 
@@ -32,7 +32,7 @@ WRITTEN_NOT_SYNCED = 3
 
 
 class TestAnswerBeforeDurable:
-    def test_nothing_accepted_is_lost_by_a_power_cut(self, lives):
+    def test_accepted_vote_survives_power_failure(self, lives):
         assert lives.ask(ONE) == Accepted(advances=True)
         lives.cut_power()
         lives.start()
@@ -40,7 +40,7 @@ class TestAnswerBeforeDurable:
 
 
 class TestStartTrustsThePageCache:
-    def test_records_from_the_page_cache_are_synced_before_an_answer(self, lives):
+    def test_record_in_page_cache_is_synced_before_reply(self, lives):
         dies_at(lives, WRITTEN_NOT_SYNCED)
         assert lives.ask(ONE) is None
         lives.start()
@@ -53,7 +53,7 @@ class TestStartTrustsThePageCache:
 class TestAnErrorIsRetriedInPlace:
     @pytest.mark.parametrize("number", [errno.EIO, errno.ENOSPC, errno.EROFS, errno.EDQUOT])
     @pytest.mark.parametrize("where", ["write", "sync"])
-    def test_the_first_error_disables_the_guard_permanently(self, lives, number, where):
+    def test_first_io_error_disables_guard_permanently(self, lives, number, where):
         setattr(lives.disk, f"{where}_error", disk_error(number))
         assert isinstance(lives.ask(ONE), Refused)
         assert isinstance(lives.ask(ONE), Refused)
@@ -68,7 +68,7 @@ class TestTheNewestSlotRots:
         for copy in copies:
             lives.disk.rot(GUARD, (2 * newest + copy) * BLOCK_BYTES + 300)
 
-    def test_two_lost_copies_disable_the_guard(self, lives):
+    def test_two_corrupt_copies_disable_guard(self, lives):
         lives.ask(ONE)
         self.rot(lives, 0, 1)
         lives.start()
@@ -76,7 +76,7 @@ class TestTheNewestSlotRots:
         assert isinstance(lives.ask(TWO), Refused)
 
     @pytest.mark.parametrize("copy", [0, 1])
-    def test_a_lost_copy_is_restored_from_the_other(self, lives, copy):
+    def test_corrupt_copy_is_repaired_from_the_other(self, lives, copy):
         lives.ask(ONE)
         self.rot(lives, copy)
         lives.start()
@@ -85,8 +85,8 @@ class TestTheNewestSlotRots:
         file = GuardFile.open(lives.disk, GUARD)
         assert file.damage == ()
 
-    def test_a_stale_copy_is_not_used_as_the_newest(self, lives):
-        """A drive lost one of the two writes, and later the other."""
+    def test_stale_copy_is_not_mistaken_for_newest(self, lives):
+        """The drive dropped the write to one copy, and the other copy is later corrupted."""
         medium = lives.disk.media[GUARD]
         stale = bytes(medium.platter)
         lives.ask(ONE)
@@ -99,8 +99,8 @@ class TestTheNewestSlotRots:
         lives.start()
         assert lives.fused
 
-    def test_an_older_copy_of_one_slot_shows_a_lost_write(self, lives):
-        """A partly restored backup, or a drive that lost the write of a whole slot long ago."""
+    def test_outdated_slot_reveals_lost_write(self, lives):
+        """This can follow a partial restore, or a drive silently dropping the writes to one slot."""
         medium = lives.disk.media[GUARD]
         old = bytes(medium.platter)
         for number in (6, 7, 8):

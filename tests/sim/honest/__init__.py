@@ -1,1 +1,1 @@
-"""Lives of a key with honest operators and machines, whose guards have forgotten votes."""
+"""Simulations in which all operators and hosts are honest, but guards may lose votes through restores."""

@@ -1,4 +1,4 @@
-"""`python -m tests.sim.honest 1000`: runs so many seeds of each kind of life, with one replica and with three."""
+"""`python -m tests.sim.honest 1000`: run that many seeds of each scenario, with one and with three replicas."""
 
 import sys
 import tempfile

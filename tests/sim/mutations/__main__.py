@@ -1,6 +1,4 @@
-"""`python -m tests.sim.mutations`: searches for seeded bugs, shows one, or writes the table of
-docs/proof/mutations.md.
-"""
+"""`python -m tests.sim.mutations`: search for seeded bugs, trace one, or regenerate docs/proof/mutations.md."""
 
 import os
 import sys
@@ -18,13 +16,13 @@ TABLE = Path(__file__).parents[3] / "docs" / "proof" / "mutations.md"
 
 
 def main(arguments=None):
-    """Return 1 if a bug was not found."""
+    """Return 1 if any bug went undetected, otherwise 0."""
     parser = ArgumentParser(prog="python -m tests.sim.mutations", description=__doc__)
-    parser.add_argument("name", nargs="*", help="seeded bugs, by a part of their name; without any, all of them")
+    parser.add_argument("name", nargs="*", help="part of the name of each bug to search for (default: all)")
     parser.add_argument("--table", action="store_true", help=f"write {TABLE.name}")
-    parser.add_argument("--hunts", type=int, default=5, help="hunts for each bug, each over seeds of its own")
-    parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="how many at a time")
-    parser.add_argument("--seed", type=int, help="run this one seed, and tell its story")
+    parser.add_argument("--hunts", type=int, default=5, help="independent searches per bug")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="number of parallel jobs")
+    parser.add_argument("--seed", type=int, help="run only this seed and print its trace")
     given = parser.parse_args(arguments)
     bugs = [bug for bug in BUGS if not given.name or any(part in bug.name for part in given.name)]
     if given.seed is not None:
@@ -44,7 +42,7 @@ def _tell(bugs, seed):
     for bug in bugs:
         outcome = bug.run(seed)
         _say(f"== {bug.name}, seed {seed}")
-        for line in (*outcome.story, *(outcome.violations or ["nothing was noticed"])):
+        for line in (*outcome.story, *(outcome.violations or ["no violation was detected"])):
             _say(line)
     return 0
 

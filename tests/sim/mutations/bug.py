@@ -1,6 +1,6 @@
-"""A bug on purpose: its effect, how it is put into the product, and the simulation that must find it.
+"""The registry for mutation testing: each seeded bug, how to inject it and the simulation that must detect it.
 
-A seeded bug changes the product in this process during its context, and never the judges.
+A seeded bug patches cmkms temporarily and only in this process. It never patches the checkers.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ BUGS = []
 
 @dataclass(frozen=True, slots=True)
 class SeededBug:
-    """`rule`: the broken sentence of the promise."""
+    """A deliberate bug. `put_in` injects it, `rule` is the rule that it violates, and `life` must detect it."""
 
     put_in: Callable
     rule: str
@@ -30,22 +30,22 @@ class SeededBug:
 
     @property
     def sentence(self):
-        """The effect of the bug."""
+        """The bug's one-sentence description, taken from the docstring of `put_in`."""
         return self.put_in.__doc__.removesuffix(".")
 
     @contextmanager
     def switch(self):
-        """Put the bug into the product."""
+        """Inject the bug for the duration of the context."""
         with pytest.MonkeyPatch.context() as product:
             self.put_in(product)
             yield
 
     def run(self, seed):
-        """Run one seed with the bug."""
+        """Run one seed with the bug injected."""
         with self.switch():
             return self.life.run(seed)
 
 
 def seeds(*rule_and_life):
-    """The function below puts a bug into `product`, a `MonkeyPatch`."""
+    """Register the decorated function, which injects a bug through the `MonkeyPatch` that it receives."""
     return lambda put_in: BUGS.append(SeededBug(put_in, *rule_and_life))

@@ -1,4 +1,4 @@
-"""Searches for a seed that shows a bug. If no seed does, a check or a fault is missing."""
+"""Search for a seed that exposes a seeded bug. If none does, the simulation is missing a check or a fault."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from tests.sim.mutations.bugs import (  # noqa: F401 - each notes its bugs
 from tests.sim.mutations.verdicts import caught_by
 
 BUDGET = 60
-"""The seeds of one search."""
+"""The maximum number of seeds per search."""
 
 
 @dataclass(frozen=True, slots=True)
 class Catch:
-    """The seed that showed the bug, the number of seeds before it, and the check that found it."""
+    """The seed that exposed a bug, the number of seeds tried and the check that detected it."""
 
     seed: int
     tried: int
@@ -30,7 +30,7 @@ class Catch:
 
 
 def hunt(bug, number=0):
-    """Try seeds until one breaks a promise with the bug, and not without it. Each `number` has its own seeds."""
+    """Find a seed that fails with the bug and passes without it. Each `number` uses a different range of seeds."""
     for tried in range(1, BUDGET + 1):
         seed = 1000 * number + tried
         if violations := bug.run(seed).violations:
@@ -41,6 +41,6 @@ def hunt(bug, number=0):
 
 
 def hunt_by_name(name, times):
-    """Search this often for one bug, each time with other seeds. By name, for another process."""
+    """Run `times` independent searches for a bug, which is passed by name so that a worker process can find it."""
     bug = next(bug for bug in BUGS if bug.name == name)
     return [hunt(bug, number) for number in range(1, times + 1)]

@@ -1,4 +1,4 @@
-"""The simulations that search for seeded bugs. Each runs with a seed, and its result has the violations."""
+"""The simulations that search for seeded bugs. Each takes a seed and returns an `Outcome` with any violations."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ SECONDS = 15.0
 
 @dataclass(frozen=True, slots=True)
 class Life:
-    """`run` takes a seed and returns its result."""
+    """A named simulation. `run` takes a seed and returns its outcome."""
 
     name: str
     run: Callable[[int], Outcome]
 
 
 def faults(*kinds, **options):
-    """The campaign with only these kinds of faults. `options`: see `run_seed`."""
+    """Return the campaign restricted to these kinds of faults. `options` are passed to `run_seed`."""
     more = [f"{value} {name}" for name, value in options.items()]
     return Life(", ".join([*kinds, *more]), partial(run_alone, seconds=SECONDS, only=kinds, **options))
 
@@ -43,7 +43,7 @@ def _judged(live):
         with TemporaryDirectory(prefix="cmkms-mutation-") as folder:
             try:
                 reported = live(Random(seed), Path(folder))
-            except Exception as error:  # noqa: BLE001 - whatever it is, a life that ends by it has failed
+            except Exception as error:  # noqa: BLE001 - any exception means that the run has failed
                 return Outcome(seed, [f"{type(error).__name__}: {error}"])
         return Outcome(seed, story=[str(reported)])
 
@@ -51,14 +51,14 @@ def _judged(live):
 
 
 CAMPAIGN = Life("all faults", partial(run_alone, seconds=SECONDS))
-SHARES = Life("all faults, a key in shares", partial(run_alone, seconds=SECONDS, replicas=3, threshold=2))
-THIEF = Life("one replica asks for shares of every kind, and copies disks", _judged(shares.live))
-LIAR = Life("one of three replicas says anything", _judged(partial(replicas.live, sizes=((3, 2),))))
-ROSTERS = Life("two changes compete, in any order", _judged(lambda *_: Search(CASES["two changes compete"]).run()))
+SHARES = Life("all faults, with key shares", partial(run_alone, seconds=SECONDS, replicas=3, threshold=2))
+THIEF = Life("malicious resharing and stolen disks", _judged(shares.live))
+LIAR = Life("one Byzantine replica of three", _judged(partial(replicas.live, sizes=((3, 2),))))
+ROSTERS = Life("two competing membership changes", _judged(lambda *_: Search(CASES["two changes compete"]).run()))
 
 
 def _use_a_key_under_two_names(_random, folder):
-    """An operator takes the old key of a validator for the new one."""
+    """Simulate an operator who configures a validator's old key as its new one."""
     files, signed = make_guard_files(folder), []
     for name, vote in ((CHAIN, prevote(10, 0, 1)), (f"{CHAIN}#2", prevote(10, 0, 2))):
         try:
@@ -72,4 +72,4 @@ def _use_a_key_under_two_names(_random, folder):
     return signed
 
 
-ROTATION = Life("an operator takes the old key for the new one", _judged(_use_a_key_under_two_names))
+ROTATION = Life("an operator configures the old key as the new one", _judged(_use_a_key_under_two_names))

@@ -1,4 +1,4 @@
-"""The simulation and its judges find every seeded bug. Otherwise a fault or a check is missing."""
+"""Check that the simulations detect every seeded bug. A miss means that a fault or a check is missing."""
 
 import pytest
 
@@ -10,8 +10,8 @@ every_bug = pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name.replac
 
 
 @every_bug
-def test_each_bug_finds_the_code_it_changes(bug):
-    """A bug whose code has moved would otherwise only show in the long campaigns."""
+def test_each_bug_still_applies(bug):
+    """Otherwise a bug whose target code has moved would be noticed only in the long campaigns."""
     with bug.switch():
         pass
 
@@ -23,10 +23,10 @@ def test_each_bug_is_found(bug):
     assert hunt(bug) is not None, f"{BUDGET} seeds of {bug.life.name!r} did not show it"
 
 
-def test_the_bugs_are_enough_and_have_unique_names():
+def test_there_are_enough_bugs_with_unique_names():
     assert len({bug.name for bug in BUGS}) == len(BUGS) >= 18
 
 
-def test_a_failing_experiment_does_not_count_as_a_find():
+def test_broken_experiment_does_not_count_as_detection():
     with pytest.raises(BrokenExperimentError):
         caught_by("AttributeError: 'Guard' object has no attribute '_write'")

@@ -1,7 +1,7 @@
-"""An event loop with virtual time, and a network without a kernel, for the unchanged relay.
+"""An asyncio event loop with virtual time and an in-memory network, for running the unmodified relay.
 
-The clock jumps from one timer to the next, so a day takes minutes. A connection is a pair of streams. A test can delay
-the messages of a machine, as a cut does.
+The clock jumps from one timer to the next, so a simulated day takes minutes. A connection is a pair of streams, and a
+test can stall a host's traffic to simulate a partition.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 
 class _NoWaiting(selectors.SelectSelector):
-    """Lets the time pass instead of waiting for the kernel."""
+    """A selector that advances virtual time instead of blocking."""
 
     now = 0.0
 
@@ -27,14 +27,14 @@ class _NoWaiting(selectors.SelectSelector):
 
 
 class _Socket:
-    """The part of a socket that the product uses: it accepts options."""
+    """A stub socket that accepts and ignores options, which is all that cmkms needs."""
 
     def setsockopt(self, *_):
         pass
 
 
 class End(asyncio.Transport):
-    """One end of a connection. `machine`: the name of its machine."""
+    """One end of a connection. `machine` is the name of its host."""
 
     def __init__(self, network, machine, protocol):
         super().__init__()
@@ -64,7 +64,7 @@ class End(asyncio.Transport):
         return {"socket": _Socket(), "peername": (self.far.machine, 0)}.get(name, default)
 
     def receive(self, data):
-        """Bytes have arrived, or the end (None)."""
+        """Handle incoming data, or a connection reset if `data` is None."""
         if self.closing:
             return
         if data is None:
@@ -75,7 +75,7 @@ class End(asyncio.Transport):
 
 
 class Network:
-    """Streams between machines. Messages of a blocked machine wait in order."""
+    """Streams between hosts. Traffic to and from a held host is queued in order."""
 
     def __init__(self, loop):
         self.loop = loop
@@ -95,7 +95,7 @@ class Network:
             if machine in self.held:
                 self.held[machine].append((end, data))
                 return
-        # A stream keeps its order.
+        # Preserve the order within each stream.
         at = max(self.loop.time() + 0.0002, self._last.get(end, 0.0))
         self._last[end] = at
         if data is None:
@@ -109,8 +109,8 @@ class Network:
             end.far.receive(data)
 
     async def dial(self, machine, where):
-        """Connect to a listening port as a machine. `connect` makes the connection."""
-        while machine in self.held:  # noqa: ASYNC110 - the time is virtual
+        """Dial a listening address from `machine`, and return a handle for `connect` to complete."""
+        while machine in self.held:  # noqa: ASYNC110 - time is virtual
             await asyncio.sleep(0.1)
         await asyncio.sleep(0.0002)
         if where not in self.listeners:
@@ -131,7 +131,7 @@ class _Dialled(NamedTuple):
     answer: Callable[[], asyncio.Protocol]
 
     def close(self):
-        """The connection was not reported yet."""
+        """Do nothing, because the listener has not seen the connection yet."""
 
 
 class _Server:
@@ -143,7 +143,7 @@ class _Server:
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """The loop. Each task belongs to a machine, and so do the tasks that it starts: see `on`."""
+    """The simulated event loop. Each task belongs to a host, which its child tasks inherit (see `on`)."""
 
     def __init__(self):
         self._waiting = _NoWaiting()
@@ -158,7 +158,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return _Server(self.network, sock)
 
     async def dial(self, host, port, seconds=None):
-        """Replaces `cmkms.common.tcp.connect`."""
+        """Stand in for `cmkms.common.tcp.connect`."""
         async with asyncio.timeout(seconds):
             return await self.network.dial(_machine.get(), f"{host}:{port}")
 
@@ -169,7 +169,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return self.network.connect(sock or await self.dial(host, port), make)
 
     async def dial_unix(self, path):
-        """Replaces `cmkms.common.tcp.connect_unix`."""
+        """Stand in for `cmkms.common.tcp.connect_unix`."""
         return await self.network.dial(_machine.get(), path)
 
     async def create_unix_connection(self, make, path=None, *, sock=None, **_):
@@ -180,6 +180,6 @@ _machine = contextvars.ContextVar("machine")
 
 
 async def on(machine, job):
-    """Run something on this machine."""
+    """Await `job` as a task on the given host."""
     _machine.set(machine)
     return await job

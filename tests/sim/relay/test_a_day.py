@@ -1,7 +1,7 @@
-"""A day of a relay. Its replicas hang, lie, are slow, die or lose their cables, and unknown machines connect.
+"""A relay soak test in which replicas hang, lie, slow down, crash or are partitioned, and unknown hosts connect.
 
-While one machine at a time has a fault, a signature takes at most as long as asking the next replica. With two or three
-faults some signatures wait, but no false answer reaches the node, and the relay continues.
+With one faulty host, a signature is delayed only by the hedged request to the next replica. With two or three, some
+signatures have to wait, but no invalid response reaches the node and the relay keeps running.
 """
 
 import asyncio
@@ -18,21 +18,21 @@ from tests.sim.relay.world import LIES, LISTEN, Replica, hold, run, sign
 from tests.support.provenance import COMMAND, COMMIT
 
 PROMPT = HEDGE_SECONDS + 0.05
-"""The limit for a signature while one replica has a fault (s)."""
+"""The signing deadline while one replica is faulty, in seconds."""
 AFTER_A_RESTART = 1.5
-"""The same while relay or node are restarted. They reconnect several times per second."""
+"""The deadline while the relay or node is restarting. Reconnects are attempted several times per second."""
 
 RESULT = Path(__file__).parents[3] / "docs" / "proof" / "relay.json"
-"""The results of the day."""
+"""The file that records the results of the 24-hour run."""
 
 
 class Day:
-    """Random faults, while the chain continues."""
+    """Injects random faults while the chain keeps running."""
 
     def __init__(self, world, seed):
         self.world, self.random = world, random.Random(seed)
         self.allowed, self.since = PROMPT, 0.0
-        """The limit for a signature since the last fault (s); None: no limit."""
+        """The current signing deadline in seconds (None for no limit), and when it took effect."""
         self.troubles, self.late, self.blocks = Counter(), [], 0
 
     async def play_chain(self):
@@ -71,7 +71,7 @@ class Day:
             self.allowed, self.since = seconds, self.world.loop.time()
 
     async def all_connected(self):
-        """Wait until all faults have ended, and pending requests are answered."""
+        """Wait until all replicas are connected and no request is pending."""
         world, end = self.world, self.world.loop.time() + 60
         while len(world.order) < len(world.replicas) or world.node.is_waiting:
             states = {replica.name: replica.state for replica in world.replicas}
@@ -137,14 +137,14 @@ def live_through(hours, seed):
     return run(scenario, seed=seed)
 
 
-def test_fifteen_simulated_minutes_of_a_relay():
+def test_relay_survives_fifteen_simulated_minutes_of_faults():
     live_through(0.25, seed=1)
 
 
 @pytest.mark.slow
 @pytest.mark.proof
 @pytest.mark.timeout(3600)
-def test_a_simulated_day_of_a_relay():
+def test_relay_survives_simulated_day_of_faults():
     hours, seed = 24, 2
     day = live_through(hours, seed)
     assert min(day.troubles.values()) > 10

@@ -1,4 +1,4 @@
-"""A relay passes on which of a validator's keys votes, while the chain replaces one by the other."""
+"""Check that the relay gives the node the right public key during a key rotation."""
 
 import asyncio
 
@@ -8,11 +8,11 @@ from judge.wire import PubKeyRequest
 from tests.sim.relay.world import CHAIN, KEY, OTHER_KEY, hold, sign, simulated
 
 CHANGED = 5
-"""The first height of the new key."""
+"""The first height at which the new key votes."""
 
 
 def _by_height(request):
-    """Answer as a replica whose node shows the validators of each height."""
+    """Respond like a replica that can look up the validator set for each height."""
     if not isinstance(request, ForwardedKeyRequest):
         return sign(request)
     return sign(request, OTHER_KEY if request.height >= CHANGED else KEY)
@@ -24,7 +24,7 @@ async def _key(world):
 
 
 @simulated
-async def test_each_replica_knows_the_height_though_one_answers_all_votes(world):
+async def test_all_replicas_learn_height_although_one_signs_all_votes(world):
     world.start()
     await asyncio.sleep(2)
     world.let_all_answer(_by_height)
@@ -34,7 +34,7 @@ async def test_each_replica_knows_the_height_though_one_answers_all_votes(world)
 
 
 @simulated
-async def test_a_key_that_is_reported_too_late_costs_one_height(world):
+async def test_key_reported_too_late_costs_one_height(world):
     world.start()
     await asyncio.sleep(2)
     for height in range(1, CHANGED):
@@ -47,7 +47,7 @@ async def test_a_key_that_is_reported_too_late_costs_one_height(world):
 
 
 @simulated
-async def test_fastest_replica_cannot_keep_the_node_on_the_old_key(world):
+async def test_fastest_replica_cannot_keep_node_on_old_key(world):
     world.start()
     await asyncio.sleep(2)
     world.let_all_answer(_by_height, seconds=0.02)
@@ -58,7 +58,7 @@ async def test_fastest_replica_cannot_keep_the_node_on_the_old_key(world):
 
 
 @simulated
-async def test_a_lagging_node_gets_its_key_at_once_while_only_one_replica_is_connected(world):
+async def test_lagging_node_gets_key_immediately_with_one_replica_connected(world):
     world.start()
     await asyncio.sleep(2)
     await world.node.play(1)

@@ -1,4 +1,4 @@
-"""The relay's behaviour during single faults of replicas, with simulated network and time."""
+"""Tests for the relay's handling of individual faults, with a simulated network and virtual time."""
 
 import asyncio
 
@@ -12,18 +12,18 @@ from tests.sim.relay.loop import on
 from tests.sim.relay.world import CHAIN, KEY, LIES, LISTEN, Replica, hold, refuse, sign, simulated
 
 SIGNED = 0.005
-"""The limit for a signature without a fault (s)."""
+"""The signing deadline in the absence of faults, in seconds."""
 
 
 async def up(world):
-    """Start everything, and make a block."""
+    """Start everything and sign one block."""
     world.start()
     await asyncio.sleep(2)
     await world.node.play(1)
 
 
 @simulated
-async def test_an_unplugged_machine_costs_ten_milliseconds(world):
+async def test_partitioned_replica_delays_signing_by_ten_milliseconds(world):
     await up(world)
     took = []
     for height in range(2, 12):
@@ -45,7 +45,7 @@ async def test_every_replica_knows_which_one_is_asked_first(world):
 
 
 @simulated
-async def test_a_killed_replica_costs_nothing_and_is_used_again_later(world):
+async def test_killed_replica_causes_no_delay_and_rejoins_after_restart(world):
     await up(world)
     victim = world.first
     victim.kill()
@@ -59,7 +59,7 @@ async def test_a_killed_replica_costs_nothing_and_is_used_again_later(world):
 
 
 @simulated
-async def test_a_hanging_replica_is_disconnected_and_may_return(world):
+async def test_hung_replica_is_disconnected_and_can_reconnect(world):
     await up(world)
     victim = world.first
     victim.answer = hold
@@ -74,7 +74,7 @@ async def test_a_hanging_replica_is_disconnected_and_may_return(world):
 
 @pytest.mark.parametrize("lie", LIES)
 @simulated
-async def test_a_false_answer_of_one_replica_never_reaches_the_node(world, lie):
+async def test_false_response_from_one_replica_never_reaches_node(world, lie):
     await up(world)
     liar = world.first
     liar.answer = lie
@@ -84,7 +84,7 @@ async def test_a_false_answer_of_one_replica_never_reaches_the_node(world, lie):
 
 
 @simulated
-async def test_a_single_refusal_waits_for_another_replicas_signature(world):
+async def test_single_refusal_waits_for_signature_from_another_replica(world):
     await up(world)
     world.let_all_answer(sign, seconds=2.0)
     world.first.answer, world.first.seconds = refuse, 0.001
@@ -92,7 +92,7 @@ async def test_a_single_refusal_waits_for_another_replicas_signature(world):
 
 
 @simulated
-async def test_a_single_refusal_is_passed_on_after_a_timeout(world):
+async def test_single_refusal_is_forwarded_after_timeout(world):
     await up(world)
     world.let_all_answer(hold)
     world.first.answer = refuse
@@ -102,7 +102,7 @@ async def test_a_single_refusal_is_passed_on_after_a_timeout(world):
 
 
 @simulated
-async def test_refusals_of_most_replicas_are_passed_on_immediately(world):
+async def test_majority_refusal_is_forwarded_immediately(world):
     await up(world)
     for replica in world.replicas[:2]:
         replica.answer = refuse
@@ -116,7 +116,7 @@ async def test_refusals_of_most_replicas_are_passed_on_immediately(world):
 
 
 @simulated
-async def test_a_vote_that_no_replica_can_sign_waits_until_one_can(world):
+async def test_vote_is_held_until_a_replica_can_sign(world):
     await up(world)
     world.let_all_answer(hold)
     asked = asyncio.create_task(world.node.ask_vote(2))
@@ -128,7 +128,7 @@ async def test_a_vote_that_no_replica_can_sign_waits_until_one_can(world):
 
 
 @simulated
-async def test_a_node_that_starts_before_its_replicas_gets_the_key_from_the_first_one(world):
+async def test_node_started_before_replicas_gets_key_from_first_to_connect(world):
     world.node.start()
     world.start_relay()
     asked = asyncio.create_task(world.node.ask(PubKeyRequest(CHAIN), tries=1))
@@ -140,7 +140,7 @@ async def test_a_node_that_starts_before_its_replicas_gets_the_key_from_the_firs
 
 
 @simulated
-async def test_replicas_detect_a_stopped_and_a_silent_node(world):
+async def test_replicas_detect_stopped_and_unresponsive_node(world):
     await up(world)
     assert {replica.state for replica in world.replicas} == {"connected"}
     world.node.hangs = True
@@ -156,7 +156,7 @@ async def test_replicas_detect_a_stopped_and_a_silent_node(world):
 
 
 @simulated
-async def test_a_killed_relay_is_replaced_by_the_next_within_a_second(world):
+async def test_restarted_relay_resumes_signing_within_one_second(world):
     await up(world)
     world.kill_relay()
     await asyncio.sleep(0.1)
@@ -165,7 +165,7 @@ async def test_a_killed_relay_is_replaced_by_the_next_within_a_second(world):
 
 
 @simulated
-async def test_unknown_callers_neither_answer_nor_block_replicas(world):
+async def test_unknown_clients_can_neither_respond_nor_block_replicas(world):
     stranger = Replica(world, "stranger", 99)
     world.node.start()
     world.start_relay()

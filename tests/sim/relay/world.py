@@ -1,7 +1,7 @@
-"""A relay between a node and its replicas, in one process with virtual time.
+"""A simulation of a relay between a node and its replicas, in one process with virtual time.
 
-The relay and the replicas' connections are the product's code. The node, with a real node's timers, the replicas'
-answers and the network are simulated. A judge checks everything that reaches the node.
+The relay and the replicas' connections run the production code. The node (with CometBFT's timers), the replicas'
+responses and the network are simulated. An oracle checks every signing response that reaches the node.
 """
 
 from __future__ import annotations
@@ -52,11 +52,11 @@ SOCKET = "/run/cometbft/privval.sock"
 LISTEN = "10.0.0.20:26659"
 ADDRESS = bytes.fromhex(KEY.address)
 
-# A real node's (CometBFT privval/signer_listener_endpoint.go, retry_signer_client.go).
+# CometBFT's timers (privval/signer_listener_endpoint.go and retry_signer_client.go).
 ACCEPT_SECONDS, ANSWER_SECONDS, PING_SECONDS, RETRY_SECONDS = 3.0, 5.0, 10 / 3, 0.1
 
 
-# ----------------------------------------------------------------------------------------------- how replicas answer
+# ---------------------------------------------------------------------------------------------------- replica behaviors
 
 
 @lru_cache(maxsize=64)
@@ -65,7 +65,7 @@ def _signature(key, sign_bytes):
 
 
 def sign(request, key=KEY):
-    """Answer as a replica does."""
+    """Respond as a healthy replica would."""
     if isinstance(request, PubKeyRequest):
         return encode_pub_key_response(key.type_name, key.pub_key)
     _, asked = hrs_and_sign_bytes(request)
@@ -81,7 +81,7 @@ def refuse(request):
 
 
 def hold(_request):
-    """Never answer, like a replica without a majority."""
+    """Never respond, like a replica without a quorum."""
 
 
 def sign_by_another_key(request):
@@ -107,7 +107,7 @@ class _Dialler(Caller, frozen=True):
 
 
 class _Connection(NodeConnection):
-    """A replica's connection, whose answers come from a test."""
+    """A replica's connection, with responses supplied by the test."""
 
     def _serve(self, request):
         self._pending = request
@@ -124,7 +124,7 @@ class _Connection(NodeConnection):
 
 
 class Replica:
-    """One replica. `answer` makes its answers, which take `seconds`."""
+    """A simulated replica. `answer` produces its responses, which are delayed by `seconds`."""
 
     def __init__(self, world, name, seed):
         self.world, self.name = world, name
@@ -138,7 +138,7 @@ class Replica:
 
     @property
     def asked(self):
-        """The replica that the relay asks first, as this one knows."""
+        """The replica that the relay asks first, according to this one."""
         return self._link.status().relay
 
     def start(self):
@@ -148,22 +148,22 @@ class Replica:
         self._task = asyncio.create_task(on(self.name, self._link.run()))
 
     def kill(self):
-        """End its process. The kernel resets the connection."""
+        """Kill the process, which resets its connection."""
         self._task.cancel()
 
     def unplug(self):
-        """Delay all its messages from now on."""
+        """Stall all of its traffic until `plug_in` is called."""
         self.world.network.hold(self.name)
 
     def plug_in(self):
         self.world.network.release(self.name)
 
 
-# ---------------------------------------------------------------------------------------------------------- the node
+# ------------------------------------------------------------------------------------------------------------- the node
 
 
 class _Signer(asyncio.Protocol):
-    """The connection of the machine that dials the node."""
+    """The node's side of a connection from a signer."""
 
     def __init__(self, node):
         self.node, self.buffer, self.answers = node, bytearray(), deque()
@@ -184,7 +184,7 @@ class _Signer(asyncio.Protocol):
             length, start = head
             message = bytes(self.buffer[start : start + length])
             del self.buffer[: start + length]
-            # It raises if there was no request, or one answer already.
+            # This raises an error for an unsolicited or duplicate response.
             self.waiting.set_result(message)
 
     async def ask(self, request):
@@ -195,7 +195,7 @@ class _Signer(asyncio.Protocol):
 
 
 class Node:
-    """A validator's node, which asks one signer at a time. The judge sees its answers."""
+    """A validator node that uses one signer at a time and passes the responses to an oracle."""
 
     def __init__(self, world):
         self.world, self.calls, self.signer = world, deque(), None
@@ -219,11 +219,11 @@ class Node:
 
     @property
     def is_waiting(self):
-        """Whether it waits for an answer."""
+        """Whether a request is pending."""
         return self._free.locked()
 
     async def ask(self, request, *, tries=50):
-        """Repeat the request until there is an answer. Returns it, and the seconds that it took."""
+        """Retry a request until there is a response, and return the response and the elapsed seconds."""
         loop = asyncio.get_running_loop()
         begun, message = loop.time(), encode_request(request)
         async with self._free:
@@ -245,7 +245,7 @@ class Node:
         return None, loop.time() - begun
 
     async def ask_vote(self, height):
-        """Request a prevote; see `ask`."""
+        """Request a prevote with `ask`."""
         vote = Vote(MessageType.PREVOTE, height, 0, block_id(height, 0), Time(1_700_000_000 + height), ADDRESS)
         return await self.ask(AskForVote(CHAIN, vote))
 
@@ -257,7 +257,7 @@ class Node:
                 await self.ask(PingRequest(), tries=1)
 
     async def play(self, height):
-        """Make one block. Returns the seconds for the key, and for each signature."""
+        """Sign one block, and return the latency of the public key request and of each signature."""
         block, now = block_id(height, 0), Time(1_700_000_000 + height)
         votes = [
             AskForVote(CHAIN, Vote(kind, height, 0, block, now, ADDRESS))
@@ -267,7 +267,7 @@ class Node:
         return [(await self.ask(request))[1] for request in (AskForKey(CHAIN), proposal, *votes)]
 
     async def _has_signer(self):
-        """Wait for a signer as long as a node does."""
+        """Wait for a signer until the node's accept timeout."""
         for _ in range(int(ACCEPT_SECONDS / 0.01)):
             if self.signer is not None and not self.signer.is_exported:
                 return True
@@ -277,11 +277,11 @@ class Node:
         return False
 
 
-# --------------------------------------------------------------------------------------------------------- the world
+# ------------------------------------------------------------------------------------------------------------ the world
 
 
 class Lines:
-    """A log: the number of each event, and the last lines."""
+    """A logger that counts each event and keeps the most recent lines."""
 
     def __init__(self):
         self.events, self.last = Counter(), deque(maxlen=100)
@@ -295,7 +295,7 @@ class Lines:
 
 
 class World:
-    """The whole simulation, started by `run`."""
+    """The complete simulation, which `run` creates."""
 
     def __init__(self, loop):
         self.loop, self.network = loop, loop.network
@@ -333,7 +333,7 @@ class World:
 
     @property
     def first(self):
-        """The replica that is asked first."""
+        """The replica that the relay asks first."""
         return next(replica for replica in self.replicas if replica.name == self.order[0])
 
 
@@ -343,7 +343,7 @@ async def _listen(address):
 
 @contextmanager
 def _simulated(loop, seed):
-    """Virtual time, ports without a kernel, and random numbers from a seed."""
+    """Patch in virtual time, in-memory sockets and seeded randomness."""
     chance = random.Random(seed)
     time, seeded = SimpleNamespace(monotonic=loop.time), SimpleNamespace(Random=lambda: random.Random(chance.random()))
     with (
@@ -358,7 +358,7 @@ def _simulated(loop, seed):
 
 
 def run(scenario, seed=0):
-    """Play `scenario(world)`, and check that there was no bug and no false answer."""
+    """Run `scenario(world)`, and check that it caused no internal errors or oracle violations."""
     loop = VirtualLoop()
     with _simulated(loop, seed), asyncio.Runner(loop_factory=lambda: loop) as runner:
 
@@ -373,7 +373,7 @@ def run(scenario, seed=0):
 
 
 def simulated(scenario):
-    """Make a test of an async function, whose first parameter is the world. pytest provides the others."""
+    """Turn an async function into a test. It receives the `World` first, and pytest supplies any other arguments."""
 
     @wraps(scenario)
     def test(**parameters):

@@ -1,4 +1,4 @@
-"""`python -m tests.sim.roster`: searches the choice of the next members, and each rule of it that could be missing."""
+"""`python -m tests.sim.roster`: model-check the membership change protocol, and test that each rule is needed."""
 
 import argparse
 import json
@@ -11,18 +11,18 @@ from tests.sim.roster import beginnings, elections, lives, mistakes, states, tur
 from tests.support.provenance import COMMAND, COMMIT
 
 MOST = 300_000
-"""The states of one case take a minute and half a gigabyte at most."""
+"""The state limit per case, which bounds it to about a minute and half a gigabyte of memory."""
 
 
 def of_size(members, needed, liars=0, ballots=0):
-    """Describe a size in words."""
+    """Return a human-readable label for a configuration."""
     words = f"{needed} of {members}"
     words += f", {liars} lie" * bool(liars)
     return words + f", {ballots} ballots" * bool(ballots)
 
 
 def searches():
-    """Yield a part of the figures, a name in it, and the function that counts it: the short ones first."""
+    """Yield the report section, name and function of each search, quickest first."""
     for size in beginnings.SIZES:
         yield "sets of statements", of_size(*size), lambda size=size: beginnings.judge(*size)
     for size in turns.SIZES:
@@ -38,13 +38,13 @@ def searches():
 
 
 def counted(search):
-    """Return the number of states. If there are too many, only the first ones, with a plus."""
+    """Run a search and return the number of states visited, followed by "+" if it reached the limit."""
     number = search.run(MOST)
     return number if search.is_complete else f"{number}+"
 
 
 def noticed(name):
-    """Return 1 if the search detects that this rule is missing."""
+    """Return 1 if the search detects that this rule is missing, or raise `AssertionError`."""
     with mistakes.made(name) as search:
         try:
             search()
@@ -54,7 +54,7 @@ def noticed(name):
 
 
 def live(until, first, failed):
-    """Run seeds until that time. Returns what was seen in them."""
+    """Run random seeds until the time `until`, and return their event counts."""
     seen = Counter()
     while time.monotonic() < until:
         seed = first + seen["lives"]
@@ -62,18 +62,18 @@ def live(until, first, failed):
         seen["lives"] += 1
         try:
             seen.update(lives.Life(seed, *size).live())
-        except Exception as error:  # noqa: BLE001 - whatever it is, a life that ends by it has failed
+        except Exception as error:  # noqa: BLE001 - any exception means that the run has failed
             failed[f"seed {seed}"] = repr(error)[:500]
     return dict(seen)
 
 
 def total(part):
-    """Return the sum of a part's figures."""
+    """Return the sum of the figures in a report section."""
     return sum(int(str(number).rstrip("+")) for number in part.values())
 
 
 def main(arguments=None):
-    """Return 1 if a promise was broken."""
+    """Return 1 if any invariant was violated, otherwise 0."""
     parser = argparse.ArgumentParser(prog="python -m tests.sim.roster", description=__doc__)
     parser.add_argument("--minutes", type=float, default=10.0, help="no search begins later; random lives take a tenth")
     parser.add_argument("--seed", type=int, default=1, help="the first life")

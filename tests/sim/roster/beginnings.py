@@ -1,4 +1,4 @@
-"""The start of a roster, for every set of true and false statements of one, three and five guards."""
+"""Check a new roster's starting watermark for every combination of true and false statements from up to five guards."""
 
 from itertools import combinations_with_replacement, product
 
@@ -9,19 +9,19 @@ from cmkms.core.votes.hrs import NEVER, end_of
 from tests.support.guard_records import hrs
 
 PLACES = (hrs(1, 0, 2), hrs(1, 0, 3), hrs(1, 1, 1))
-"""The next round follows a precommit. Just below its proposal is a step at which nothing is signed."""
+"""HRS values that include a round change, because the step just below a proposal is never signed."""
 STANDS = (Watermark(NEVER), *(Watermark(place, held) for place in PLACES for held in (b"x", b"y", None)))
 LIES = (*STANDS, Watermark(end_of(10 * FAR), b"x"))
 SIZES = (
     *((1, 1, 0), (2, 2, 1), (3, 2, 0), (3, 3, 0), (3, 3, 1), (4, 3, 1)),
     *((5, 3, 0), (5, 4, 0), (5, 4, 1), (5, 5, 0), (5, 5, 1)),
 )
-"""Members, how many sign together, and how many lie: fewer than the common members of two signing groups."""
+"""(members, threshold, liars). There are always fewer liars than members shared by any two quorums."""
 
 
 def judge(members, needed, liars):
-    """Try all statements. Returns the number of sets. Raises AssertionError if a signature is missed."""
-    tried, new_files = 0, rules.most_false(members, needed, needed)  # New files state nothing.
+    """Try every set of statements and return their number, raising `AssertionError` if a signature is missed."""
+    tried, new_files = 0, rules.most_false(members, needed, needed)  # new guard files report nothing
     for heard in range(needed - new_files, members + 1):
         for true in combinations_with_replacement(STANDS, heard - liars):
             silent = members - heard + liars
@@ -32,7 +32,7 @@ def judge(members, needed, liars):
                 try:
                     begins = rules.where_it_begins(members, needed, (*true, *lies))
                 except RosterError:
-                    continue  # One more guard must answer first.
+                    continue  # one more guard must reply first
                 story = f"{needed} of {members}: {true}, and false: {lies}: it begins at {begins}"
                 assert all(is_kept(begins, *at) for at in signed), f"a signature is missed by {story}"
                 moves_nothing = 0 < liars <= rules.most_false(members, needed, heard)
@@ -42,7 +42,10 @@ def judge(members, needed, liars):
 
 
 def may_be_signed(true, place, held, silent, needed):
-    """A higher guard may have accepted it before. A silent or lying one may accept it at any time."""
+    """Return True if a quorum could have accepted this vote.
+
+    A guard that is further ahead may have accepted it earlier, and a silent or lying one may accept it at any time.
+    """
     may = sum(stand.hrs > place or (stand.hrs == place and stand.sign_bytes in {held, None}) for stand in true)
     return may + silent >= needed
 

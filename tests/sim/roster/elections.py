@@ -1,6 +1,7 @@
-"""Every state of an election in which some members lie to each other member. They cannot sign for others.
+"""Exhaustive search of roster ballots with Byzantine members, which can equivocate but cannot forge signatures.
 
-Some plans are approved. The liars lead every ballot: they show any honest statement, and any of their own.
+Several plans are approved. The liars lead every ballot, and can present any honest statement or any statement of their
+own.
 """
 
 from contextlib import suppress
@@ -19,15 +20,17 @@ from tests.support.guard_records import hrs
 from tests.support.voters import closes, first, member, members
 
 SIZES = ((3, 3, 1, 2), (3, 3, 1, 3), (5, 4, 2, 2), (5, 4, 1, 2), (5, 3, 1, 2), (3, 2, 1, 2), (3, 2, 1, 3))
-"""Members, how many sign together, liars, and ballots. The plans replace a liar. If one liar could split the others,
-one plan does that, and two others keep the liar: with the same members, and with its new guard file.
+"""(members, threshold, liars, ballots).
+
+The plans replace a liar. Where a single liar could split the others, only one plan does, and two more keep the liar:
+one with its old guard file and one with a new one.
 """
 HIGHER = Watermark(hrs(50))
-"""The watermarks that a liar may claim. It needs no witness for them."""
+"""A higher watermark that a liar can claim without corroboration from another guard."""
 
 
 class Election(Search):
-    """All states of one roster's members during the choice of the next one, without votes."""
+    """All states of one roster's members while they choose the next roster. No consensus votes are modeled."""
 
     def __init__(self, size, needed, liars, ballots):
         super().__init__(Case(((),), needed, places=0, ballots=ballots))
@@ -59,7 +62,7 @@ class Election(Search):
                     yield (file, what), (*guards[:at], after, *guards[at + 1 :], now)
 
     def answers(self, file, ballot, heard):
-        """The choices that this member is asked to agree to, and to vote for."""
+        """Yield the steps in which this member agrees to a choice or votes for one."""
         name = self.files.of[file].me.id
         for choice in self.proposals(self.first, ballot, heard):
             yield (
@@ -83,8 +86,9 @@ class Election(Search):
         return guard.vote(self.choices.of[choice], self.agreements(choice, is_enough=is_enough))[0]
 
     def and_liars(self, said_by):
-        """The members that stated it, with the liars. Which honest ones does not matter, because only liars will
-        leave.
+        """Return the liars plus as many honest members as made the statement.
+
+        It does not matter which honest members they are, because only liars are removed.
         """
         return {*self.guards[: said_by.bit_count()], *self.liars}
 
@@ -97,7 +101,7 @@ class Election(Search):
         return self.enough[known]
 
     def agreements(self, choice, *, is_enough):
-        """The proofs that can be shown. Which members' agreements they contain does not matter, if they are enough."""
+        """Return a sufficient or an insufficient set of agreements. Which members signed them does not matter."""
         names = self.before.members if is_enough else self.before.members[-len(self.liars) :]
         return tuple(said(Agreement, member.id, self.choices.of[choice]) for member in names)
 
@@ -110,7 +114,7 @@ class Election(Search):
         return heard
 
     def proposals(self, roster, ballot, heard):
-        """Every roster that can follow from some true statements, and any statements that the liars sign."""
+        """Return every choice that can follow from some true statements and any that the liars could sign."""
         earlier = [pair for pair in self.possible if pair[0] < ballot]
         agreed = tuple(
             (choice, self.is_enough(choice, heard & self.groups["agrees", at, choice])) for at, choice in earlier
@@ -126,7 +130,7 @@ class Election(Search):
             lies_of_one = [*product(claims, self.stands)]
             for some, plan, *claimed in product(shown, self.approved, *[lies_of_one] * len(self.liars)):
                 lies = [self.lie(name, ballot, *claim) for name, claim in zip(self.liars, claimed, strict=True)]
-                # Of two votes in one ballot either may be used.
+                # If two votes have the same ballot, either may be used, so try both orders.
                 for reported in ((*some, *lies), (*lies, *some)):
                     with suppress(RosterError):
                         found.add(self.choices[propose(self.before, ballot, reported, plan)])
@@ -140,7 +144,7 @@ class Election(Search):
         return self.lies[lie]
 
     def ends(self, state):
-        """The honest members, if they are enough, decide alone, and only for the roster that is in force."""
+        """Check that enough honest members can finish on their own, and only with the roster already chosen."""
         *guards, heard = state
         if len(guards) < self.before.needed:
             return

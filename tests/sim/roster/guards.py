@@ -1,4 +1,4 @@
-"""One guard in the search: the content of its disk, and each step by the product's own functions."""
+"""The model of a guard for the roster search: its on-disk state, with transitions that call the production rules."""
 
 from contextlib import contextmanager
 from functools import cache
@@ -26,7 +26,7 @@ from tests.support.voters import sign
 
 
 class Guard(NamedTuple):
-    """A guard file. `roster`: the newest one that its replica knows. A new file is no member of it yet."""
+    """A guard file. `roster` is the newest one that its replica knows, which does not yet include a new file."""
 
     me: Member
     roster: Roster
@@ -38,7 +38,7 @@ class Guard(NamedTuple):
         return self.closed is None and self.roster.has(self.me)
 
     def accept(self, sign_bytes):
-        """Accept a vote for the installed roster. Raises RosterError."""
+        """Accept a vote under the installed roster, or raise `RosterError`."""
         asked = request(sign_bytes, self.roster.id)
         stand = _parts(self.stand)
         record = GuardRecord(CHAIN, self.me.id, KEY_HASH, self.me.nonce, self.roster.id, 1, self.is_open, *stand, NOW)
@@ -48,7 +48,7 @@ class Guard(NamedTuple):
         return self._replace(stand=Watermark(asked.hrs, sign_bytes)) if verdict.advances else self
 
     def close(self, ballot):
-        """Promise a ballot. Returns the guard and its signed statement. A new file replaces the lost one."""
+        """Promise a ballot, and return the guard and its signed statement. A new file stands in for a lost one."""
         if self.roster.member(self.me.id) is None:
             raise RosterError("not a member")
         closed = (self.closed or PromiseRecord(self.roster)).promise(ballot, None)
@@ -67,7 +67,7 @@ class Guard(NamedTuple):
         return self.closed
 
     def install(self, chain):
-        """Sign for the last of these rosters in force, if this file is a member of it."""
+        """Install the last roster in a chain of proofs, provided that this file is a member of it."""
         missed = [proof.roster for proof in signed_statements.follow(self.roster, chain)]
         newest, stand = missed[-1], rules.where_it_stands(self.stand, missed)
         if not newest.has(self.me):
@@ -75,11 +75,11 @@ class Guard(NamedTuple):
         return Guard(self.me, newest, stand)
 
     def mark_lost(self, file):
-        """Return the new file that the machine makes after a loss."""
+        """Return the new guard file that the host creates after losing this one."""
         return Guard(file, self.roster, closed=PromiseRecord(self.roster))
 
     def move(self, plan):
-        """Move to this plan alone, as guards of older releases did."""
+        """Move to `plan` unilaterally, as guards in older releases did."""
         return self._replace(
             closed=PromiseRecord(self.roster, voted=LastVote(Choice(OLD_BALLOT, moved_to(self.roster, plan))))
         )
@@ -91,35 +91,36 @@ def _parts(stand):
 
 @cache
 def said(kind, name, choice):
-    """A member's signed statement about a choice."""
+    """Return a member's signed statement about a choice."""
     return sign(name)(kind(choice.roster.previous, choice.ballot, choice.roster.id.hash))
 
 
 def moved_to(before, plan):
-    """The roster after `before` as older releases made it: without a start."""
+    """Return the successor of `before` as older releases built it, without a starting watermark."""
     return replace(
         before, number=before.number + 1, previous=before.id.hash, members=plan.members, needed=plan.needed, begins=None
     )
 
 
 def proof(before, choice, names):
-    """The proof that these members voted for a roster."""
+    """Return the proof that these members voted for a roster."""
     return MembershipProof(
         before, choice.roster, choice.ballot, tuple(said(MembershipVote, name, choice) for name in sorted(names))
     )
 
 
 def propose(before, ballot, closes, plan):
-    """Return what a leader with the plan `plan` may propose after these signed statements. Raises RosterError."""
+    """Return the choice that a leader with `plan` may propose given these promises, or raise `RosterError`."""
     return Choice(ballot, rules.may_follow(before, ballot, signed_statements.statements(closes, before, ballot), plan))
 
 
 def go_on(guards, known, proofs, plans):
-    """Let the remaining guards finish an interrupted change. Returns the guards that sign then.
+    """Have the remaining guards finish an interrupted change, and return those that can then sign.
 
-    `plans` returns the approved plans after a roster. `proofs` led to `known`, the newest roster of these guards. If
-    too few are left for these plans and for the same members again, an operator removes the lost ones. No guard signs
-    if too many files are lost, or if a vote needs a missing guard, until that returns.
+    `known` is the newest roster among the guards, `proofs` is the chain that leads to it, and `plans` returns the
+    approved plans after a roster. If too few guards remain both for those plans and for an unchanged membership, an
+    operator removes the lost ones. The result is empty if too many files are lost, or if an earlier vote requires a
+    guard that is missing.
     """
     guards = [_brought_up(guard, known, proofs) for guard in guards]
     mine = [guard for guard in guards if guard.roster == known and known.member(guard.me.id)]
@@ -144,7 +145,7 @@ def go_on(guards, known, proofs, plans):
 
 
 def _bound_by(closed):
-    """The roster that one of these voted for last; None without a vote in a ballot."""
+    """Return the roster that these guards most recently voted for in a ballot, or None."""
     votes = [guard.closed.voted.choice for guard in closed if guard.closed.voted]
     newest = max(votes, key=lambda vote: vote.ballot, default=None)
     return newest.roster if newest is not None and newest.ballot > OLD_BALLOT else None
@@ -166,7 +167,7 @@ def _brought_up(guard, roster, proofs):
 
 @contextmanager
 def each_step_taken_once():
-    """Cache the answers of guards, and valid signatures, because a search asks the same millions of times."""
+    """Memoize guard transitions and signature checks, which a search repeats millions of times."""
     steps = [(Guard, name) for name in ("accept", "close", "agree", "vote", "install")]
     whole = [
         (owner, name, getattr(owner, name))

@@ -1,6 +1,6 @@
-"""Whole lives of three and five guards, by their seeds: votes, changes, lost files, and lying members.
+"""Seeded random runs of three and five guards, with votes, membership changes, lost files and lying members.
 
-Two leaders hold ballots at the same time, are slow, or give up. Every signed statement may be shown again.
+Two leaders run ballots concurrently, and may stall or give up. Any signed statement can be replayed.
 """
 
 from collections import defaultdict
@@ -17,20 +17,20 @@ from tests.support.guard_records import NOW, precommit, prevote, proposal
 from tests.support.voters import closes, first, joins, member, sign
 
 SIZES = ((3, 2, 0), (3, 3, 0), (3, 3, 1), (5, 3, 0), (5, 4, 0), (5, 4, 1), (5, 5, 1))
-"""Members, how many sign together, and how many of them lie."""
+"""(members, threshold, liars)."""
 STEPS = 250
 ASKED = tuple(
     tuple(kind(height, number=value) for value in (1, 2))
     for height in (1, 2)
     for kind in (proposal, prevote, precommit)
 )
-"""By place: two messages, of which one may be signed."""
+"""Two conflicting messages for each HRS, of which at most one may be signed."""
 LATER = precommit(9)
 JUNK = Watermark(HRS(1, 0, Step.PREVOTE), b"junk")
 
 
 class Life:
-    """One cluster. Its key is split, so that a liar alone approves nothing."""
+    """One random run. The key is split into shares, so a liar cannot approve a change on its own."""
 
     def __init__(self, seed, size, needed, liars):
         self.random = Random(seed)
@@ -48,7 +48,7 @@ class Life:
         self.leaders = [self.lead(), self.lead()]
 
     def live(self):
-        """Returns the results in numbers. Raises AssertionError for a broken promise."""
+        """Run to the end and return the counts, raising `AssertionError` if an invariant is violated."""
         with each_step_taken_once():
             for _ in range(STEPS):
                 self.step()
@@ -71,14 +71,14 @@ class Life:
                 self.leaders[at] = self.lead()
 
     def ask(self, step, name, *given):
-        """Let a guard take a step, unless it refuses. Its file is on disk before it answers."""
+        """Apply a step to a guard, unless it refuses. The new state is durable before the guard replies."""
         if name in self.guards:
             try:
                 self.guards[name] = step(self.guards[name], *given)
             except RosterError:
                 return
 
-    # ---------------------------------------------------------------------------------------------------------- votes
+    # ------------------------------------------------------------------------------------------------------------ votes
 
     def accept(self, guard, asked):
         after = guard.accept(asked)
@@ -89,10 +89,10 @@ class Life:
             assert len(self.signed[after.stand.hrs]) == 1, f"two messages are signed at {after.stand.hrs}"
         return after
 
-    # -------------------------------------------------------------------------------------------------------- changes
+    # ---------------------------------------------------------------------------------------------------------- changes
 
     def approved(self, roster):
-        """Two competing plans: with a new machine each, or with the same ones and the same shares."""
+        """Return two competing approved plans, each of which replaces an honest member with a new host."""
         if roster not in self.plans:
             self.plans[roster] = []
             for number in range(2):
@@ -119,7 +119,7 @@ class Life:
         )
 
     def lead(self):
-        """Hold a ballot after a while, message by message, perhaps not to its end."""
+        """Wait a while, then lead a ballot one message at a time, occasionally abandoning it."""
         yield from [True] * self.random.randrange(20)
         roster = self.force[-1]
         promised = [guard.closed.promised for guard in self.guards.values() if guard.closed and guard.roster == roster]
@@ -140,7 +140,7 @@ class Life:
         return after
 
     def agree(self, guard):
-        """A leader shows any statements. Of several proposals in a ballot, most are shown to several members."""
+        """Ask a guard to agree to a proposal: usually one already made in this ballot, otherwise a new one."""
         if guard.closed is None:
             raise RosterError
         ballot, roster = guard.closed.promised, guard.roster
@@ -161,7 +161,7 @@ class Life:
         return after
 
     def lie(self, name, roster, ballot, stand):
-        """It claims any watermark, and any vote, with all existing agreements."""
+        """Return a liar's promise, with an arbitrary watermark and last vote and all available agreements."""
         claims = [
             LastVote(choice, self.agreements(choice))
             for choice in self.agreed
@@ -190,7 +190,7 @@ class Life:
         return after
 
     def install(self, guard):
-        """Mostly the newest one. A liar also shows one that it chose alone, and claims that this was enough."""
+        """Install a roster, usually the newest. A liar may instead present one that it chose on its own."""
         newest = len(self.proofs) if self.random.random() < 0.8 else self.random.randint(0, len(self.proofs))
         if self.liars and self.random.random() < 0.2:
             plan = Plan(tuple(member for member in guard.roster.members if member.id in {guard.me.id, *self.liars}), 2)
@@ -202,10 +202,10 @@ class Life:
         assert after.roster in self.force, "a guard signs for a roster that is not in force"
         return after
 
-    # ----------------------------------------------------------------------------------------------------- a lost file
+    # ------------------------------------------------------------------------------------------------------- lost files
 
     def mark_lost(self):
-        """A guard's file is lost. The new one replaces it, and has to join."""
+        """Replace a guard file with a new one, which then has to join."""
         roster = self.force[-1]
         lost = self.random.choice(roster.members)
         if (guard := self.guards[lost.id]).roster == roster and guard.me == lost:
@@ -221,10 +221,10 @@ class Life:
                 )
             ]
 
-    # --------------------------------------------------------------------------------------------------------- an end
+    # ------------------------------------------------------------------------------------------------------ final check
 
     def end(self):
-        """The honest members, if they are enough, finish an interrupted change, and sign."""
+        """Check that the honest members, if there are enough, finish any interrupted change and sign."""
         newest = self.force[-1]
         there = [guard for name, guard in self.guards.items() if newest.member(name)]
         if len(there) >= newest.needed:
@@ -236,7 +236,7 @@ class Life:
 
 
 def propose_alone(roster, plan):
-    """The result if one member's statement were enough."""
+    """Return the roster that would result if one member's statement were enough."""
     return replace(
         roster,
         number=roster.number + 1,

@@ -1,4 +1,7 @@
-"""Missing rules, one at a time. The search must detect each, so that it would detect it in the product, too."""
+"""Mutations that each remove one membership rule.
+
+The search must detect them all, to show that it would catch a real bug.
+"""
 
 from contextlib import contextmanager
 
@@ -33,7 +36,7 @@ WHOLE = {
 }
 
 
-# ------------------------------------------------------------------------------------------------ where a roster begins
+# --------------------------------------------------------------------------------------------------- starting watermark
 
 
 def highest(_members, _needed, reported, _signed=None):
@@ -55,7 +58,7 @@ def held_most(members, needed, reported, signed=None):
     return Watermark(begins.hrs, max(sorted(here, key=repr), key=here.count))
 
 
-# -------------------------------------------------------------------------------------------------------- what follows
+# ----------------------------------------------------------------------------------------------------- choice of roster
 
 
 def ignores_votes(before, ballot, reported, plan, *signed):
@@ -85,7 +88,7 @@ def as_many_agree_as_sign(signed, kind, before, choice):
     return len(who) >= before.needed if kind is Agreement else before.chooses(plan_of(choice.roster), who)
 
 
-# ---------------------------------------------------------------------------------------------------- what a guard does
+# ------------------------------------------------------------------------------------------------------- guard behavior
 
 
 def accepts_unstored(guard, sign_bytes):
@@ -204,12 +207,12 @@ MISTAKES = {
     "only the first member leads": (ballot_leader, "leader", lambda members, _: members[0], lambda: turns.search(3, 2)),
     "a guard refuses a far ballot": (PromiseRecord, "promise", refuses_far_ballots, lambda: turns.search(3, 2)),
 }
-"""By name: the replaced function, its replacement, and the search that must detect it."""
+"""Each mutation by name: the object and attribute to patch, the replacement and the search that must detect it."""
 
 
 @contextmanager
 def made(name):
-    """Leave out that rule for a while. Yields the search."""
+    """Remove a rule for the duration of the context, and yield the search that must detect it."""
     owner, what, mistake, search = MISTAKES[name]
     whole = owner.__dict__[what]
     setattr(owner, what, mistake)

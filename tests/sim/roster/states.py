@@ -1,7 +1,7 @@
-"""Every state of a few guards, with anything lost, late, repeated or interrupted, and the promises in each.
+"""Exhaustive state search of membership changes, with lost, late and repeated messages and interrupted ballots.
 
-Anybody can use every statement at any later time. A crashed guard takes no more steps. All members are honest here;
-`elections.py` and `lives.py` have liars.
+Anyone can use any statement at any later time, and a crashed guard simply takes no more steps. All members are honest
+here; see `elections.py` and `lives.py` for Byzantine ones.
 """
 
 import math
@@ -22,20 +22,20 @@ from tests.support.guard_records import precommit, prevote
 from tests.support.voters import first, member, members
 
 LOST = "c"
-"""The guard whose file is lost, if the case has that. The new one has the next number."""
+"""The guard whose file is lost in cases with `loses`. Its replacement gets the next file number."""
 PLACES = (prevote, precommit)
-"""The requested votes in order: two kinds in one round."""
+"""The votes that are requested, in order, both in the same round."""
 
 
 LATER = precommit(6)
 
 
 class BrokenError(AssertionError):
-    """A broken promise, with the steps that led to it."""
+    """An invariant violation, with the steps that led to it."""
 
 
 class Numbers(dict):
-    """Numbers for things, in the order in which they occur. `of` has the thing of each number."""
+    """Interns values as consecutive integers. `of` maps each integer back to its value."""
 
     def __init__(self):
         super().__init__()
@@ -47,7 +47,7 @@ class Numbers(dict):
 
 
 class Case(NamedTuple):
-    """Three guards, the members that may follow each roster, and other events."""
+    """A search configuration for three guards. `plans` lists the candidate memberships for each change."""
 
     plans: tuple[tuple[str, ...], ...]
     needed: int = 2
@@ -55,12 +55,12 @@ class Case(NamedTuple):
     values: int = 2
     ballots: int = 1
     moves: tuple[str, ...] = ()
-    """Changes that guards of an older release move to alone, and install."""
+    """Memberships that guards running an older release move to and install unilaterally."""
     loses: bool = False
     lowers: bool = False
-    """The first change lowers all guards, so earlier signatures do not count."""
+    """Whether the first change resets all watermarks, so that earlier signatures no longer count."""
     epoch: bytes = b""
-    """That of the key shares; empty: each has the whole key."""
+    """The key share epoch, or empty if each replica has the whole key."""
 
 
 CASES = {
@@ -84,10 +84,10 @@ CASES = {
 
 
 class Search:
-    """All states of one case.
+    """A breadth-first search of all states of one case.
 
-    A state has a number for each guard's file, and a bit for each statement. Rosters and choices also have numbers, so
-    that each is compared once.
+    A state consists of an integer for each guard file and a bit for each statement. Rosters and choices are also
+    interned, so that each is compared only once.
     """
 
     def __init__(self, case):
@@ -97,13 +97,13 @@ class Search:
         self.files, self.rosters, self.choices = Numbers(), Numbers(), Numbers()
         self.first = self.rosters[first_one]
         self.chains = {self.first: ()}
-        """By roster: the proofs from the first one on."""
+        """The chain of proofs from the first roster to each later one."""
         self.guards = sorted({*"abc", *"".join(chain(*case.plans, case.moves))})
         self.own, self.done, self.chosen, self.ended = {}, {}, {}, set()
         self.is_complete = False
 
     def bit(self, *what):
-        """The bit of a statement. It belongs to a group for each of its prefixes."""
+        """Return a statement's bit, and add it to the group for each prefix of `what`."""
         if what not in self.bits:
             self.bits[what] = 1 << len(self.names)
             self.names.append(what)
@@ -112,7 +112,7 @@ class Search:
         return self.bits[what]
 
     def told(self, heard, *group):
-        """The statements of a group."""
+        """Return the statements in `heard` that belong to a group."""
         heard &= self.groups[group]
         found = []
         while heard:
@@ -121,10 +121,10 @@ class Search:
             heard ^= lowest
         return found
 
-    # --------------------------------------------------------------------------------------------- steps of one guard
+    # ------------------------------------------------------------------------------------------------------ guard steps
 
     def do(self, step, file, given):
-        """Return the guard's file after a step; None if it refuses."""
+        """Return the guard's file after a step, or None if the guard refuses."""
         key = step, file, given
         if key not in self.done:
             try:
@@ -134,7 +134,7 @@ class Search:
         return self.done[key]
 
     def vote(self, guard, choice):
-        """Vote after all members agreed. The leader is honest, and makes one proposal."""
+        """Vote as if all members had agreed, which is valid because an honest leader makes only one proposal."""
         choice = self.choices.of[choice]
         agreements = tuple(said(Agreement, member.id, choice) for member in guard.roster.members)
         return guard.agree(choice)[0].vote(choice, agreements)[0]
@@ -143,7 +143,10 @@ class Search:
         return guard.install(self.chains[roster])
 
     def own_steps(self, file):
-        """The steps of a guard: its name, the file after it, its statement, and the statements before it."""
+        """Return a guard's local steps, roster and ballot.
+
+        Each step consists of a label, the resulting file, the statements that it makes and those that it requires.
+        """
         if file not in self.own:
             guard = self.files.of[file]
             roster = self.rosters[guard.roster]
@@ -160,7 +163,7 @@ class Search:
             except RosterError:
                 continue
             at = era, place
-            # Two values differ only in their names. So the second is requested only after the first.
+            # The two values are symmetric, so request the second only after the first.
             before = self.bit("asked", at, value - 1) if value else 0
             says = self.bit("accepts", at, value, roster, guard.me.id) | self.bit("asked", at, value)
             yield ("accept", at, value, roster), self.files[after], says, before
@@ -175,7 +178,7 @@ class Search:
                 yield ("close", higher), self.files[after], self.bit("closes", roster, higher, closes), 0
 
     def others(self, guard):
-        """An older release moves the guard to a change; or its file is lost, and a new one replaces it."""
+        """Yield the steps in which an older release moves the guard, or its file is lost and replaced."""
         if guard.roster.number == 1 and guard.is_open:
             for names in self.case.moves:
                 after = guard.move(Plan(members(names), 2))
@@ -183,10 +186,10 @@ class Search:
         if self.case.loses and guard.roster.number == 1 and guard.me == member(LOST):
             yield ("lose",), self.files[guard.mark_lost(member(LOST, 1))], 0, 0
 
-    # --------------------------------------------------------------------------------------------------------- states
+    # ----------------------------------------------------------------------------------------------------------- states
 
     def steps(self, state):
-        """Yield each next step and state."""
+        """Yield each possible step with its resulting state."""
         *guards, heard = state
         forces = self.told(heard, "force")
         for at, file in enumerate(guards):
@@ -208,14 +211,14 @@ class Search:
                     yield (file, ("install", newer)), (*guards[:at], after, *guards[at + 1 :], heard)
 
     def votes(self, file, roster, promised, heard):
-        """The votes that a guard is asked for, also in ballots that it has left."""
+        """Yield the votes that a guard may be asked for, including in ballots that it has left."""
         name = self.files.of[file].me.id
         for ballot in range(OLD_BALLOT + 1, promised + 1):
             for choice in self.proposals(roster, ballot, heard):
                 yield choice, heard | self.bit("votes", roster, ballot, choice, name)
 
     def proposals(self, roster, ballot, heard):
-        """The possible proposals of this ballot's leader. It is honest, so after a vote there is only one."""
+        """Return what this ballot's leader may propose. It is honest, so the first vote leaves only one choice."""
         heard &= self.groups["closes", roster, ballot] | self.groups["votes", roster, ballot]
         key = roster, ballot, heard
         if key not in self.chosen:
@@ -237,7 +240,7 @@ class Search:
             yield Plan(new, self.case.needed, self.case.epoch, lowers_to)
 
     def armed(self, file, heard):
-        """The next step of an older release after most had moved: it continued above all their votes."""
+        """Yield an older release's next step once a majority has moved: resuming above all their votes."""
         guard = self.files.of[file]
         for names in self.case.moves:
             moved = {word[2]: word[3] for word in self.told(heard, "moved", names)}
@@ -247,7 +250,7 @@ class Search:
                     stand = guard.stand if guard.stand.hrs > begins.hrs else begins
                     yield self.files[Guard(guard.me, moved_to(guard.roster, Plan(members(names), 2)), stand)]
 
-    # ------------------------------------------------------------------------------------------------------- promises
+    # ------------------------------------------------------------------------------------------------------- invariants
 
     def hear(self, heard, what):
         if what[0] == "accept":
@@ -257,13 +260,13 @@ class Search:
         return heard
 
     def count(self, heard, at, value, roster):
-        """With the answers of enough guards anybody has a signature. There is one at each place."""
+        """Treat a quorum of acceptances as a signature, and check that there is only one per HRS."""
         accepts, signed = self.groups["accepts", at, value, roster], self.bit("signed", at, value)
         if (heard & accepts).bit_count() >= self.rosters.of[roster].needed:
             heard |= signed
             if (heard & self.groups["signed", at]).bit_count() > 1:
                 raise BrokenError("two values are signed at one place")
-        return heard & ~self.groups["accepts", at, value] if heard & signed else heard  # More of them change nothing.
+        return heard & ~self.groups["accepts", at, value] if heard & signed else heard  # further ones are irrelevant
 
     def elect(self, heard, before, choice):
         ballot = self.choices.of[choice].ballot
@@ -279,7 +282,7 @@ class Search:
         if (heard & self.groups["force", chosen.roster.number]).bit_count() > 1:
             raise BrokenError("two rosters of one number are in force")
         self.agree_with_older(heard)
-        if self.case.ballots == 1:  # Nothing else follows from this ballot, or from another one.
+        if self.case.ballots == 1:  # nothing else can follow from this or any other ballot
             heard &= ~(votes | self.groups["closes", before, ballot])
         return heard
 
@@ -290,13 +293,13 @@ class Search:
                     if self.rosters.of[roster].members != members(names):
                         raise BrokenError("another roster than the one for which older releases sign")
 
-    # --------------------------------------------------------------------------------------------------------- an end
+    # ------------------------------------------------------------------------------------------------------ termination
 
     def ends(self, state):
-        """The remaining guards, if they are enough, finish an interrupted change, and sign again."""
+        """Check that the remaining guards, if there are enough, finish any interrupted change and sign again."""
         *guards, _ = state
         if self.case.moves:
-            return  # An unfinished change of an older release may need an operator.
+            return  # an older release's unfinished change may need an operator
         for size in {self.case.needed, len(guards)}:
             for left in combinations(guards, size):
                 if left not in self.ended:
@@ -314,11 +317,13 @@ class Search:
         except RosterError as error:
             raise BrokenError(f"a change does not end, or a vote cannot be signed: {error}") from None
 
-    # --------------------------------------------------------------------------------------------------------- search
+    # ----------------------------------------------------------------------------------------------------------- search
 
     def run(self, limit=None):
-        """Visit all states, or the first ones up to a limit. Returns their number. Raises BrokenError with its
-        steps.
+        """Visit all states, or the first `limit`, and return their number.
+
+        Raises:
+            BrokenError: If an invariant is violated. The message lists the steps that led there.
         """
         state = (*(self.files[Guard(member(name), self.rosters.of[self.first])] for name in self.guards), 0)
         reached, queue = {state: None}, deque([state])
@@ -341,7 +346,7 @@ class Search:
         return len(reached)
 
     def words(self, file, what):
-        """Describe a step for people."""
+        """Return a human-readable description of a step."""
         kind, *more = what
         if kind in {"vote", "install"}:
             roster = self.choices.of[more[0]].roster if kind == "vote" else self.rosters.of[more[0]]

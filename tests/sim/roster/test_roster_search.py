@@ -1,4 +1,4 @@
-"""Searches the choice of the next members: the part of `python -m tests.sim.roster` that takes seconds."""
+"""Model checks of the membership change protocol: the quick subset of `python -m tests.sim.roster`."""
 
 import pytest
 
@@ -10,32 +10,32 @@ from tests.sim.roster.mistakes import MISTAKES, made
 from tests.sim.roster.states import CASES, Search
 
 QUICK = 600
-"""The first states, which have few steps before them."""
+"""The number of states to visit. The search is breadth-first, so these are the shallowest."""
 EASY = {"a guard accepts before it is on disk", "a proof says itself who was needed", "only the first member leads"}
 
 
 @pytest.mark.parametrize("size", beginnings.SIZES)
-def test_a_new_roster_misses_no_signature(size):
+def test_new_roster_misses_no_signature(size):
     assert beginnings.judge(*size)
 
 
 @pytest.mark.parametrize("size", turns.SIZES)
-def test_a_change_always_ends(size):
+def test_membership_change_always_terminates(size):
     assert turns.search(*size)
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_the_first_states_of_guards(name):
+def test_shallow_guard_states_satisfy_invariants(name):
     assert Search(CASES[name]).run(QUICK)
 
 
 @pytest.mark.parametrize("size", SIZES[:1])
-def test_the_first_states_of_an_election_with_liars(size):
+def test_shallow_ballot_states_with_liars_satisfy_invariants(size):
     assert Election(*size).run(QUICK)
 
 
 @pytest.mark.parametrize("size", LIVES)
-def test_whole_lives(size):
+def test_random_runs_satisfy_invariants(size):
     for seed in range(3):
         Life(seed, *size).live()
 
@@ -44,13 +44,13 @@ def test_whole_lives(size):
 @pytest.mark.parametrize(
     "name", [pytest.param(mistake, marks=() if mistake in EASY else pytest.mark.slow) for mistake in MISTAKES]
 )
-def test_the_search_detects_each_missing_rule(name):
+def test_search_detects_each_missing_rule(name):
     with made(name) as search, pytest.raises(AssertionError):
         search()
 
 
 @pytest.mark.parametrize("name", MISTAKES)
-def test_each_mistake_finds_the_code_it_changes(name):
-    """A rule whose code has moved would otherwise only show in the long searches."""
+def test_each_mutation_still_applies(name):
+    """Otherwise a mutation whose target code has moved would be noticed only in the long searches."""
     with made(name):
         pass

@@ -1,4 +1,4 @@
-"""Does a change always finish if members are offline, disturb, or count their turns from a later moment?"""
+"""Check that a membership change terminates even if members are offline, disruptive or disagree on who leads."""
 
 from contextlib import suppress
 from itertools import combinations
@@ -10,15 +10,15 @@ from tests.support.voters import first
 
 SIZES = ((1, 1), (3, 2), (3, 3), (5, 3), (5, 4), (5, 5))
 APART = ((0, 0, 0), (0, 7, 1), (3, MOST_BALLOTS_AT_ONCE + 200, 2), (0, 2 * MOST_BALLOTS_AT_ONCE + 500, 0))
-"""The ballots that every first and second guard has promised, and by how many turns the second ones are late."""
+"""The ballots promised by the even and the odd guards, and the number of turns by which the odd ones lag."""
 TRIES = 4
-"""Ballots that a leader starts in a turn."""
+"""The number of ballots that a leader starts per turn."""
 ROUNDS = 5
-"""Each member had this number of turns, in turns of 1, 2, 4, 8 and 16."""
+"""The number of leader rotations allowed, in which each member leads for 1, 2, 4, 8 and 16 turns."""
 
 
 def search(members, needed):
-    """Try each set of connected members, and each disturbing one. Returns their number, and the most turns."""
+    """Try every set of connected members and every disruptor. Return the case count and the most turns needed."""
     before, tried, longest = first("abcde"[:members], needed), 0, 0
     names = tuple(member.id for member in before.members)
     for there in (some for size in range(needed, members + 1) for some in combinations(names, size)):
@@ -36,7 +36,7 @@ def search(members, needed):
 
 
 def ends(guards, names, turn, late, liar):
-    """Play one turn: each guard answers only its own leader of the moment. Returns whether a ballot finished."""
+    """Play one turn, in which each guard follows only its current leader, and return True if a ballot completes."""
     led_by = {name: ballot_leader.leader(names, max(turn - late * (at % 2), 0)) for at, name in enumerate(guards)}
     return any(leads(guards, led_by, leader, liar) for leader in guards if led_by[leader] == leader)
 
@@ -46,7 +46,7 @@ def leads(guards, led_by, leader, liar):
     ballot = OLD_BALLOT
     for _ in range(TRIES):
         ballot = 1 + max(ballot, *(guard.promised for guard in guards.values()))
-        # A leader repeats its request to guards that raise their ballot step by step.
+        # A leader repeats its request, because guards raise their ballot only in bounded steps.
         for _ in range(TRIES):
             for name in guards:
                 if led_by[name] == liar:

@@ -1,4 +1,4 @@
-"""The own peer list of each dealing machine decides who gets key shares, and no message does."""
+"""Check that each dealer's local peer list, and never a message, decides who receives key shares."""
 
 from itertools import count
 
@@ -21,7 +21,7 @@ from tests.support.sharing_cluster import START, SharingCluster
 
 
 def sharing(folder, ids, members, **options):
-    """Return a cluster whose `members` have made a key, and the key. The others' homes have the public key."""
+    """Return a cluster whose `members` have generated a key, and that key. The other homes have only the public key."""
     cluster = SharingCluster(folder, ids, **options)
     cluster.members = cluster.guards = tuple(members)
     cluster.up()
@@ -40,7 +40,7 @@ def type_list(cluster, replicas, members, needed):
     ("before", "after", "typed"),
     [("abc", "abx", "ab"), ("abc", "abcxy", "abc"), ("abcde", "abc", "abcd"), ("abc", "xyz", "ab")],
 )
-def test_a_key_moves_when_as_many_lists_agree_as_sign_together(tmp_path, before, after, typed):
+def test_resharing_starts_once_threshold_of_peer_lists_agree(tmp_path, before, after, typed):
     everybody = "".join(sorted({*before, *after}))
     cluster, key = sharing(tmp_path, everybody, before, renew=30)
     cluster.members = everybody
@@ -49,7 +49,7 @@ def test_a_key_moves_when_as_many_lists_agree_as_sign_together(tmp_path, before,
     for name in typed[:-1]:
         cluster.write_list(name, after)
         assert isinstance(cluster.live[name].deal_to_list(), OtherListsDiffer)
-    cluster.run(70)  # the shares are renewed meanwhile
+    cluster.run(70)  # long enough for the shares to be renewed
     cluster.write_list(typed[-1], after)
     cluster.until(lambda: cluster.live[typed[-1]].deal_to_list() is None)
     cluster.guards = tuple(after)
@@ -57,7 +57,7 @@ def test_a_key_moves_when_as_many_lists_agree_as_sign_together(tmp_path, before,
     assert cluster.recoverable() == {key}
 
 
-def test_new_machines_missing_in_each_others_lists_are_named_with_the_command(tmp_path):
+def test_new_hosts_missing_from_each_others_lists_are_reported_with_command(tmp_path):
     cluster, _ = sharing(tmp_path, "abcxy", "abc")
     cluster.members = "abcxy"
     cluster.lists = {"x": "abcx", "y": "abcy"}
@@ -68,7 +68,7 @@ def test_new_machines_missing_in_each_others_lists_are_named_with_the_command(tm
     cluster.until(lambda: cluster.live["a"].deal_to_list() is None)
 
 
-def test_a_replacement_gets_a_share_after_its_line_is_typed_at_two_replicas(tmp_path):
+def test_replacement_gets_share_after_approval_on_two_replicas(tmp_path):
     cluster, key = sharing(tmp_path, "abcx", "abc")
     cluster.kill("c")
     cluster.homes["c"] = cluster.homes.pop("x")
@@ -83,7 +83,7 @@ def test_a_replacement_gets_a_share_after_its_line_is_typed_at_two_replicas(tmp_
     assert cluster.recoverable() == {key}
 
 
-def test_a_removed_replica_gets_no_share_through_a_later_member(tmp_path):
+def test_removed_replica_gets_no_share_through_later_member(tmp_path):
     cluster, _ = sharing(tmp_path, "abcxy", "abc")
     cluster.members = "abcxy"
     for wanted in ("abx", "abxy"):
@@ -98,8 +98,8 @@ def test_a_removed_replica_gets_no_share_through_a_later_member(tmp_path):
     assert cluster.settled(*"abxy")
 
 
-def test_a_list_typed_during_a_new_connection_reaches_the_other(tmp_path):
-    """Neither knows the other's list yet."""
+def test_list_approved_during_reconnect_reaches_peer(tmp_path):
+    """Neither replica has received the other's list yet."""
     cluster, key = sharing(tmp_path, "abc", "abc")
     cluster.kill("c")
     cluster.part("a", "b")
@@ -112,7 +112,7 @@ def test_a_list_typed_during_a_new_connection_reaches_the_other(tmp_path):
     assert cluster.recoverable() == {key}
 
 
-def test_a_single_machine_gets_nothing_from_any_other(tmp_path):
+def test_key_cannot_be_reshared_to_single_host(tmp_path):
     cluster, key = sharing(tmp_path, "abc", "abc")
     cluster.write_list("c", "c")
     assert cluster.live["c"].deal_to_list() == SingleHolder()
@@ -120,7 +120,7 @@ def test_a_single_machine_gets_nothing_from_any_other(tmp_path):
     assert cluster.recoverable() == {key}
 
 
-def test_a_higher_threshold_deletes_the_old_shares(tmp_path):
+def test_old_shares_can_be_deleted_after_raising_threshold(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc")
     for replica in cluster.live.values():
         replica.set_threshold(3, "a test says so")
@@ -135,7 +135,7 @@ def test_a_higher_threshold_deletes_the_old_shares(tmp_path):
     assert cluster.settled()
 
 
-def test_a_share_copied_from_another_replica_is_ignored_and_replaced(tmp_path):
+def test_share_copied_from_another_replica_is_ignored_and_replaced(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc")
     cluster.kill("a")
     (path,) = cluster.homes["a"].chain_dir(cluster.chain).glob("share-*")
@@ -146,7 +146,7 @@ def test_a_share_copied_from_another_replica_is_ignored_and_replaced(tmp_path):
     assert len({sharing.current.index for sharing in cluster.live.values()}) == 3
 
 
-def test_all_dealers_know_who_ordered_a_session_and_for_which_machines(tmp_path):
+def test_all_dealers_record_who_requested_session_and_its_recipients(tmp_path):
     cluster, _ = sharing(tmp_path, "abcx", "abc")
     cluster.members, cluster.lists["x"], reported = "abcx", "abx", {}
     cluster.start("x")
@@ -162,7 +162,7 @@ def test_all_dealers_know_who_ordered_a_session_and_for_which_machines(tmp_path)
     assert reported == {"a": [text + quoted], "b": [text + own], "c": [], "x": []}
 
 
-def test_a_relayed_order_names_its_origin(tmp_path):
+def test_relayed_request_names_relaying_replica(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc")
     reported, late, hiding = cluster.dealings["a"], [], cluster.live["c"]
     reported.clear()
@@ -181,7 +181,7 @@ def test_a_relayed_order_names_its_origin(tmp_path):
 
 
 @pytest.mark.parametrize("messages", range(4, 24, 4))
-def test_another_identity_key_than_the_typed_one_gets_nothing(tmp_path, messages):
+def test_host_with_unapproved_identity_key_gets_no_share(tmp_path, messages):
     cluster, _ = sharing(tmp_path, "abc", "abc")
     cluster.live["a"].renew()
     left = count(messages, -1)
@@ -200,8 +200,8 @@ def test_another_identity_key_than_the_typed_one_gets_nothing(tmp_path, messages
     assert cluster.live["a"]._store.epochs[-1].number == number
 
 
-def test_a_replacement_gets_a_share_without_one_of_the_operators(tmp_path):
-    """3 of 5: one more than the threshold is connected, so one may be excluded."""
+def test_replacement_gets_share_although_one_operator_has_not_approved(tmp_path):
+    """With 3 of 5, one more replica than the threshold is connected, so one can be left out."""
     cluster, key = sharing(tmp_path, "abcdef", "abcde", renew=30)
     cluster.have_sign_together(3)
     cluster.kill("e")
@@ -219,7 +219,7 @@ def test_a_replacement_gets_a_share_without_one_of_the_operators(tmp_path):
     assert cluster.recoverable() == {key}
 
 
-def test_no_share_with_another_threshold_than_the_typed_one_is_accepted(tmp_path):
+def test_share_with_unapproved_threshold_is_rejected(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc", renew=30)
     for name in "ab":
         cluster.live[name].set_threshold(3, "a test says so")
@@ -231,12 +231,12 @@ def test_no_share_with_another_threshold_than_the_typed_one_is_accepted(tmp_path
 
 
 def plan(cluster, by, members, dealers, more=1, since=0):
-    """The possible plans of a hostile replica, by its epoch."""
+    """Return a plan that the malicious replica `by` could propose from its current epoch."""
     old, needed = cluster.live[by].current, cluster.live["b"].listed.needed
     return plan_next(cluster.random.randbytes(32), since, old, old.number + more, dealers, members, needed)
 
 
-def test_no_session_omits_a_listed_machine(tmp_path):
+def test_session_cannot_omit_listed_host(tmp_path):
     cluster, _ = sharing(tmp_path, "abcde", "abcde", renew=30)
     cluster.have_sign_together(3)
     for _ in range(2):
@@ -247,7 +247,7 @@ def test_no_session_omits_a_listed_machine(tmp_path):
     assert cluster.live["b"].objection(plan(cluster, "e", "abcde", "bcd")) is None
 
 
-def test_a_removed_member_deals_only_if_too_few_stay(tmp_path):
+def test_removed_member_deals_only_if_too_few_remain(tmp_path):
     cluster, _ = sharing(tmp_path, "abcde", "abcde")
     cluster.write_list("abcd", "abcd")
     assert cluster.live["b"].objection(plan(cluster, "e", "abcd", "acde")) == LeavingDealers()
@@ -256,7 +256,7 @@ def test_a_removed_member_deals_only_if_too_few_stay(tmp_path):
     assert cluster.live["b"].objection(plan(cluster, "d", "abc", "abcd")) is None
 
 
-def test_a_removal_does_not_wait_for_a_session_with_the_removed_member(tmp_path):
+def test_removal_does_not_wait_for_session_with_removed_member(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc")
     cluster.live["c"].received = lambda *_: None
     cluster.live["a"].renew()
@@ -265,8 +265,8 @@ def test_a_removal_does_not_wait_for_a_session_with_the_removed_member(tmp_path)
     cluster.until(lambda: cluster.live["a"].deal_to_list() is None, 5)
 
 
-def test_replicas_that_a_liar_divided_agree_again(tmp_path):
-    """It starts a session with the highest possible number, and one of the others stores no share."""
+def test_replicas_divided_by_liar_converge_again(tmp_path):
+    """The liar starts a session with the highest allowed epoch number, and one of the others stores no share."""
     cluster, key = sharing(tmp_path, "abc", "abc")
     far = plan(cluster, "c", "abc", "abc", more=MOST_EPOCHS_AT_ONCE + 1)
     assert cluster.live["b"].objection(far) is None
@@ -281,7 +281,7 @@ def test_replicas_that_a_liar_divided_agree_again(tmp_path):
     assert cluster.recoverable() == {key}
 
 
-def test_a_late_replica_follows_two_others_and_never_one(tmp_path):
+def test_lagging_replica_needs_two_peers_to_confirm_distant_epoch(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc")
     behind, far = cluster.live["c"], plan(cluster, "a", "abc", "abc", more=50_000)
     reported = (StoredEpoch(bytes(32), far.number - 1, staged=False),)
@@ -290,14 +290,14 @@ def test_a_late_replica_follows_two_others_and_never_one(tmp_path):
         assert behind.objection(far) == why
 
 
-def test_new_shares_are_dated_by_the_own_clock(tmp_path):
+def test_new_shares_are_dated_by_local_clock(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc")
     cluster.live["c"]._begin(plan(cluster, "c", "abc", "abc", since=2**62), "to be renewed never again")
     cluster.run(1)
     assert {int(START + cluster.now) - sharing.current.since for sharing in cluster.live.values()} <= {0, 1}
 
 
-def test_a_new_machine_accepts_a_share_after_the_key_is_typed_there(tmp_path):
+def test_new_host_accepts_share_once_public_key_is_configured(tmp_path):
     cluster, key = sharing(tmp_path, "abcx", "abc")
     cluster.type_key(b"", "x")
     cluster.members, cluster.lists["x"] = "abcx", "abcx"

@@ -1,1 +1,1 @@
-"""Whole lives of a cluster beside one hostile replica, by a seed."""
+"""Seeded simulations of a cluster with one Byzantine replica."""

@@ -1,4 +1,4 @@
-"""`python -m tests.sim.siege`: lives beside a hostile replica, by their seeds, or for so many minutes."""
+"""`python -m tests.sim.siege`: simulate a malicious replica, for a range of seeds or a number of minutes."""
 
 import argparse
 import json
@@ -15,17 +15,17 @@ from tests.sim.siege import replicas, shares
 from tests.support.provenance import COMMAND, COMMIT
 
 KINDS = (shares, replicas)
-"""In turns: only the making of shares, for minutes, and whole replicas, for seconds."""
+"""The simulations that seeds alternate between: minutes of resharing only, and seconds of a full cluster."""
 
 
 def live(seed):
-    """Run one seed. Returns the results in numbers."""
+    """Run one seed and return its counts."""
     with TemporaryDirectory(prefix="cmkms-siege-") as folder:
         return KINDS[seed % len(KINDS)].live(Random(seed), Path(folder))
 
 
 def main(arguments=None):
-    """Return 1 if a promise was broken."""
+    """Return 1 if any invariant was violated, otherwise 0."""
     parser = argparse.ArgumentParser(prog="python -m tests.sim.siege", description=__doc__)
     parser.add_argument("--seeds", default="1-20", help="FROM-TO, or FROM alone with --minutes")
     parser.add_argument("--minutes", type=float, help="go on from the first seed for so long")
@@ -39,7 +39,7 @@ def main(arguments=None):
             break
         try:
             sums.update(live(seed))
-        except Exception as error:  # noqa: BLE001 - whatever it is, a life that ends by it has failed
+        except Exception as error:  # noqa: BLE001 - any exception means that the run has failed
             failed[seed] = f"{type(error).__name__}: {error}"[:500]
             _say(f"seed {seed}: {''.join(traceback.format_exception(error)[-4:])}")
         reported = {

@@ -1,4 +1,4 @@
-"""Consistent lies: a message with one value at its limits, repeated for a while."""
+"""Consistent lies: messages with one field set to a boundary value, which a liar repeats for a while."""
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -24,7 +24,7 @@ FAR = HRS(2**62, 0, Step.PRECOMMIT)
 
 
 def places(value, path=()):
-    """Return the places of all single values in a message, at any depth."""
+    """Yield the path and value of every leaf field in a message."""
     match value:
         case HRS():
             yield path, value
@@ -38,7 +38,7 @@ def places(value, path=()):
 
 
 def put(value, path, new):
-    """Return the message with another value at that place."""
+    """Return a copy of the message with the field at `path` replaced."""
     if not path:
         return new
     if isinstance(value, tuple) and not value:
@@ -49,7 +49,7 @@ def put(value, path, new):
 
 
 def lies(value):
-    """The lowest and highest value, the next one, and that of another chain."""
+    """Return false values for a field, such as its extremes, its successor or another chain's ID."""
     match value:
         case HRS():
             return NEVER, FAR, HRS(value.height + 1, 0, Step.PRECOMMIT)
@@ -69,7 +69,7 @@ def lies(value):
 
 
 def samples(liar, others):
-    """One of each message that a replica sends now and then."""
+    """Return one example of each message that a replica sends only occasionally."""
     claim, height = liar.chain.guards.claim, liar.chain.guard.record.hrs.height
     seen, status = NodeSeen(CHAIN, "tcp://n:1", "waits", 60), liar.replica.status()
     event = SignEvent(CHAIN, "prevote", height, 1, 2, bytes(32), "node", "refused", "conflict", "why", 0.25)
@@ -92,6 +92,6 @@ def samples(liar, others):
 def can_be_written(message):
     try:
         encode(message)
-    except Exception:  # noqa: BLE001 - whatever cannot be sent is no lie
+    except Exception:  # noqa: BLE001 - a message that cannot be encoded cannot be sent
         return False
     return True

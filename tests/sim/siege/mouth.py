@@ -1,4 +1,4 @@
-"""Everything that a hostile member with a normal guard can send, especially changed copies of received messages."""
+"""Generate the traffic of a malicious member with an intact guard, including mutated copies of what it receives."""
 
 import hashlib
 import struct
@@ -58,29 +58,29 @@ from tests.sim.siege.lies import can_be_written, lies, places, put, samples
 from tests.support.votes import CHAIN, prevote
 
 HEARD = 200
-"""Received messages that it may repeat with changes."""
+"""The number of received messages that it keeps to mutate and replay."""
 PAUSE = 0.004
-"""Simulated seconds between two of its messages."""
+"""The mean interval between its messages, in simulated seconds."""
 SHARES_PAUSE = 0.1
 LIE_SECONDS = 2.0
 FAR = HRS(2**62, 0, Step.PRECOMMIT)
 SILENCES = ((), (), (), (RosterMessage,), (Shares,), tuple({*kinds_of(Message)} - {Status}))
-"""The kinds that it never sends: about members, about shares, or all but heartbeats."""
+"""Sets of message types that it may suppress: none, membership, shares, or everything but heartbeats."""
 
 
 class Mouth:
-    """Sends one message after the other, as the replica on `name`, which also continues normally."""
+    """Sends a stream of malicious messages as the replica `name`, which otherwise keeps running normally."""
 
     def __init__(self, cluster, name, random):
         self._cluster, self._name, self._random = cluster, name, random
         self._honest = [other for other in cluster.hosts if other != name]
         self._commitments = {}
-        """The commitments that guards sent to it, by replica."""
+        """The nonce commitments that it has received, by replica."""
         self.open = True
         self._thinks_at = 0.0
         self.said = 0
         self.seen = Seen()
-        """Its key shares."""
+        """The key shares that it has obtained."""
         self._heard = deque(maxlen=HEARD)
         self._kinds = [
             self._election, self._election, self._view, self._status, self._accept, self._accept, self._peek,
@@ -91,7 +91,7 @@ class Mouth:
             self._seldom, self._seldom,
         ]  # fmt: skip
         self._lie = ("", (), None)
-        """Its present lie: the message, the place in it, and the value."""
+        """Its current lie: the message type, the field path and the false value."""
         self.silence = random.choice(SILENCES)
         self._keep_silent(cluster.process(name).network)
         self._sharing = None
@@ -105,7 +105,7 @@ class Mouth:
         send = network.send
         network.send = lambda member, message: isinstance(message, self.silence) or send(member, self._lied(message))
         for other in self._honest if self.silence else ():
-            # They forget its earlier messages.
+            # Reconnect, so that they forget its earlier messages.
             self._cluster.links.end(frozenset((self._name, other)))
 
     def _lied(self, message):
@@ -114,7 +114,7 @@ class Mouth:
         return changed if can_be_written(changed) else message
 
     def _think(self):
-        """Start a new lie, and repeat it from now on."""
+        """Choose a new lie to repeat for the next `LIE_SECONDS`."""
         process = self._cluster.hosts[self._name].process
         if process is not None and process.chain.guard.record is not None:
             message = self._random.choice((process.replica.status(), *samples(process, tuple(self._honest))))
@@ -138,10 +138,10 @@ class Mouth:
             self.said += 1
         self._cluster.events.later(self._random.expovariate(1 / PAUSE), self.begin)
 
-    # ----------------------------------------------------------------------------------------------- a key in shares
+    # ------------------------------------------------------------------------------------------------------- key shares
 
     def _take_over(self, sharing):
-        """Receive the messages for the replica's own part in making shares, and answer instead."""
+        """Replace the replica's part in resharing with a `Hostile` that receives its messages."""
         process, seen = self._cluster.process(self._name), self.seen
         for epoch in sharing._store.epochs:
             seen.epoch(epoch)
@@ -176,7 +176,7 @@ class Mouth:
             self._cluster.events.later(SHARES_PAUSE, self._go_on_sharing)
 
     def _cosign(self, record):
-        """Request shares for anything, with used commitments, and for several messages at once."""
+        """Request signature shares for an arbitrary message, possibly reusing commitments."""
         random, epochs = self._random, self.seen.epochs
         epoch = random.choice([*epochs.values()])
         own = draw_nonces(epoch.secret_share).commitment
@@ -189,10 +189,10 @@ class Mouth:
         accept = self._accept(record)
         return Cosign(random.getrandbits(30), epoch.number, together, None, accept)
 
-    # ------------------------------------------------------------------------------------------------- what it says
+    # --------------------------------------------------------------------------------------------------------- messages
 
     def _distorted(self, _):
-        """A received message with one change; None if it cannot be encoded."""
+        """Return a received message with one field mutated, or None if there is none or it cannot be encoded."""
         if not self._heard:
             return None
         try:
@@ -218,7 +218,7 @@ class Mouth:
         request = prevote(place.height, place.round)
         changed = replace(request.vote, block_id=replace(request.vote.block_id, hash=block))
         data = hrs_and_sign_bytes(replace(request, vote=changed))[1]
-        # A thief of a replica can let anything be signed there once, like a node.
+        # Like a node, a compromised replica can get any one message signed at an HRS.
         self._cluster.judge.allow(data)
         return data
 
@@ -248,7 +248,7 @@ class Mouth:
 
     def _claims(self, record, **changes):
         process = self._cluster.hosts[self._name].process
-        # The nonce and sequence number of its own guard stay, because a rolled-back guard never counts again.
+        # Keep the real guard file ID and sequence number, because a guard that looks rolled back never counts again.
         claim = replace(process.chain.guards.claim, reason="because", **changes)
         term, holder = self._term(), self._random.choice(("", self._name, *self._honest))
         hears = tuple(self._honest)
@@ -261,7 +261,7 @@ class Mouth:
     def _accept(self, record):
         other = self._cluster.hosts[self._random.choice(self._honest)].process
         if other is not None and self._random.random() < 0.5:
-            record = other.chain.guard.record  # Each replica reports the watermark and member list of its guard.
+            record = other.chain.guard.record  # every replica advertises its guard's watermark and roster
         roster_id = record.roster_id
         if self._random.random() < 0.2:
             roster_id = RosterId(roster_id.number + 1, self._random.randbytes(32))
@@ -272,7 +272,7 @@ class Mouth:
         return Peek(self._random.getrandbits(40), self._random.choice((self._term(), 2**63 - 1)), record.chain_id)
 
     def _verdict(self, record):
-        """The answer to a question that it did not get. Request numbers are random, so it guesses."""
+        """Forge a reply to a request that it never received, guessing the random request ID."""
         data, place = self._bytes(record), self._place(record)
         verdict = self._random.choice((Accepted(advances=True), Held(data), Conflict(data), Regression(place)))
         rpc, sequence = self._random.getrandbits(60), record.sequence
@@ -295,7 +295,7 @@ class Mouth:
         return Forwarded(self._random.getrandbits(60), CHAIN, self._random.choice(answers))
 
     def _elects(self, record):
-        """Every message of an election, signed with its own key. The same one for a while, so that others follow."""
+        """Return a random membership ballot message signed with its own key, or replay one that it received."""
         random, chain = self._random, self._cluster.process(self._name).chain
         roster, sign = chain.roster, self._cluster.process(self._name).chain.roster_change._sign
         if random.random() < 0.3 and (
@@ -314,7 +314,7 @@ class Mouth:
         following = Roster(CHAIN, roster.key_hash, roster.number + 1, about, members, needed, stand)
         choice = Choice(ballot, following)
         joins = tuple(sign(JoinStatement(about, member)) for member in members)
-        # With the whole key any member may remove the others, and could do worse. So its approval is too old there.
+        # With the whole key, any member can remove the others (and do worse), so use an expired approval.
         at = int(self._cluster.process(self._name).host.wall()) if self._sharing is not None else 0
         approval = sign(Approval(about, machines, needed, at, lowers_to, hrs if lowers_to else None))
         approved = ApprovedPlan(Plan(members, needed, lowers_to=lowers_to), (approval,), joins)
@@ -336,18 +336,18 @@ class Mouth:
         return RosterMessage(CHAIN, msgpack.encode(said))
 
     def _seldom(self, _):
-        """Messages that a replica rarely sends."""
+        """Return one of the messages that a replica rarely sends."""
         return self._random.choice(samples(self._cluster.process(self._name), tuple(self._honest)))
 
     def _known(self, record):
-        """Every single message that ever did harm."""
+        """Return one of the messages that have exploited a bug in the past."""
         random, process = self._random, self._cluster.process(self._name)
         roster, sign, me = process.chain.roster, process.chain.roster_change._sign, process.host.identity
         other = self._cluster.hosts[random.choice(self._honest)].process
         known = record if other is None else other.chain.guard.record or record
         own = Member(self._name, me, random.randbytes(NONCE_BYTES))
         stranger = Contact(f"x{random.randrange(99)}", "127.0.0.1", 1, random.randbytes(32))
-        # An invented member list, with one vote that is enough for it.
+        # Invent a roster in which its own vote is a quorum.
         alone = Roster(CHAIN, roster.key_hash, 6, random.randbytes(32), (own,), 1, Watermark(NEVER), b"shares")
         both = (own, Member(other.host.name, other.host.identity, known.nonce)) if other else (own,)
         both = tuple(sorted(both, key=lambda member: member.id))

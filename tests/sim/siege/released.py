@@ -1,4 +1,4 @@
-"""The code of the last release under another name in this process, so that replicas of both releases communicate."""
+"""Import the previous release under another package name, to simulate mixed-version clusters in one process."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tempfile import TemporaryDirectory
 from tests.support.markdown import repository
 
 RELEASED = "3aa9721"
-"""The last commit whose replicas dealt to anybody."""
+"""The last commit in which replicas dealt shares to any recipient."""
 _NAME = "released_cmkms"
 _IMPORT = re.compile(r"^(\s*(?:from|import) )cmkms\b", re.MULTILINE)
 _FOLDER = TemporaryDirectory(prefix="cmkms-released-")
@@ -23,7 +23,7 @@ _FOLDER = TemporaryDirectory(prefix="cmkms-released-")
 
 @cache
 def _unpack():
-    """Make it importable. Raises CalledProcessError if this checkout has no such commit."""
+    """Make the release importable, raising `CalledProcessError` if this checkout lacks the commit."""
     packed = subprocess.run(["git", "archive", RELEASED, "cmkms"], cwd=repository(), capture_output=True, check=True)
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
         archive.extractall(_FOLDER.name, filter="data")
@@ -34,6 +34,6 @@ def _unpack():
 
 
 def released(module):
-    """Return a module of that release, as `replica.sharing`."""
+    """Return a module from that release, such as `replica.sharing`."""
     _unpack()
     return importlib.import_module(f"{_NAME}.{module}")

@@ -1,8 +1,8 @@
-"""A whole cluster with one hostile member, while the others die, restart and are cut off, by a seed.
+"""A seeded simulation of a full cluster with one malicious member, while the others crash, pause and are partitioned.
 
-All signatures and answers are judged, as in `tests/sim/cluster/judge.py`. With key shares, the member gives its share
-for anything that others may sign with it. So if the threshold withstands one stolen machine, two messages at one place
-are detected as soon as anybody could sign them.
+`tests/sim/cluster/judge.py` checks every signature and response. With key shares, the attacker is assumed to contribute
+its share to any message. If the threshold is meant to tolerate one compromised host, a double-sign is therefore
+reported as soon as anyone could assemble it.
 """
 
 from random import Random
@@ -13,17 +13,17 @@ from tests.sim.siege.mouth import FAR, Mouth
 from tests.support.votes import prevote
 
 SIZES = ((3, 0), (5, 0), (3, 2), (3, 2), (3, 3), (5, 4), (5, 4))
-"""Replicas, and how many sign together; 0: each has the whole key."""
+"""(replicas, threshold). A threshold of 0 means that each replica has the whole key."""
 SIEGE_SECONDS = 8.0
 OUTSIDE_SECONDS = 2.0
-"""Old shares are deleted a few seconds after the new ones exist."""
+"""How long it attacks after its removal, during which the old shares have not been deleted yet."""
 HEALING_SECONDS = 20.0
 TRIES = 12
-"""How often its operators order its removal, because its own changes may interfere."""
+"""How many times the operators request its removal, since its own changes may interfere."""
 
 
 def live(random, folder, sizes=SIZES):
-    """Run the life. Returns the results in numbers. Raises an error for a broken promise."""
+    """Run the simulation and return its counts, raising an exception if an invariant is violated."""
     size, threshold = random.choice(sizes)
     cluster = Cluster(folder, size, seed=random.getrandbits(30), sentries=2, threshold=threshold).up()
     liar = random.choice([*cluster.hosts])
@@ -41,7 +41,7 @@ def live(random, folder, sizes=SIZES):
     while cluster.events.now < until:
         _disturb(cluster, honest, random)
     if threshold < size:
-        # Otherwise any machine can withhold its share. Then another one replaces it.
+        # With n of n, any host can withhold its share, so it cannot simply be removed.
         _remove(cluster, honest, unplugged=random.random() < 0.5)
         if threshold:
             _besiege_from_outside(cluster, honest)
@@ -65,7 +65,7 @@ def live(random, folder, sizes=SIZES):
 
 
 def _disturb(cluster, honest, random):
-    """One of the others is offline for a moment, or receives another one late."""
+    """Briefly kill, pause or partition one of the honest replicas."""
     cluster.run(random.uniform(0.1, 1.5))
     one, other = random.sample(honest, 2)
     match random.randrange(4):
@@ -86,7 +86,7 @@ def _disturb(cluster, honest, random):
 
 
 def _remove(cluster, honest, *, unplugged):
-    """Operators remove it, while it runs or after it was unplugged."""
+    """Have the operators remove the attacker, either while it is connected or after isolating it."""
     if unplugged:
         cluster.isolate(next(name for name in cluster.hosts if name not in honest))
     for _ in range(TRIES):
@@ -99,7 +99,7 @@ def _remove(cluster, honest, *, unplugged):
 
 
 def _besiege_from_outside(cluster, honest):
-    """It is connected again, and requests shares. They must be useless together with its old one."""
+    """Reconnect the removed attacker. Any signature shares that it obtains must be useless with its old key share."""
     cluster.links.unblock(cluster.links.around(cluster.judge.liar))
     cluster.run(1.0, until=lambda: len({cluster.process(name).chain.roster.id for name in honest}) == 1)
     cluster.judge.liar_is_out = True

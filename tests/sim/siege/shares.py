@@ -1,25 +1,25 @@
-"""A split key whose replicas are upgraded, copied and renewed while one of them attacks, by a seed.
+"""A seeded simulation of key shares that are upgraded, stolen and renewed while one replica attacks.
 
-The judge computes from everything that the thief ever saw whether it reveals the key, and whether the remaining
-replicas can still sign. No message may end an honest replica.
+It checks that everything the attacker has seen is not enough to reconstruct the key, and that the other replicas can
+still sign. No message may crash an honest replica.
 """
 
 from tests.sim.sharing.hostile import Besieged, Seen, siege
 from tests.sim.siege.released import released
 
 SIZES = ((3, 2), (3, 2), (3, 3), (5, 3), (5, 4), (5, 4))
-"""Replicas, and how many sign together."""
+"""(replicas, threshold)."""
 RENEW_SECONDS = 30
 SIEGE_SECONDS = 60
 TURNS = 3
 BIRTHS = 0.3
-"""In so many lives it is present before the key is made."""
+"""The fraction of runs in which the attacker is already present during DKG."""
 HEALED_SECONDS = 700
-"""Twice the longest pause of a replica after failed sessions."""
+"""Twice a replica's maximum backoff after failed sessions."""
 
 
 class _Robbed(Besieged):
-    """Replicas of which some may run the last release, and whose disks are copied."""
+    """A cluster in which some replicas may run the previous release, and whose disks the attacker can copy."""
 
     def __init__(self, folder, ids, **options):
         super().__init__(folder, ids, **options)
@@ -27,7 +27,7 @@ class _Robbed(Besieged):
         self.robbed = 0
 
     def rob(self, name):
-        """Copy a machine's disk, unless the thief would then have enough shares to sign."""
+        """Copy a host's disk, unless that would give the attacker a threshold of shares."""
         epochs = self.stored(name)
         if all(len({*self.seen.shares.get(epoch.id, ()), epoch.index}) < epoch.threshold for epoch in epochs):
             self.robbed += 1
@@ -50,7 +50,7 @@ class _Robbed(Besieged):
 
 
 def live(random, folder):
-    """Run the life. Returns the results in numbers. Raises an error for a broken promise."""
+    """Run the simulation and return its counts, raising an exception if an invariant is violated."""
     if random.random() < BIRTHS:
         return be_born(folder, random)
     size, threshold = random.choice(SIZES)
@@ -60,7 +60,7 @@ def live(random, folder):
     liar = random.choice(chains[0][0].members)
     for cluster, _ in chains:
         cluster.turn(liar)
-        # It also uses the messages about one key for the other.
+        # Let it replay one key's messages against the other key.
         cluster.seen.told = chains[0][0].seen.told
     for _ in range(TURNS):
         for cluster, key in chains:
@@ -68,7 +68,7 @@ def live(random, folder):
             cluster.rob(random.choice([name for name in cluster.members if name != liar]))
             assert not cluster.seen.has(key), "it has the key with what it stole"
     for cluster, key in chains if threshold < size else ():
-        # If all must sign together, it can also withhold its share from a renewal without it.
+        # With n of n, it could withhold its share from the resharing that replaces it.
         assert cluster.is_recoverable(key), "the recovery key gives nothing back"
         _replace(cluster, key, liar, threshold)
     clusters = [cluster for cluster, _ in chains]
@@ -82,7 +82,7 @@ def live(random, folder):
 
 
 def be_born(folder, random):
-    """Three machines connect for the first time. One is hostile, and has a second name, too."""
+    """Run DKG among three hosts, one of which is malicious and has a second identity."""
     cluster = _Robbed(folder, "abcz", renew=RENEW_SECONDS, seed=random.random())
     cluster.lists, cluster.liar, cluster.other_name, cluster.seen = dict.fromkeys("abc", "abc"), "c", "z", Seen()
     cluster.seen.invent("cz")
@@ -109,7 +109,7 @@ def be_born(folder, random):
 
 
 def _begun(folder, name, size, threshold, random):
-    """Return replicas that made a key, perhaps with the last release, and renew it while they are upgraded."""
+    """Return a cluster and its key, which may have been generated on the previous release before a rolling upgrade."""
     folder.mkdir()
     members = "abcde"[:size]
     cluster = _Robbed(folder, f"{members}x", renew=RENEW_SECONDS, seed=random.random())
@@ -135,12 +135,12 @@ def _begun(folder, name, size, threshold, random):
 
 
 def _replace(cluster, key, liar, threshold):
-    """The operators replace it by another machine."""
+    """Have the operators replace the attacker with a new host."""
     wanted = tuple(sorted({*cluster.members, "x"} - {liar}))
     cluster.members = tuple(sorted({*cluster.members, "x"}))
     cluster.write_list(wanted, wanted)
     if threshold != cluster.live["x"].listed.threshold(len(wanted)):
-        # Typed at every replica, also at the new one.
+        # The threshold must be set on every replica, including the new one.
         cluster.live["x"].run_periodic(wanted)
         cluster.live["x"].set_threshold(threshold, "a test says so")
     cluster.until(lambda: cluster.live[wanted[0]].deal_to_list() is None, HEALED_SECONDS)

@@ -1,4 +1,4 @@
-"""One replica always sends the same false value: each field of each message, at its limits."""
+"""Set each field of each peer message to its boundary values, and check that the other replicas keep signing."""
 
 from itertools import cycle
 
@@ -14,7 +14,7 @@ EACH_SECONDS = 0.1
 
 
 class Liar:
-    """Its process continues. Its messages of one kind are changed each time, or sent ten times per second."""
+    """A normally running replica that falsifies one message type, and also sends it ten times per second."""
 
     def __init__(self, cluster):
         self.cluster, self.process = cluster, cluster.process(LIAR)
@@ -23,7 +23,7 @@ class Liar:
         self.process.network.send = lambda member, message: send(member, self.change(message))
 
     def say(self, kind, path, new):
-        """Send this for a moment, and let the others sign after it was received."""
+        """Repeat one lie for `LIE_SECONDS`, so that the others have received it before the next vote."""
 
         def change(message):
             return put(message, path, new) if type(message).__name__ == kind else message
@@ -39,7 +39,7 @@ class Liar:
 
 @pytest.mark.parametrize("threshold", [0, 2], ids=["whole key", "shares"])
 @pytest.mark.parametrize("every", [pytest.param(5, id="sample"), pytest.param(1, id="all", marks=pytest.mark.slow)])
-def test_no_false_field_changes_what_the_others_do(tmp_path, threshold, every):
+def test_false_field_does_not_disrupt_other_replicas(tmp_path, threshold, every):
     is_tried = cycle(number == threshold % every for number in range(every))
     cluster = Cluster(tmp_path, 3, seed=7, threshold=threshold).up()
     height = 10

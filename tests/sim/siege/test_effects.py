@@ -1,4 +1,4 @@
-"""No message does more than its row allows, in lives with and without a hostile replica."""
+"""Check that the table of allowed message effects is complete and matches what a cluster actually does."""
 
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.effects import TABLE, all_messages
@@ -6,12 +6,12 @@ from tests.sim.cluster.operators import change, renew_guard
 from tests.support.votes import prevote
 
 
-def test_each_message_has_a_row():
+def test_each_message_type_has_row():
     assert {*all_messages()} == {*TABLE}
 
 
-def test_the_rows_match_the_observed_effects(tmp_path):
-    """So that no row allows an effect that no message has any more."""
+def test_rows_match_observed_effects(tmp_path):
+    """This guards against rows that allow an effect that the message no longer has."""
     cluster = Cluster(tmp_path, 3, seed=7, threshold=2).up()
     assert cluster.ask(prevote(10)).signed
     renew_guard(cluster, "node-2")

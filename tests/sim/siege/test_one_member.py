@@ -1,4 +1,4 @@
-"""No message of one member breaks the promise, or stops a cluster that can continue without it."""
+"""Check that one malicious member can neither violate safety nor stop a cluster that does not need it."""
 
 import pytest
 from msgspec import msgpack
@@ -22,24 +22,24 @@ HEALING_SECONDS = 20.0
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2, 8))
-def test_a_simulated_life_with_a_hostile_member(seed):
+def test_simulation_with_malicious_member_has_no_violations(seed):
     live(seed)
 
 
-def test_a_removed_member_cannot_prevent_its_removal(tmp_path):
+def test_member_cannot_prevent_its_removal(tmp_path):
     cluster = Cluster(tmp_path, 3, seed=7).up()
     cluster.process(LIAR).chain.roster_change.received = lambda *_: None
     change(cluster, "node-0", *HONEST)
     assert {member.id for member in cluster.process("node-1").chain.roster.members} == {*HONEST}
 
 
-def test_a_removal_does_not_wait_for_a_silent_member(tmp_path):
+def test_removal_does_not_wait_for_silent_member(tmp_path):
     cluster = Cluster(tmp_path, 3, seed=7, threshold=2).up()
     network = cluster.process(LIAR).network
     send = network.send
     network.send = lambda member, message: isinstance(message, RosterMessage) or send(member, message)
     for name in HONEST:
-        cluster.links.end(frozenset((name, LIAR)))  # they forget its earlier messages
+        cluster.links.end(frozenset((name, LIAR)))  # so that they forget its earlier messages
     cluster.run(1)
     for name in HONEST:
         begin_change(cluster, name, *HONEST)
@@ -48,7 +48,7 @@ def test_a_removal_does_not_wait_for_a_silent_member(tmp_path):
 
 
 @pytest.mark.parametrize("far", [2**62, 2**64 - 1])
-def test_the_ballot_of_one_member_raises_no_other(tmp_path, far):
+def test_huge_ballot_from_one_member_does_not_raise_others(tmp_path, far):
     cluster = Cluster(tmp_path, 3, seed=7, threshold=2).up()
     cluster.kill("node-1")
     cluster.run(1)
@@ -62,15 +62,15 @@ def test_the_ballot_of_one_member_raises_no_other(tmp_path, far):
     assert cluster.run(30, until=lambda: len(cluster.process("node-0").chain.roster.members) == 2)
 
 
-def test_used_up_heights_need_the_approval_of_all_operators(tmp_path):
-    """A limit: only nodes know the height of a chain, and most replicas have no node."""
+def test_used_up_heights_need_approval_of_all_operators(tmp_path):
+    """This is a known limitation: only nodes know the chain's height, and most replicas have no node."""
     cluster = Cluster(tmp_path, 3, seed=7).up()
     assert cluster.ask(prevote(1000)).signed
     process = cluster.process(LIAR)
     record, height = process.chain.guard.record, 1000
     for number in range(30):
         height += MAX_HEIGHT_JUMP
-        # The first of two is skipped.
+        # The guards skip the first of the two heights.
         for data in (hrs_and_sign_bytes(prevote(at_height))[1] for at_height in (height - 1, height)):
             cluster.judge.allow(data)
             asked = Accept(number, 10**6, CHAIN, record.key_hash, record.roster_id, data)
@@ -86,7 +86,7 @@ def test_used_up_heights_need_the_approval_of_all_operators(tmp_path):
     assert cluster.ask(prevote(1002)).signed
 
 
-def test_a_hostile_leader_cannot_refuse_a_needed_vote(tmp_path):
+def test_malicious_leader_cannot_refuse_needed_vote(tmp_path):
     cluster = Cluster(tmp_path, 3, seed=7).up()
     assert cluster.ask(prevote(1)).signed
     liar = cluster.process(cluster.holder)

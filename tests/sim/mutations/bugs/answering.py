@@ -1,4 +1,4 @@
-"""Bugs on the way back: who is told what, and what a signature is said to be over."""
+"""Seeded bugs in responding to nodes: who receives which response, and what its signature covers."""
 
 from cmkms.core.votes.values import SignedMsgType
 from cmkms.privval.messages import SignVoteRequest
@@ -9,9 +9,9 @@ from cmkms.signing.signer import Signer
 from tests.sim.mutations.bug import seeds
 
 
-@seeds("a late result is never sent on another request or connection")
+@seeds("a response goes only to its own request and connection")
 def answer_on_another_connection(product):
-    """The reply for one waiter goes to another."""
+    """The response to one pending request is sent to another."""
     conclude = Signer._respond
 
     def to_the_first(signer, pending, answer):
@@ -22,9 +22,9 @@ def answer_on_another_connection(product):
     product.setattr(Signer, "_respond", to_the_first)
 
 
-@seeds("vote extensions only after the non-nil precommit was released")
+@seeds("a vote extension is signed only with a non-nil precommit")
 def sign_an_extension_for_nil(product):
-    """The extension of a nil precommit is signed."""
+    """A vote extension is signed for a nil precommit."""
 
     def wants(request):
         return isinstance(request, SignVoteRequest) and request.vote.type is SignedMsgType.PRECOMMIT
@@ -33,9 +33,9 @@ def sign_an_extension_for_nil(product):
     product.setattr(answers, "wants_extension", wants)
 
 
-@seeds("sign the requester's own extension")
+@seeds("each requester's own extension is signed")
 def share_an_extension(product):
-    """Whoever shares a vote gets the first one's extension signature."""
+    """All requests for the same vote receive the first request's extension signature."""
     extend, made = UnsharedKey.sign_extension, {}
 
     def shared(key, request, granted, signature, take):
@@ -44,20 +44,20 @@ def share_an_extension(product):
     product.setattr(UnsharedKey, "sign_extension", shared)
 
 
-@seeds("HELD: answer with the stored timestamp")
+@seeds("after HELD, the stored timestamp is signed and returned")
 def sign_what_was_asked(product):
-    """The bytes that were asked for are signed, and not those that were granted."""
+    """The requested bytes are signed instead of the bytes that the guards granted."""
 
     def asked(signer, wanted, granted):
-        # The second lock is open, too: the key itself asks for the answers of the guards.
+        # Also bypass the second line of defense: the key's own check of the guards' replies.
         signer._key._key._sign(wanted.asked, lambda signature: signer._release(wanted, granted.sign_bytes, signature))
 
     product.setattr(Signer, "_sign", asked)
 
 
-@seeds("a byte-identical repeat is answered from it")
+@seeds("only a repeat of the same vote receives the last signature")
 def know_a_repeat_by_its_place(product):
-    """What is asked at the last released place is answered with its signature."""
+    """Any request at the last signed HRS receives that HRS's signature."""
     known = released_signatures.Signatures.same_vote
 
     def by_place(signatures, hrs, sign_bytes):
@@ -67,15 +67,15 @@ def know_a_repeat_by_its_place(product):
     product.setattr(released_signatures.Signatures, "same_vote", by_place)
 
 
-@seeds("for proposals: identical bytes are answered, another timestamp is an error")
+@seeds("a proposal is repeated only if its bytes, including the timestamp, are identical")
 def let_proposals_share_a_flight(product):
-    """A proposal is answered with the signature of one with another time."""
+    """A proposal receives the signature of a proposal with a different timestamp."""
     product.setattr(pending_votes.PendingVote, "may_differ_in_timestamp", True)
 
 
-@seeds("transient trouble is never answered with an error by default")
+@seeds("by default, a transient outage holds a request instead of refusing it")
 def tell_a_node_of_an_outage(product):
-    """A request that has no way now is refused."""
+    """A request that cannot be routed immediately is refused."""
     place = Signer._route_request
 
     def refuse(signer, pending):

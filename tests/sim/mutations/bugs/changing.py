@@ -1,6 +1,6 @@
-"""Bugs of a change of who signs: what a closed guard still answers for, and where the next roster begins.
+"""Seeded bugs in membership changes: what a closed guard accepts, and where the next roster starts.
 
-The rules of the election itself are left out one by one in `tests/sim/roster`.
+`tests/sim/roster` removes the rules of the ballot protocol itself, one at a time.
 """
 
 from msgspec.structs import replace
@@ -16,9 +16,9 @@ from tests.sim.mutations.bugs.deciding import decided_otherwise, lax_file
 from tests.sim.mutations.lives import ROSTERS
 
 
-@seeds("a roster begins at or above all that was signed")
+@seeds("a roster starts at or above the last signature")
 def begin_where_the_lowest_member_stands(product):
-    """The next roster begins where the member stands that has accepted least."""
+    """The next roster starts at the lowest watermark of any member."""
 
     def lowest(_members, _needed, reported, _signed=None):
         return min(reported, key=lambda stand: stand.hrs)
@@ -27,9 +27,9 @@ def begin_where_the_lowest_member_stands(product):
         product.setattr(where, "where_it_begins", lowest)
 
 
-@seeds("a guard that installs a roster accepts nothing below its beginning")
+@seeds("a guard accepts nothing below its roster's starting watermark")
 def install_without_a_beginning(product):
-    """A guard keeps what it had, wherever the next roster begins."""
+    """A guard keeps its old watermark, wherever the next roster starts."""
 
     def stays(stand, _missed):
         return stand
@@ -38,9 +38,9 @@ def install_without_a_beginning(product):
         product.setattr(where, "where_it_stands", stays)
 
 
-@seeds("a value that was signed is held by the next roster, and no other one takes its place")
+@seeds("the next roster keeps the last signed vote and never replaces it")
 def begin_without_the_value(product):
-    """Where the next roster begins, its guards accept whatever is asked for first."""
+    """At the next roster's starting HRS, the guards accept whichever message is requested first."""
     enter = VotingGuard._enter
 
     def lax(guard, roster, stand):
@@ -50,9 +50,9 @@ def begin_without_the_value(product):
     product.setattr(VotingGuard, "_enter", lax)
 
 
-@seeds("same HRS, stored is a seal (no bytes): SEALED", ROSTERS)
+@seeds("a guard that is blocked at an HRS replies SEALED", ROSTERS)
 def accept_at_a_seal(product):
-    """A sealed guard accepts whatever is asked first at the place of its seal."""
+    """A blocked guard accepts the first message requested at the blocked HRS."""
 
     def once_more(_state, _request, verdict):
         return Accepted(advances=True) if isinstance(verdict, Sealed) else verdict
@@ -62,15 +62,15 @@ def accept_at_a_seal(product):
 
 
 def refusing_as_if(product, seen):
-    """A guard refuses by another state than it is in."""
+    """Make the guard base its refusals on the state returned by `seen` instead of its real state."""
     refusal = decide.refusal
 
     product.setattr(decide, "refusal", lambda state, request: refusal(seen(state, request), request))
 
 
-@seeds("a closed guard accepts nothing more for its roster", ROSTERS)
+@seeds("a closed guard accepts no more votes for its roster", ROSTERS)
 def answer_while_closed(product):
-    """A guard that has promised a ballot, and told where it stands, accepts on."""
+    """A guard keeps accepting votes after promising a ballot and reporting its watermark."""
 
     def seen(state, request):
         left = state.roster_id.number - request.roster_id.number in {0, 1} and not state.armed

@@ -1,4 +1,4 @@
-"""Bugs of a leader: what it counts as a majority of guards that accepted exactly these bytes."""
+"""Seeded bugs in how the leader counts a quorum of guards that accepted exactly the same bytes."""
 
 from msgspec.structs import replace
 
@@ -14,12 +14,12 @@ from cmkms.signing.quorum import MajorityQuorum
 from tests.sim.mutations.bug import seeds
 from tests.sim.mutations.lives import faults
 
-EXACTLY = "a signature over B leaves only when a majority of the roster's guards has ACCEPTED exactly B"
+EXACTLY = "a signature is issued only after a majority of guards have ACCEPTED exactly the same bytes"
 
 
 @seeds(EXACTLY)
 def skip_a_guard(product):
-    """The own guard's answer is taken for ACCEPTED without asking it."""
+    """The local guard is counted as ACCEPTED without being asked."""
 
     def take_its_word(guards, message):
         answer = guards._own.peek(Peek(message.rpc, message.term, message.chain_id))
@@ -34,7 +34,7 @@ def skip_a_guard(product):
 
 @seeds(EXACTLY)
 def sign_before_the_quorum(product):
-    """A signature is made as soon as the guards are asked."""
+    """The vote is signed as soon as the requests to the guards are sent."""
     propose = MajorityQuorum.propose
 
     def hasty(quorum, vote):
@@ -46,7 +46,7 @@ def sign_before_the_quorum(product):
 
 @seeds(EXACTLY)
 def a_minority_is_enough(product):
-    """One guard fewer than a majority is enough."""
+    """The quorum is one guard short of a majority."""
     begin = MajorityQuorum.__init__
 
     def with_less(quorum, *args, **kwargs):
@@ -57,12 +57,12 @@ def a_minority_is_enough(product):
 
 
 @seeds(
-    "a leader counts only answers of its own roster; an empty guard answers nothing",
+    "the leader counts only guards in its roster, and an empty guard accepts nothing",
     faults("lost-home", "isolate", "conflicts"),
 )
 def count_a_non_member(product):
-    """A guard made anew answers, and is counted for the one it replaced."""
-    # Of two locks both are open: the guard does not ask for its roster, the leader not for its file.
+    """A recreated guard responds and is counted in place of the one that it replaced."""
+    # Disable both checks: the guard ignores its roster, and the leader ignores the guard file ID.
     answered, refusal, peek = MajorityQuorum.answered, decide.refusal, GuardService.peek
 
     def whoever(quorum, member, identity, message):
@@ -84,7 +84,7 @@ def count_a_non_member(product):
 
 
 class _Counter(dict[str, Answered]):
-    """What a leader would have that counts up, instead of keeping who it was: it knows of nobody any more."""
+    """A tally that only counts replies, without remembering which members sent them."""
 
     def __init__(self):
         super().__init__()
@@ -105,9 +105,9 @@ class _Counter(dict[str, Answered]):
         return False
 
 
-@seeds("one per authenticated member: a set of ids from the channel, never a counter")
+@seeds("each authenticated member counts once")
 def count_one_peer_twice(product):
-    """Answers are counted, not those who gave them."""
+    """The leader counts replies instead of distinct members."""
 
     propose = MajorityQuorum.propose
 
@@ -120,7 +120,7 @@ def count_one_peer_twice(product):
 
 @seeds(EXACTLY)
 def ignore_held(product):
-    """HELD counts as ACCEPTED."""
+    """HELD is counted as ACCEPTED."""
     take = MajorityQuorum._handle_answer
 
     def obliging(quorum, member, answer):
@@ -131,9 +131,12 @@ def ignore_held(product):
     product.setattr(MajorityQuorum, "_handle_answer", obliging)
 
 
-@seeds("answers echo chain, HRS, hash of bytes, generation", faults("impatience", "one-way", "conflicts"))
+@seeds(
+    "a reply must match the request's chain, HRS, sign-bytes hash and roster",
+    faults("impatience", "one-way", "conflicts"),
+)
 def count_late_answers(product):
-    """An answer to an earlier question about a place counts for the present one."""
+    """A reply to an earlier request for the same HRS is counted for the current one."""
     take = MajorityQuorum._handle_answer
 
     def by_place(quorum, member, answer):
@@ -145,9 +148,12 @@ def count_late_answers(product):
     product.setattr(MajorityQuorum, "_handle_answer", by_place)
 
 
-@seeds("a lost lease drops its flights; exactly B", faults("impatience", "one-way", "conflicts"))
+@seeds(
+    "losing the lease discards pending votes, and acceptances apply only to the same bytes",
+    faults("impatience", "one-way", "conflicts"),
+)
 def sign_by_a_stale_flight(product):
-    """What guards accepted for a flight that is over counts for other bytes there."""
+    """Acceptances from an abandoned vote are counted for different bytes at the same HRS."""
     propose = MajorityQuorum.propose
 
     def rest(quorum):
@@ -171,17 +177,17 @@ def sign_by_a_stale_flight(product):
     product.setattr(MajorityQuorum, "propose", onto_the_former)
 
 
-@seeds("a peer that sees a guard go backwards refuses it and trips its fuse", faults("roll-back", "kill"))
+@seeds("a rolled-back guard is detected by its peers and disabled", faults("roll-back", "kill"))
 def overlook_a_rolled_back_guard(product):
-    """Nobody compares what a guard tells with what it told before."""
-    # Nor is the guard itself shown what it has signed of itself.
+    """A guard's reports are never compared with its earlier ones."""
+    # The guard also ignores its own signed sequence numbers when its peers show them to it.
     product.setattr(SignedSequences, "_check_own_past", lambda *_: None)
     product.setattr(RollbackWatch, "check", lambda *_: None)
 
 
 @seeds(EXACTLY)
 def any_answer_counts(product):
-    """Every answer counts as ACCEPTED, whatever it says."""
+    """Every verdict is counted as ACCEPTED."""
     take = MajorityQuorum._handle_answer
 
     def obliging(quorum, member, answer):

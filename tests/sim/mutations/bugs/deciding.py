@@ -1,4 +1,4 @@
-"""Bugs of a guard's decision: what it answers to a request beside its watermark."""
+"""Seeded bugs in how a guard decides a request against its watermark."""
 
 from cmkms.core.guard import decide, guard, record_file
 from cmkms.core.guard.decide import Accepted, Conflict, Regression
@@ -15,7 +15,7 @@ def decided_otherwise(product, change):
 
 
 def lax_file(product):
-    """Open the second lock, too: the file's own check of what is written, which would end the process."""
+    """Disable the second line of defense: the file's own check on each write, which would stop the process."""
     strict = record_file._not_a_successor
 
     def lax(older, newer):
@@ -25,9 +25,9 @@ def lax_file(product):
     product.setattr(record_file, "_not_a_successor", lax)
 
 
-@seeds("lower HRS: REGRESSION; same HRS, anything else: CONFLICT")
+@seeds("a lower HRS is a REGRESSION, and a different vote at the same HRS is a CONFLICT")
 def compare_height_only(product):
-    """Within its height, a guard accepts any round, step and block."""
+    """A guard accepts any round, step and block at its current height."""
 
     def by_height(state, request, verdict):
         same = request.hrs.height == state.hrs.height and request.sign_bytes != state.sign_bytes
@@ -37,9 +37,9 @@ def compare_height_only(product):
     decided_otherwise(product, by_height)
 
 
-@seeds("lower HRS: REGRESSION")
+@seeds("a lower HRS is a REGRESSION")
 def answer_below(product):
-    """A guard accepts what lies below its watermark."""
+    """A guard accepts votes below its watermark."""
 
     def below(_state, _request, verdict):
         return Accepted(advances=False) if isinstance(verdict, Regression) else verdict
@@ -47,9 +47,9 @@ def answer_below(product):
     decided_otherwise(product, below)
 
 
-@seeds("same HRS, anything else: CONFLICT", faults("impatience", "one-way", "conflicts"))
+@seeds("a different vote at the same HRS is a CONFLICT", faults("impatience", "one-way", "conflicts"))
 def accept_another_block(product):
-    """A guard accepts other bytes at its watermark, and keeps the former."""
+    """A guard accepts different bytes at its watermark but keeps the original ones."""
 
     def another(_state, _request, verdict):
         return Accepted(advances=False) if isinstance(verdict, Conflict) else verdict
@@ -57,9 +57,9 @@ def accept_another_block(product):
     decided_otherwise(product, another)
 
 
-@seeds("same HRS, anything else: CONFLICT")
+@seeds("a different vote at the same HRS is a CONFLICT")
 def overwrite_another_block(product):
-    """A guard takes other bytes at its watermark in the place of the former."""
+    """A guard accepts different bytes at its watermark and overwrites the original ones."""
 
     def another(_state, _request, verdict):
         return Accepted(advances=True) if isinstance(verdict, Conflict) else verdict
@@ -68,9 +68,9 @@ def overwrite_another_block(product):
     decided_otherwise(product, another)
 
 
-@seeds("HELD only where nothing but the timestamp differs; the leader compares the stored bytes itself")
+@seeds("HELD applies only if just the timestamp differs, which the leader verifies")
 def adopt_a_conflicting_block(product):
-    """Bytes that differ in the block are taken for a variant in time."""
+    """Votes for different blocks are treated as differing only in their timestamps."""
 
     for module in (decide, pending_votes, quorum, released_signatures, answers):
         product.setattr(module, "differ_only_in_timestamp", lambda _one, _other: True)

@@ -1,4 +1,4 @@
-"""Bugs of the guard's file and fuse: what is on disk, what a start believes, what a failed disk means."""
+"""Seeded bugs in guard persistence: durability, recovery at startup and handling of disk failures."""
 
 from msgspec.structs import replace
 
@@ -15,11 +15,11 @@ from tests.sim.mutations.bug import seeds
 from tests.sim.mutations.bugs.deciding import lax_file
 from tests.sim.mutations.lives import ROTATION, faults
 
-DURABLE = "ACCEPTED: stored and on disk (fdatasync) before the answer leaves"
+DURABLE = "a vote is durable (fdatasync) before the guard replies ACCEPTED"
 
 
 class _Unsynced:
-    """An open file whose syncs do not happen."""
+    """An open file whose `sync` does nothing."""
 
     def __init__(self, real):
         self._real = real
@@ -33,7 +33,7 @@ class _Unsynced:
 
 @seeds(DURABLE)
 def drop_the_fsync(product):
-    """A guard answers before its record is on disk."""
+    """A guard replies before its record is durable."""
     begin = GuardFile.__init__
 
     def unsynced(guard_file, path, opened, *args):
@@ -42,9 +42,9 @@ def drop_the_fsync(product):
     product.setattr(GuardFile, "__init__", unsynced)
 
 
-@seeds("a durable watermark that only moves forward")
+@seeds("the watermark is durable and only moves forward")
 def forget_on_restart(product):
-    """A guard begins from an empty record at every start."""
+    """A guard starts from an empty record after every restart."""
 
     def judged(path, opened):
         found = strict(path, opened)
@@ -56,9 +56,9 @@ def forget_on_restart(product):
     product.setattr(GuardFile, "_judged", staticmethod(judged))
 
 
-@seeds("at start the highest record is rewritten and fdatasync'ed before the first answer")
+@seeds("at startup, the latest record is rewritten and synced before the first reply")
 def trust_the_page_cache(product):
-    """A start answers from what it reads, without writing and syncing it first."""
+    """At startup, a guard uses the record that it reads without rewriting and syncing it first."""
 
     def judged(path, opened):
         found = record_file.survey(opened.read(0, record_file.FILE_BYTES + 1))
@@ -70,11 +70,11 @@ def trust_the_page_cache(product):
 
 
 @seeds(
-    "a slot that cannot be read in both copies is rot: a fuse, not a fall back to the older one",
+    "if both copies of a slot are unreadable, the guard is disabled",
     faults("rot-slot", "kill"),
 )
 def fall_back_to_the_older_slot(product):
-    """A slot that has rotted is passed over, and the older one taken."""
+    """A corrupt slot is ignored and the older slot is used instead."""
     strict = record_file.survey
 
     def lenient(data):
@@ -86,11 +86,12 @@ def fall_back_to_the_older_slot(product):
 
 
 @seeds(
-    "a failed write or fsync: the fuse; a fused guard answers nothing", faults("eio", "enospc", "power-all", "isolate")
+    "a failed write or fsync disables the guard, which then accepts nothing",
+    faults("eio", "enospc", "power-all", "isolate"),
 )
 def accept_after_the_fuse(product):
-    """A guard whose disk failed answers from its memory."""
-    # The memory is ahead of the disk when a write fails, and the fuse is not looked at.
+    """A guard whose disk has failed keeps replying from memory."""
+    # A failed write leaves memory ahead of the disk, and the disabled state is ignored.
     accept, write = Guard.accept, GuardFile.write
 
     def regardless(guard, request):
@@ -111,9 +112,9 @@ def accept_after_the_fuse(product):
     product.setattr(GuardFile, "write", ahead)
 
 
-@seeds("a failed write or fsync is a fuse", faults("eio", "isolate", "conflicts"))
+@seeds("a failed write or fsync disables the guard", faults("eio", "isolate", "conflicts"))
 def retry_a_failed_sync(product):
-    """A failed fsync is tried again, which then succeeds."""
+    """A failed fsync is retried, and the retry reports success."""
     begin = GuardFile.__init__
 
     class Retrying(_Unsynced):
@@ -129,17 +130,17 @@ def retry_a_failed_sync(product):
     product.setattr(GuardFile, "__init__", retrying)
 
 
-@seeds("a restart does not clear the fuse", faults("roll-back", "kill"))
+@seeds("a disabled guard stays disabled after a restart", faults("roll-back", "kill"))
 def a_restart_clears_the_fuse(product):
-    """The marker of a blown fuse is not read at a start."""
+    """A guard's disabled marker is not read at startup."""
 
     product.setattr(disabled, "read_disabled", lambda _path: None)
 
 
-@seeds("if the write is still under way, the answer waits for it")
+@seeds("a reply waits for any write in progress")
 def answer_a_repeat_from_a_write_still_pending(product):
-    """Whoever asks again is told ACCEPTED while the write is under way."""
-    # The write is handed to the disk, and synced by the next one. Who asks again meanwhile is told ACCEPTED.
+    """A repeated request is ACCEPTED while the first write is still in progress."""
+    # Each write is synced only by the next one, so a repeat in between is accepted without being durable.
     accept = Guard.accept
 
     def pending(guard, request):
@@ -157,15 +158,15 @@ def answer_a_repeat_from_a_write_still_pending(product):
     product.setattr(Guard, "accept", pending)
 
 
-@seeds("a guard begins above all that its key has signed elsewhere", faults("activation-late"))
+@seeds("a guard starts above everything that its key has signed elsewhere", faults("activation-late"))
 def read_the_state_file_once(product):
-    """A state file that comes later is not read."""
-    # Of two locks both are open: the activation does not read it, nor does the guard that has just begun.
+    """A state file that appears after startup is ignored."""
+    # Disable both checks: neither the activation nor the newly active guard reads the file.
     product.setattr(Activation, "read_home", lambda _activation, _guard: False)
     product.setattr(CatchUp, "raise_guard", lambda *_: None)
 
 
-@seeds("one key has one guard on each chain", ROTATION)
+@seeds("a replica has only one guard per key and chain", ROTATION)
 def begin_a_key_again_under_another_name(product):
-    """The old key of a validator is taken for a new one, and gets more guards."""
+    """A validator's old key is treated as a new key and gets a second set of guards."""
     product.setattr(guard_opening, "_under_another_name", lambda _files, _index: "")

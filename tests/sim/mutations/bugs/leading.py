@@ -1,4 +1,4 @@
-"""Bugs of activations, leases and elections: who may begin, who leads, and what a new leader looks at first."""
+"""Seeded bugs in activation, leader leases, leader election and takeover by a new leader."""
 
 from cmkms.cluster.elections import Election
 from cmkms.core.guard.guard import Guard
@@ -10,11 +10,11 @@ from tests.sim.mutations.lives import faults
 
 
 @seeds(
-    "all n files bind durably; a guard arms when all n are known bound",
+    "a guard activates only after all members are durably bound",
     faults("activation-kill", "activation-home", "activation-cut"),
 )
 def arm_before_all_are_bound(product):
-    """A guard arms as soon as it is bound itself."""
+    """A guard becomes active as soon as it is bound, without waiting for the others."""
     waits = _Claims.waits
 
     def for_nobody(look):
@@ -28,9 +28,9 @@ def arm_before_all_are_bound(product):
     product.setattr(_Claims, "waits", for_nobody)
 
 
-@seeds("until a majority answered a peek, own included, write none", faults("take-over"))
+@seeds("a new leader writes nothing until it has read a majority of guards, including its own", faults("take-over"))
 def do_not_peek(product):
-    """A new lease holder writes before it has asked what the former one left."""
+    """A new leader proposes votes before checking what its predecessor left in the guards."""
 
     def nothing_seen(quorum, member, peeked):
         quorum._peeks.pop(peeked.rpc, None)
@@ -39,9 +39,9 @@ def do_not_peek(product):
     product.setattr(MajorityQuorum, "_handle_peek", nothing_seen)
 
 
-@seeds("counted from the send time of what was acknowledged", faults("fade"))
+@seeds("a lease runs from when the acknowledged message was sent", faults("fade"))
 def count_the_lease_from_the_acknowledgement(product):
-    """A lease lasts from when its acknowledgement came."""
+    """The lease is measured from the arrival of the acknowledgment."""
     acknowledge = Election.acknowledge
 
     def late(election, member, term, _sent, now):
@@ -50,9 +50,9 @@ def count_the_lease_from_the_acknowledgement(product):
     product.setattr(Election, "acknowledge", late)
 
 
-@seeds("no vote while the leader is heard")
+@seeds("a replica grants no votes while it is hearing from a leader")
 def vote_while_a_leader_is_heard(product):
-    """A vote is given to whoever asks, whoever leads."""
+    """A replica votes for any candidate, even while it is hearing from a leader."""
 
     product.setattr(Election, "hears_leader", lambda *_: False)
     product.setattr(Election, "defends_lease", lambda *_: False)

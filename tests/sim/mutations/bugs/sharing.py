@@ -1,4 +1,4 @@
-"""Bugs of a key in shares: nonces, shares given too early, epochs."""
+"""Seeded bugs in threshold signing: nonce reuse, premature signature shares, epochs and resharing."""
 
 from itertools import cycle
 
@@ -18,7 +18,7 @@ from tests.sim.mutations.lives import LIAR, SHARES, THIEF
 
 @seeds("a nonce is never used for two messages", SHARES)
 def use_a_nonce_twice(product):
-    """Nonces come from the share and a number below a hundred."""
+    """Nonces are derived from the share and a counter that wraps at 100."""
     numbers = cycle(range(100))
 
     def draw(secret_share):
@@ -27,9 +27,9 @@ def use_a_nonce_twice(product):
     product.setattr(nonces, "draw_nonces", draw)
 
 
-@seeds("no share leaves before the guard's sync", SHARES)
+@seeds("no signature share is released before the guard has synced the vote", SHARES)
 def give_a_share_before_the_sync(product):
-    """A guard's replica gives its share, and the guard writes when it is asked for the next one."""
+    """A replica releases its signature share, but its guard writes the vote only at the next request."""
     accept, late = GuardedShare.accept, {}
 
     def early(share, request):
@@ -49,30 +49,30 @@ def give_a_share_before_the_sync(product):
     product.setattr(GuardedShare, "accept", early)
 
 
-@seeds("shares of two epochs never meet", SHARES)
+@seeds("shares from different epochs are never combined", SHARES)
 def mix_epochs(product):
-    """A replica signs with its oldest share, whichever is asked for."""
+    """A replica signs with its oldest share, whichever epoch is requested."""
 
     product.setattr(Sharing, "get", lambda sharing, _number: sharing._store.epochs[0])
 
 
-@seeds("an epoch is used once all its holders have stored it", THIEF)
+@seeds("an epoch is used only after all its holders have stored it", THIEF)
 def use_an_epoch_before_all_have_stored_it(product):
-    """Whoever has stored a new epoch uses it, and wipes the old one."""
+    """A replica uses a new epoch and deletes the old one as soon as it has stored its own share."""
 
     product.setattr(Holdings, "is_complete", lambda _one, _epoch: True)
 
 
-@seeds("a guard gives only shares that fit the roster in force", LIAR)
+@seeds("a guard signs only with shares that belong to the current roster", LIAR)
 def give_shares_of_an_earlier_roster(product):
-    """A guard gives shares of every epoch that it has."""
+    """A guard contributes signature shares from any epoch that it holds."""
 
     product.setattr(Holdings, "serves", lambda _one, _epoch: True)
 
 
-@seeds("all add up the same", SHARES)
+@seeds("all replicas sum the contributions of the same dealers", SHARES)
 def leave_out_a_dealer(product):
-    """One replica adds up what all dealers but the last gave it."""
+    """One replica omits the last dealer's contribution from its share."""
     add_up = DealingSession._add_up
 
     def add_up_the_others(session):
@@ -83,9 +83,9 @@ def leave_out_a_dealer(product):
     product.setattr(DealingSession, "_add_up", add_up_the_others)
 
 
-@seeds("who gets shares says this machine's own list", THIEF)
+@seeds("the local peer list decides who receives shares", THIEF)
 def deal_to_whoever_is_named(product):
-    """A replica deals to whomever another one names."""
+    """A replica deals shares to any recipient that a peer names."""
     objection = Sharing.objection
 
     def lenient(sharing, plan):
@@ -98,9 +98,9 @@ def deal_to_whoever_is_named(product):
     product.setattr(Sharing, "objection", lenient)
 
 
-@seeds("how many sign together is for each operator to say", THIEF)
+@seeds("each operator must approve the threshold", THIEF)
 def let_others_say_how_many_sign_together(product):
-    """A replica deals for any threshold that another one names."""
+    """A replica deals shares for any threshold that a peer names."""
     objection = Sharing.objection
 
     def lenient(sharing, plan):
@@ -113,8 +113,8 @@ def let_others_say_how_many_sign_together(product):
     product.setattr(Sharing, "objection", lenient)
 
 
-@seeds("shares are wiped once all who sign have said themselves that they have newer ones", THIEF)
+@seeds("old shares are deleted only after every member has confirmed that it has new ones", THIEF)
 def wipe_on_the_word_of_one(product):
-    """An epoch counts as complete as soon as one other replica says that it has it."""
+    """An epoch is considered complete as soon as one peer claims to have it."""
 
     product.setattr(Holdings, "is_complete", lambda holdings, epoch: len(holdings.having(epoch)) > 1)
