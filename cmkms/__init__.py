@@ -3,4 +3,4 @@
 __all__ = ["__version__"]
 
 __version__ = "0.1.0.dev1"
-"""Of a checkout. A build of a commit that is no release has the number of this commit (release/version.sh)."""
+"""The version of a source checkout. Builds of unreleased commits get their own number from release/version.sh."""

@@ -1,4 +1,4 @@
-"""The command line: what the script `cmkms` runs, and `python -m cmkms` where that is not installed."""
+"""Entry point of the `cmkms` script and of `python -m cmkms`."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ import sys
 
 
 def main() -> None:
-    """Run the command line of this process; does not return."""
+    """Run the CLI and exit."""
     if os.getpid() == 1:
-        # The first process of a container gets no signal that it has no handler for.
+        # As PID 1 in a container, a process only receives signals for which it has installed a handler.
         for number in (signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, lambda number, _: sys.exit(128 + number))
     try:
-        from cmkms.cli import main as run  # noqa: PLC0415 - Ctrl-C may come while it loads
+        from cmkms.cli import main as run  # noqa: PLC0415 - so that Ctrl-C during the import is caught
 
         run()
     except KeyboardInterrupt:

@@ -1,7 +1,8 @@
-"""The image's health check, `python3 -m cmkms.alive`: exits 0 if what runs in this container answers.
+"""The container image's health check (`python3 -m cmkms.alive`), which exits with 0 if the main process responds.
 
-A replica is asked by the socket in its home, wherever it serves HTTP. A relay is asked at its `--http-addr` or
-CMKMS_HTTP_ADDR, and a key server at its usual address. HEALTHCHECK_URL names another one. It must never ask a proxy.
+A replica is probed through its control socket, regardless of its HTTP address. A relay is probed at its `--http-addr`
+or CMKMS_HTTP_ADDR, and a key server at its default address. HEALTHCHECK_URL overrides the address. Proxy settings are
+always ignored.
 """
 
 from __future__ import annotations
@@ -13,14 +14,14 @@ from typing import Final
 from urllib.request import ProxyHandler, build_opener
 
 SECONDS: Final = 2.0
-"""The event loop that signs is the one that answers: within milliseconds."""
+"""Probe timeout. A healthy event loop responds within milliseconds."""
 _FIRST: Final = Path("/proc/1/cmdline")
-"""What the container runs."""
+"""The command line of the container's main process."""
 _SERVED_AT: Final = {"relay": "http://127.0.0.1:8081/healthz", "kms-server": "http://127.0.0.1:8000/healthz"}
 
 
 def answers() -> bool:
-    """Ask it. Raises OSError, CmkmsError."""
+    """Probe the main process, raising OSError or CmkmsError if it cannot be reached."""
     words = _FIRST.read_text(errors="replace").split("\0")
     usual = next((url for command, url in _SERVED_AT.items() if command in words), "")
     if "relay" in words and (address := _http_addr(words)):
@@ -28,7 +29,7 @@ def answers() -> bool:
     if url := os.environ.get("HEALTHCHECK_URL", usual):
         with build_opener(ProxyHandler({})).open(url, timeout=SECONDS) as answer:
             return bool(answer.read(1))
-    # Loaded only here: a key server has no such home.
+    # Imported here because only replicas have a control socket.
     from cmkms.config.home import Home  # noqa: PLC0415
     from cmkms.replica.control.client import call  # noqa: PLC0415
     from cmkms.replica.control.requests import GetStatus  # noqa: PLC0415
@@ -40,16 +41,16 @@ def answers() -> bool:
 
 
 def _http_addr(words: list[str]) -> str:
-    """Return where a relay was told to serve HTTP; empty if it was not."""
+    """Return the relay's configured HTTP address, or an empty string if it uses the default."""
     flag = "--http-addr"
     given = next((word.partition("=")[2] for word in words if word.startswith(f"{flag}=")), "")
     given = given or (words[words.index(flag) + 1] if flag in words else os.environ.get("CMKMS_HTTP_ADDR", ""))
     host, _, port = given.rpartition(":")
-    return f"127.0.0.1:{port}" if given and host in {"", "0.0.0.0", "[::]"} else given  # noqa: S104 - recognised
+    return f"127.0.0.1:{port}" if given and host in {"", "0.0.0.0", "[::]"} else given  # noqa: S104 - compared, not bound
 
 
 if __name__ == "__main__":
     try:
         sys.exit(0 if answers() else 1)
-    except Exception as error:  # noqa: BLE001 - the engine shows this line, and asks again
-        sys.exit(f"not healthy: {error}. If it serves at another address, set HEALTHCHECK_URL")
+    except Exception as error:  # noqa: BLE001 - the container runtime shows this line and retries
+        sys.exit(f"unhealthy: {error}. If the service listens on a different address, set HEALTHCHECK_URL")

@@ -1,6 +1,7 @@
-"""The command line: one module for each group of commands, and nothing that decides.
+"""The `cmkms` command-line interface.
 
-Must never print a private key, nor let an error of ours reach the terminal as a traceback.
+Commands parse arguments, prompt the operator and print results; the signing logic lives in other packages. The CLI must
+never print a private key or show an expected error as a traceback.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""The tree of commands. An error that cmkms raises on purpose is one clear line, never a traceback.
+"""The root `cmkms` command: lazy loading of subcommands, error reporting and exit codes.
 
-A module is loaded when one of its commands is used, so `cmkms start` and `--help` load nothing else.
+Each subcommand's module is imported on first use, which keeps `cmkms start` and `--help` fast. Expected errors are
+printed as a short message rather than a traceback.
 """
 
 from __future__ import annotations
@@ -17,104 +18,96 @@ from shlex import quote
 from typing import Annotated, Any, Final
 
 import typer
-from typer.core import TyperGroup, TyperOption
+from typer.core import TyperOption
 from typer.main import get_group
 
 from cmkms import __version__
-from cmkms.cli.compat import upgrade_arguments
+from cmkms.cli.compat import add_aliases, upgrade_arguments
+from cmkms.cli.help import SectionedGroup, complete_help
 from cmkms.cli.terminal import EXIT_FAILED, EXIT_OPERATOR, CommandPrefix, printable
 from cmkms.config.redaction import REDACTED, is_key
 from cmkms.config.settings import HOME
 from cmkms.core.errors import BrokenInvariantError, CmkmsError, OperatorError, needs_operator
 
 _COMMANDS: Final = {
-    "cluster": ("commands.cluster.cluster.app", "Make, activate and change a cluster of replicas."),
-    "import": ("commands.import_.import_", "Take over the key and settings of another signer."),
-    "init": ("commands.init.init", "Make the home of a single replica, or of a new machine."),
-    "start": ("commands.start.start", "Run a replica. It signs until it is stopped."),
-    "relay": ("commands.relay.relay", "Connect a node to all replicas."),
-    "status": ("commands.status.status", "Show if the cluster can sign, and what to do if not."),
-    "doctor": ("commands.config.doctor", "Check this machine and replica, and show what to do."),
-    "explain": ("commands.status.explain", "Explain a message or an alert, and show what to run."),
-    "history": ("commands.status.history", "Show what happened to the cluster."),
-    "maintenance": ("commands.maintenance.app", "Silence warnings during planned work."),
-    "chain": ("commands.chain.app", "Add or remove a chain on this machine."),
-    "key": ("commands.key.app", "Make, show, check or move the consensus key."),
-    "shares": ("commands.shares.app", "Show, renew or change key shares."),
-    "config": ("commands.config.app", "Check or show the configuration."),
+    "cluster": ("commands.cluster.cluster.app", "Create, activate and manage a cluster of replicas."),
+    "import": ("commands.import_.import_", "Import the key and settings from another signer."),
+    "init": ("commands.init.init", "Create the home directory for a single replica."),
+    "start": ("commands.start.start", "Run a replica."),
+    "relay": ("commands.relay.relay", "Run the relay between a node and the replicas."),
+    "status": ("commands.status.status", "Show cluster health and how to fix any problems."),
+    "doctor": ("commands.config.doctor", "Diagnose problems with this host and replica."),
+    "explain": ("commands.status.explain", "Look up a message or alert and its remedy."),
+    "history": ("commands.status.history", "Show recent cluster events."),
+    "maintenance": ("commands.maintenance.app", "Silence warnings during planned maintenance."),
+    "chain": ("commands.chain.app", "Add, remove and list the chains on this host."),
+    "key": ("commands.key.app", "Generate, inspect, move and rotate consensus keys."),
+    "shares": ("commands.shares.app", "Manage key shares for threshold signing."),
+    "config": ("commands.config.app", "Validate or print the configuration."),
     "version": ("app.version", "Print the version."),
-    "identity": ("commands.identity.app", "Show the fingerprint of a replica, or forget that of another one."),
-    "state": ("commands.guard.state", "Show, import or export the last signed height."),
-    "guard": ("commands.guard.guard", "Show, verify or replace the guard."),
-    "kms-server": ("commands.secrets.server.kms_server", "Run or check a key server for the secrets of applications."),
+    "identity": ("commands.identity.app", "Manage the identities that authenticate replicas."),
+    "state": ("commands.guard.state", "Show, import or export the last sign state."),
+    "guard": ("commands.guard.guard", "Inspect or replace the double-sign guard."),
+    "kms-server": ("commands.secrets.server.kms_server", "Run and manage a key server."),
     "kms-client": (
         "commands.secrets.client.kms_client",
-        "Run an application with its secrets, encrypt to it, and decrypt.",
+        "Fetch, encrypt and publish application secrets.",
     ),
 }
-"""Each command: where its function is, below `cmkms.cli`, and its line in `--help`."""
-
-_HIDDEN: Final = frozenset(
-    {
-        *("identity", "state", "guard", "kms-server", "kms-client"),
-        *("cluster birth", "cluster change", "cluster history", "cluster lower"),
-        "cluster replace",  # the former name of `cluster renew-guard`
-        *("chain allow-height", "chain list"),
-        *("shares combine", "shares delete-old", "shares recovery-key", "shares rename", "shares seal"),
-        *("kms-server accept-developer", "kms-server recover", "kms-client get-pubkey", "kms-client hand-over"),
-    }
-)
-"""`--help` leaves these out, because a message or the manual names them when an operator needs them."""
+"""Maps each command to its implementation, relative to `cmkms.cli`, and its summary in `--help`."""
 
 _DAEMONS: Final = frozenset({"start", "relay", "kms-server"})
-"""They log the error that ends them."""
+"""Long-running commands, which report a fatal error through their log."""
 
 _TRANSIENT_ERRORS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EFBIG})
-"""Errors of a disk that may pass."""
+"""Disk errors that may clear up without operator action."""
 
 _READ_ONLY: Final = frozenset({"status", "history", "explain"})
 _DASH: Final = re.compile("^[\u2010-\u2015\u2212]{1,2}(?=[a-z][a-z-]+(?:=|$))")
-"""Dashes that web pages and editors write for the two hyphens before a flag."""
+"""Matches the typographic dashes that web pages and editors substitute for a flag's leading `--`."""
 
 _SWITCH: Final = re.compile(r"^(--)(allow-unsafe(?:-disk)?)=(?:(true|t|1)|false|f|0)$", re.IGNORECASE)
-"""The Go CometKMS takes `=true` after these flags."""
+"""Matches the `--flag=true` syntax that the Go CometKMS accepts for these boolean flags."""
 
 _FOREIGN_COMMANDS: Final = {
     ("softsign", "keygen"): ("tmkms", "cmkms key generate"),
     ("softsign",): ("tmkms", "cmkms import priv_validator_key.json --chain-id CHAIN --out DIR"),
     ("yubihsm",): ("tmkms", "cmkms key move --to pkcs11:LABEL"),
     ("init", "-n"): ("tmkms", "cmkms init --chain-id CHAIN --validator-addr tcp://NODE:26659"),
-    ("start", "-c"): ("tmkms", "cmkms import tmkms.toml --out DIR, and then cmkms start --home DIR/node-0"),
+    ("start", "-c"): ("tmkms", "cmkms import tmkms.toml --out DIR, then cmkms start --home DIR/node-0"),
     ("stop",): ("systemd", "sudo systemctl stop cmkms"),
     ("restart",): ("systemd", "sudo systemctl restart cmkms"),
     ("logs",): ("systemd", "journalctl -u cmkms"),
     ("member", "add"): ("etcdctl", "cmkms cluster add LINE"),
     ("member", "remove"): ("etcdctl", "cmkms cluster remove ID"),
     ("member",): ("etcdctl", "cmkms status"),
-    ("members",): ("other clusters", "cmkms status"),
-    ("leader",): ("other clusters", "cmkms status"),
+    ("members",): ("other cluster tools", "cmkms status"),
+    ("leader",): ("other cluster tools", "cmkms status"),
     ("list",): ("patronictl", "cmkms status, or cmkms chain list"),
     ("failover",): ("patronictl", "cmkms cluster handover"),
     ("switchover",): ("patronictl", "cmkms cluster handover"),
     ("endpoint",): ("etcdctl", "cmkms status --check"),
-    ("health",): ("other clusters", "cmkms status --check"),
+    ("health",): ("other cluster tools", "cmkms status --check"),
 }
-"""Commands of other programs that people type by habit (the first word, and another one), the program, and our command.
-docs/MIGRATING.md has the table for tmkms."""
+"""Commands from other tools that operators type out of habit, with the cmkms equivalent to suggest.
+
+Each key is the first word of the command line, optionally followed by a word that must appear anywhere in it. See
+docs/MIGRATING.md for the full tmkms mapping.
+"""
 
 
 _ALIASES: Final = {"--version": "version", "-V": "version", "help": "--help"}
-"""Other words for a command."""
+"""Alternative spellings of `version` and `--help`."""
 
 _OPTIONAL: Final = frozenset({"kms-server", "kms-client"})
-"""These need the packages of `cmkms[secrets]`, which no signer needs."""
+"""Commands that need the optional `cmkms[secrets]` dependencies."""
 
 
-class _Commands(TyperGroup):
-    """The root command. Its commands are placeholders: `_load` imports the real ones."""
+class _Commands(SectionedGroup):
+    """The root command group, whose subcommands are placeholders until `_load` imports them."""
 
     def main(self, *args: Any, **more: Any) -> Any:
-        """Run a command line to its end. An error of this machine, such as a full disk, is reported in one line."""
+        """Run the command line, reporting operating system errors such as a full disk in one line."""
         try:
             return super().main(*args, **more)
         except OSError as error:
@@ -128,24 +121,27 @@ class _Commands(TyperGroup):
         return super().parse_args(ctx, _resolve_alias(plain))
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        """Find the command, and load it. Raises OperatorError for a command of another program."""
+        """Look up and load a subcommand, raising OperatorError with a suggestion for common mistakes."""
         _refuse_foreign(args)
         if args[0] not in _COMMANDS and (commands := _commands_named(args[0])):
-            raise OperatorError(f"{args[0]}: no such command; type {' or '.join(commands)}")
+            raise OperatorError(f"no such command '{args[0]}'; did you mean {' or '.join(commands)}?")
         name, _, rest = super().resolve_command(ctx, args)
         if name is None:
             return name, None, rest
         command = _load(name)
-        return name, command, _normalise(command, rest)
+        return name, command, _normalize(command, rest)
 
     def invoke(self, ctx: Any) -> Any:
-        """Run the command. A broken invariant is a bug, and keeps its traceback."""
+        """Run the subcommand and report expected errors.
+
+        A broken invariant is a bug, so it keeps its traceback.
+        """
         try:
             return super().invoke(ctx)
         except BrokenPipeError:
             if ctx.invoked_subcommand not in _READ_ONLY:
-                raise  # The command may have ended before it did anything.
-            # The reader has closed the pipe, as in `cmkms status | grep -q`. That is no failure.
+                raise  # The command may have been interrupted before it did its work.
+            # The reader closed the pipe, as in `cmkms status | grep -q`, which is not a failure.
             os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
             raise typer.Exit(0) from None
         except BrokenInvariantError:
@@ -160,21 +156,24 @@ def _exit_code(error: CmkmsError) -> int:
 
 
 def _translate_os_error(error: OSError) -> CmkmsError | None:
-    """Translate a fault of this machine for the operator; None for a bug, and for a reader that closed the pipe."""
-    if isinstance(error, PermissionError):
-        from cmkms.core.files import why_denied  # noqa: PLC0415 - seldom needed
+    """Convert an operating system error into a message for the operator.
 
-        return CmkmsError(f"{error.filename}: cannot be read{why_denied(error)}")
+    Returns None for errors that indicate a bug or a closed pipe.
+    """
+    if isinstance(error, PermissionError):
+        from cmkms.core.files import why_denied  # noqa: PLC0415 - only needed on this error path
+
+        return CmkmsError(f"cannot read {error.filename}{why_denied(error)}")
     if error.filename is not None:
         return CmkmsError(f"{error.filename}: {error.strerror}")
     if error.errno in _TRANSIENT_ERRORS:
-        # The rest of the output would fail again at the exit.
+        # Discard buffered output, because flushing it at exit would fail again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return CmkmsError(f"the output cannot be written: {error.strerror}")
+        return CmkmsError(f"cannot write the output: {error.strerror}")
     try:
-        os.getcwd()  # noqa: PTH109 - raises if the folder was removed
+        os.getcwd()  # noqa: PTH109 - raises if the working directory was deleted
     except FileNotFoundError:
-        return CmkmsError("the current folder was removed. Run `cd`, and this command again with full paths")
+        return CmkmsError("the working directory no longer exists; run `cd`, then retry with absolute paths")
     return None
 
 
@@ -185,22 +184,20 @@ def _plain_switch(found: re.Match[str]) -> str:
 def _report(message: str) -> None:
     for word in filter(is_key, sys.argv[1:]):
         message = message.replace(word, REDACTED)
-    first, *rest = printable(message).splitlines() or ["failed without a reason"]
+    first, *rest = printable(message).splitlines() or ["unknown error"]
     typer.secho(f"cmkms: {first}", fg="red", bold=True, err=True)
     for line in rest:
         typer.echo(line, err=True)
 
 
 def _commands_named(word: str) -> list[str]:
-    """Return the commands of that name within groups, only those in `--help` if there are any."""
+    """Return the full name of every subcommand called `word`, for use in a suggestion."""
     groups = {name: getattr(_load(name), "commands", {}) for name in _COMMANDS if name not in _OPTIONAL}
-    found = [f"{name} {word}" for name, subcommands in groups.items() if word in subcommands]
-    listed = [name for name in found if _HIDDEN.isdisjoint({name, name.split()[0]})]
-    return [f"cmkms {name}" for name in listed or found]
+    return [f"cmkms {name} {word}" for name, subcommands in groups.items() if word in subcommands]
 
 
 def _resolve_alias(words: list[str]) -> list[str]:
-    """Replace an alias of the command, and turn `help status` into `status --help`."""
+    """Expand a leading alias, and rewrite `help status` as `status --help`."""
     first = [_ALIASES.get(word, word) for word in words[:1]]
     return words[1:] + first if first == ["--help"] else first + words[1:]
 
@@ -208,21 +205,21 @@ def _resolve_alias(words: list[str]) -> list[str]:
 def _refuse_foreign(words: list[str]) -> None:
     for typed, (program, ours) in _FOREIGN_COMMANDS.items():
         if words[0] == typed[0] and set(typed) <= set(words):
-            raise OperatorError(f"{' '.join(typed)}: is a command of {program}; type here: {ours}")
+            raise OperatorError(f"'{' '.join(typed)}' is a command from {program}; use this instead: {ours}")
 
 
-def _normalise(command: Any, words: list[str]) -> list[str]:
-    """Translate `help`, and the form of earlier releases, for this command."""
+def _normalize(command: Any, words: list[str]) -> list[str]:
+    """Rewrite `help`, and the syntax of earlier releases, into arguments that `command` accepts."""
     subcommands = getattr(command, "commands", None)
     if subcommands is None:
         return upgrade_arguments(command.name, words)
     if not (words := _resolve_alias(words)):
         return words
     if words[0] in subcommands:
-        return words[:1] + _normalise(subcommands[words[0]], words[1:])
+        return words[:1] + _normalize(subcommands[words[0]], words[1:])
     _refuse_foreign(words)
     if words[0] in _COMMANDS:
-        raise OperatorError(f"{command.name} {words[0]}: no such command; type cmkms {words[0]}")
+        raise OperatorError(f"no such command '{command.name} {words[0]}'; did you mean cmkms {words[0]}?")
     return words
 
 
@@ -234,7 +231,7 @@ def _load(name: str) -> Any:
     except ModuleNotFoundError as error:
         if name not in _OPTIONAL:
             raise
-        return _missing_packages_command(name, f"{error.name} is not installed: pip install 'cmkms[secrets]'")
+        return _missing_packages_command(name, f"{error.name} is not installed; run pip install 'cmkms[secrets]'")
     parent = typer.Typer(rich_markup_mode=None, pretty_exceptions_enable=False)
     if isinstance(found, typer.Typer):
         parent.add_typer(found, name=name, help=about, no_args_is_help=True)
@@ -246,7 +243,7 @@ def _load(name: str) -> Any:
 
 
 def _missing_packages_command(name: str, why: str) -> Any:
-    """Make a command that only names its missing packages."""
+    """Create a stand-in command that only reports which dependency is missing."""
     parent = typer.Typer(rich_markup_mode=None, pretty_exceptions_enable=False)
 
     def refuse() -> None:
@@ -258,8 +255,8 @@ def _missing_packages_command(name: str, why: str) -> Any:
 
 
 def _complete_command(command: Any, name: str) -> None:
-    """Add `--json` and the check of `--home` to a command, or to all commands of a group, and hide rare commands."""
-    command.hidden = name in _HIDDEN
+    """Add the help text, `--json`, the `--home` check and the aliases to a command and its subcommands."""
+    complete_help(command, name)
     for subname, item in getattr(command, "commands", {}).items():
         _complete_command(item, f"{name} {subname}")
     if any(item.name == "output" and item.default == "text" for item in command.params):
@@ -270,11 +267,12 @@ def _complete_command(command: Any, name: str) -> None:
                 is_eager=True,
                 expose_value=False,
                 callback=_as_json,
-                help="The same as --output json.",
+                help="Shorthand for --output json.",
             )
         )
     if any(item.name == "home" for item in command.params):
         command.callback = partial(_run_checked, command.callback, name)
+    add_aliases(command, name)
 
 
 def _as_json(ctx: Any, _option: Any, wanted: bool) -> None:
@@ -283,7 +281,7 @@ def _as_json(ctx: Any, _option: Any, wanted: bool) -> None:
 
 
 def _run_checked(run: Any, name: str, **values: Any) -> Any:
-    from cmkms.cli.home_check import check_home_kind, last_log_line  # noqa: PLC0415 - `--help` waits for nothing
+    from cmkms.cli.home_check import check_home_kind, last_log_line  # noqa: PLC0415 - imported lazily to keep `--help` fast
     from cmkms.config.value_sources import forget_settings  # noqa: PLC0415 - as above
 
     try:
@@ -303,11 +301,14 @@ app = typer.Typer(
     name="cmkms",
     cls=_Commands,
     help="A highly available remote signer for CometBFT validators, with double-sign protection.",
-    epilog="Something is wrong? Run `cmkms status`, and `cmkms explain` with the message that you see.",
+    epilog=(
+        "Run `cmkms COMMAND --help` for details and examples. To troubleshoot, start with `cmkms status`, and "
+        "look up any message with `cmkms explain`."
+    ),
     no_args_is_help=True,
-    # Plain help: loading what draws boxes takes longer than all the rest.
+    # Use plain help, because importing Rich takes longer than the rest of startup.
     rich_markup_mode=None,
-    # Their locals would show keys.
+    # Pretty tracebacks print local variables, which may hold keys.
     pretty_exceptions_enable=False,
     context_settings={"help_option_names": ["-h", "--help"]},
 )
@@ -315,9 +316,9 @@ app = typer.Typer(
 
 @app.callback()
 def root(home: Annotated[str | None, typer.Option("--home", metavar="DIR", help=HOME.hint)] = None) -> None:
-    """Take the options before the command."""
+    """Handle the global options that precede the subcommand."""
     if home == "":
-        raise typer.BadParameter("expected the directory of this replica", param_hint="--home")
+        raise typer.BadParameter("expected the replica's home directory", param_hint="--home")
     CommandPrefix.before, CommandPrefix.after = "", "" if home is None else f" --home {quote(home)}"
     if home is not None:
         os.environ["CMKMS_HOME"] = home
@@ -329,12 +330,12 @@ def version() -> None:
 
 
 for _name, (_, _about) in _COMMANDS.items():
-    app.command(_name, help=_about, hidden=_name in _HIDDEN)(version)
+    app.command(_name, help=_about)(version)
 
 
 def main() -> None:
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            # A terminal without UTF-8, or a name that is not UTF-8, must end no command.
+            # Do not crash on a terminal without UTF-8 support, or on a file name that is not valid UTF-8.
             stream.reconfigure(errors="backslashreplace")
     app(prog_name="cmkms")

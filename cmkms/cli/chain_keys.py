@@ -1,6 +1,7 @@
-"""Finds the keys that a command acts on in a home, whether or not its replica is running.
+"""Resolve a chain ID from the command line to the keys in a home directory.
 
-A chain id selects all live keys of the chain. The id of a rotated key, such as `testnet-1#2`, selects only that key.
+This works whether or not the replica is running. A chain ID selects all of the chain's live keys, whereas a rotated
+key's ID, such as `testnet-1#2`, selects only that key.
 """
 
 from __future__ import annotations
@@ -24,24 +25,27 @@ from cmkms.replica.home.key_loading import KeyToComeError, LoadedKey, load_key
 
 
 def select_keys(config: NodeConfig, name: str | None) -> list[ChainConfig]:
-    """Return the keys of one chain, the one in use first. None selects the only chain. Raises OperatorError."""
+    """Return a chain's keys, starting with the one in use.
+
+    If `name` is None, the home must have exactly one chain. Raises OperatorError if the chain is ambiguous or unknown.
+    """
     chains = config.chain_ids
     if name is None:
         if len(chains) > 1:
-            raise OperatorError(f"which chain? Name one of {', '.join(chains)}")
+            raise OperatorError(f"several chains are configured; specify one of {', '.join(chains)}")
         (name,) = chains
     if (chain_id := ChainId(name)) in chains:
         in_use = stored_key_in_use(config, chain_id)
         return [in_use, *(key for key in config.keys_of(chain_id) if key != in_use)]
     if exact := [key for key in config.chains if key.id == name]:
         return exact
-    raise OperatorError(f"no chain {name!r} in the configuration; it has {', '.join(chains)}")
+    raise OperatorError(f"chain {name!r} is not configured; the configured chains are {', '.join(chains)}")
 
 
 def load_keys(home: str | None, name: str | None, *, all_keys: bool = False) -> list[LoadedKey]:
-    """Load the keys of one chain, the one in use first. Raises OperatorError.
+    """Load a chain's keys, starting with the one in use.
 
-    With `all_keys`, a key id stands for its chain.
+    With `all_keys`, a key ID selects every key of its chain. Raises OperatorError if a key cannot be found or loaded.
     """
     config = _load_config(home)
     keys = select_keys(config, name)
@@ -49,14 +53,14 @@ def load_keys(home: str | None, name: str | None, *, all_keys: bool = False) -> 
 
 
 def load_chains(home: str | None, name: str | None) -> list[LoadedKey]:
-    """Load the keys of one chain, or of every chain for None. Raises OperatorError."""
+    """Load the keys of one chain, or of every chain if `name` is None."""
     config = _load_config(home)
     names = config.chain_ids if name is None else (name,)
     return [key for chain in names for key in _load(config, select_keys(config, chain))]
 
 
 def signer_of(state_file: Path, keys: Sequence[LoadedKey]) -> LoadedKey:
-    """Return the key that signed a state file. A file without a valid signature goes to the first key."""
+    """Return the key that signed a state file, or the first key if the file has no valid signature."""
     for key in keys:
         with suppress(StateFileError):
             home_state(key.files, state_file)
@@ -65,7 +69,7 @@ def signer_of(state_file: Path, keys: Sequence[LoadedKey]) -> LoadedKey:
 
 
 def _load_config(home: str | None) -> NodeConfig:
-    harden_process()  # The keys are about to be in memory.
+    harden_process()  # We are about to load private keys into memory.
     return load_config(Flags(home=str(home_at(home).path)), os.environ)
 
 
@@ -73,6 +77,6 @@ def _load(config: NodeConfig, keys: Iterable[ChainConfig]) -> list[LoadedKey]:
     first, *others = keys
     loaded = [load_key(config, first, ask=False)]
     for key in others:
-        with suppress(KeyToComeError):  # The replicas are still generating it, so it has no guard.
+        with suppress(KeyToComeError):  # The replicas are still generating this key, so it has no guard yet.
             loaded.append(load_key(config, key, ask=False))
     return loaded

@@ -1,25 +1,52 @@
-"""The arguments and output that scripts written for earlier releases use. Renamed commands and flags are aliases."""
+"""Backward compatibility for scripts written against earlier releases: renamed commands, flags and output."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from copy import copy
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
 from cmkms.config.settings import CHAIN_TABLE, RPC
 
-if TYPE_CHECKING:  # `--help` does not wait for the configuration to load.
+if TYPE_CHECKING:  # Importing the configuration code would slow down `--help`.
     from cmkms.config.value_sources import EffectiveValue
 
+RENAMED_COMMANDS: Final = {
+    "cluster begin": "cluster activate",
+    "cluster birth": "cluster retry-activation",
+    "cluster lower": "cluster reset-watermark",
+    "cluster replace": "cluster renew-guard",
+}
+RENAMED_FLAGS: Final = {"--allow-unsafe": "--allow-unsafe-disk", "--alone": "--standalone", "--node": "--replica"}
+
 _FORMERLY_YES_CHAIN: Final = frozenset({"birth", "lower", "allow-height", "replace"})
-"""In earlier releases `--yes` of these commands took the chain id."""
+"""Commands whose `--yes` took the chain ID as a value in earlier releases."""
 _CHAIN_KEY: Final = re.compile(rf"{CHAIN_TABLE} (.+) (\w+)")
 
 
+def add_aliases(command: Any, name: str) -> None:
+    """Keep the old names of a command's subcommands and flags working, but hidden from `--help`."""
+    for old, new in RENAMED_COMMANDS.items():
+        if old.startswith(f"{name} "):
+            alias = copy(command.commands[new.split()[-1]])
+            alias.name, alias.hidden = old.split()[-1], True
+            command.add_command(alias)
+    options = {flag: option for option in command.params for flag in option.opts}
+    for old, new in RENAMED_FLAGS.items():
+        # The relay has both --node and --replica, with different meanings.
+        if new in options and old not in options:
+            # The alias stores into the same parameter, so only the original needs to pass the value on.
+            alias = copy(options[new])
+            alias.opts, alias.secondary_opts = [old], [flag.replace(new[2:], old[2:]) for flag in alias.secondary_opts]
+            alias.hidden, alias.required, alias.expose_value = True, False, False
+            command.params.append(alias)
+
+
 def upgrade_arguments(command: str, words: list[str]) -> list[str]:
-    """Remove the chain id after `--yes`, which earlier releases wanted, if the command line has it twice."""
+    """Drop the chain ID that earlier releases required after `--yes`, if it also appears as an argument."""
     if command not in _FORMERLY_YES_CHAIN:
         return words
     words = [re.sub("^--yes=", "--confirm=", word) for word in words]
@@ -28,7 +55,7 @@ def upgrade_arguments(command: str, words: list[str]) -> list[str]:
 
 
 def with_former_keys(values: tuple[EffectiveValue, ...]) -> Iterator[EffectiveValue]:
-    """Return all values, also in the form of earlier releases: chains with numbers, and `rpc` as one text."""
+    """Yield every value, plus its legacy form: numbered chain tables, and a single `rpc` URL as a plain string."""
     chains: dict[str, int] = {}
     for value in values:
         found = _CHAIN_KEY.fullmatch(value.key)

@@ -1,4 +1,4 @@
-"""Checks the home of a command before the command runs."""
+"""Check that `--home` is the right kind of directory before a command runs, and suggest a fix if it is not."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ from cmkms.replica.control.requests import GetSettings
 
 _REPLICA: Final = frozenset({Kind.REPLICA, Kind.IN_PLACE})
 _ACCEPTED_KINDS: Final = {"init": NEW | _REPLICA, "relay": NEW | {Kind.RELAY}}
-"""The kinds of home that a command accepts. All other commands need the home of a replica."""
+"""The kinds of directory that these commands accept. Every other command needs a replica's home."""
 
 _BY_ADDRESS: Final = frozenset({"status", "cluster wait"})
-"""These can also ask a replica by its address."""
+"""Commands that can query a replica over HTTP and therefore do not always need a home."""
 
 _OWN_HOMES: Final = "kms-server"
-"""Commands that check their home themselves (`secrets/server/key_server.py`)."""
+"""Prefix of the commands that validate their own home (see `secrets/server/key_server.py`)."""
 
 
 def check_home_kind(command: str, options: Mapping[str, Any]) -> None:
-    """Raise OperatorError if the command cannot use its home. `options`: its options."""
+    """Raise OperatorError if the command cannot use the home directory selected by `options`."""
     if command.startswith(_OWN_HOMES):
         return
     setting = RELAY_HOME if command == "relay" else HOME
@@ -42,7 +42,7 @@ def check_home_kind(command: str, options: Mapping[str, Any]) -> None:
     if found.kind not in _ACCEPTED_KINDS.get(command, _REPLICA) and not (command in _BY_ADDRESS and asks_elsewhere):
         raise OperatorError(f"{found.description}{_remedy(found)}")
     if command not in {*_ACCEPTED_KINDS, "start"} and found.kind in _REPLICA:
-        with suppress(CmkmsError):  # The replica does not run, or is of an older release.
+        with suppress(CmkmsError):  # The replica is not running, or runs an older release.
             adopt_settings(call(home.control_socket, GetSettings()).settings)
     if options["home"] is not None:
         CommandPrefix.after = f" --home {shlex.quote(options['home'])}"
@@ -51,8 +51,8 @@ def check_home_kind(command: str, options: Mapping[str, Any]) -> None:
 
 
 def last_log_line(command: str, options: Mapping[str, Any], error: CmkmsError) -> str:
-    """Return the log line for the error that ends a service; empty if its log is not JSON."""
-    from cmkms.monitoring.logs import configure_logging, last_line  # noqa: PLC0415 - others have no log
+    """Format a daemon's fatal error as a log line, or return an empty string if its log format is not JSON."""
+    from cmkms.monitoring.logs import configure_logging, last_line  # noqa: PLC0415 - only daemons need logging
 
     flags = Flags(home=None if options["home"] is None else str(options["home"]), log_format=options.get("log_format"))
     configure_logging("info", find_log_format(flags, os.environ, RELAY_HOME if command == "relay" else HOME))
@@ -60,27 +60,27 @@ def last_log_line(command: str, options: Mapping[str, Any], error: CmkmsError) -
 
 
 def _remedy(found: Folder) -> str:
-    """Return what to do, as the second half of the sentence."""
+    """Return the advice to append to the directory's description."""
     where = shlex.quote(str(found.path))
     match found.kind:
         case Kind.MISSING | Kind.EMPTY | Kind.OTHER:
-            # The usual remedy is for files that the service only reads. A home must be writable.
-            move = f"Move it to {SERVICE_HOME}, the home of the service"
+            # The default hint applies to read-only files, but a home must be writable.
+            move = f"Move it to {SERVICE_HOME}, the service's home directory"
             if is_service() and (hint := hint_if_hidden(f"{found.path}/", move)):
                 return hint
-            return f". Give the right --home, or make one with `cmkms init --home {where}`"
+            return f". Check --home, or create a home with `cmkms init --home {where}`"
         case Kind.CLOSED:
             if found.closed is not None and found.closed != found.path and found.path.stat().st_uid == os.geteuid():
-                # Usually root has copied the home.
+                # This usually means that the home was copied as root.
                 return f". Run `sudo chown -R {shlex.quote(user_name(os.geteuid()))} {where}`"
             return f". Run {as_user(found.owner)}"
         case Kind.HOMES:
             return f". Choose one: --home {shlex.quote(str(found.path / found.homes[0]))}"
         case Kind.PART:
-            return f": give --home {shlex.quote(found.homes[0])}, or another folder"
+            return f"; use --home {shlex.quote(found.homes[0])}, or a different directory"
         case Kind.SIGNER:
-            return f". `cmkms import {where}` takes over its key and settings"
+            return f". To import its key and settings, run `cmkms import {where}`"
         case Kind.REPLICA | Kind.IN_PLACE:
-            return ". Give the relay another --home"
+            return ". Use a different --home for the relay"
         case _:
-            return ", and this command is for a replica. Give the --home of a replica"
+            return ", but this command needs a replica's home; specify one with --home"

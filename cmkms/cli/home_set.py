@@ -1,6 +1,7 @@
-"""Makes the homes of one or all replicas: identities, fingerprints, configuration, and the key if there is one.
+"""Generate replica home directories (identity keys, peer list, configuration and key) and print the next steps.
 
-It never overwrites a file and never activates a guard. If it fails half-way, it names what it left.
+Shared by `cmkms init`, `cmkms cluster init` and `cmkms import`. Nothing here overwrites a file or activates a guard.
+After a partial failure, the operator is told which directories were left behind.
 """
 
 from __future__ import annotations
@@ -45,33 +46,38 @@ from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker, write_key_marker
 
-FROM_STATE: Final = "--from STATE_FILE    (or --above now; for a new key --never-signed)"
-"""The option of `cmkms cluster begin` with the last signed height."""
+FROM_STATE: Final = "--from STATE_FILE    (or --above now, or --never-signed for a new key)"
+"""Placeholder for the `cmkms cluster activate` option that supplies the last signed height."""
 
 
 def make_home(home: Home) -> Identity:
-    """Make the folders and the identity of a home, if they are missing. Raises DiskError, OperatorError."""
+    """Create a home's directories and identity key if they are missing, and return the identity."""
     if (found := classify_folder(home.path)).kind is Kind.PART:
-        # A replica with a new home inside its old one would start again without its guard.
-        raise OperatorError(f"{found.description}; use that one, or choose another --home")
+        # A new home nested inside the old one would let the replica start without its guard.
+        raise OperatorError(f"{found.description}; use that home, or choose a different --home")
     for directory in (home.path, home.data_dir, home.priv_dir):
         make_private_dir(directory, parents=directory == home.path)
     return create_identity(home.identity_file) if is_missing(home.identity_file) else load_identity(home.identity_file)
 
 
 class HomeChain(Struct, frozen=True):
-    """A chain in a new home."""
+    """The settings for one chain in a new home."""
 
     id: str
     validator_addr: tuple[str, ...]
     key: WholeKey | None
     place: str = ""
-    """The reference to the key, if it is not a file of the home."""
+    """The key reference, if the key is stored outside the home."""
     rpc: tuple[str, ...] = ()
 
 
 class HomeSet(Struct, frozen=True):
-    """The homes to make. `flags`: the settings of all replicas, and of a single chain; `state`: a state file's text."""
+    """A description of the homes to create.
+
+    Attributes:
+        flags: Settings shared by all replicas, including those of the chain if there is only one.
+        state: The contents of a state file to place in each home.
+    """
 
     out: Path
     nodes: tuple[Peer, ...]
@@ -79,21 +85,21 @@ class HomeSet(Struct, frozen=True):
     chains: tuple[HomeChain, ...]
     state: bytes | None = None
     threshold: int = 0
-    """How many replicas sign together with key shares; 0: each has the whole key."""
+    """The signing threshold with key shares, or 0 if every replica holds the whole key."""
     shares: Mapping[str, Epoch] = field(default_factory=dict)
-    """The shares of a key that is split already, by replica id."""
+    """Existing shares of the key, by replica ID."""
     recovery_key: str = ""
-    """The public key that shares are also encrypted for."""
+    """The recovery public key to which the shares are also encrypted."""
     device: Mapping[str, str] = field(default_factory=dict)
     http_addrs: Mapping[str, HostPort] = field(default_factory=dict)
-    """The HTTP addresses of replicas that keep one from another signer, by id."""
+    """HTTP addresses carried over from another signer, by replica ID."""
 
     def path(self, node: Peer) -> Path:
         return self.out / node.id
 
     @property
     def key(self) -> WholeKey | None:
-        """The key of the only chain, or of the first one."""
+        """The first chain's key."""
         return self.chains[0].key
 
     @property
@@ -101,7 +107,7 @@ class HomeSet(Struct, frozen=True):
         return all(node.addr.is_loopback for node in self.nodes)
 
     def http_addr(self, node: Peer) -> HostPort:
-        """The address of a replica's status page. Replicas on one host get different ports."""
+        """Return the address of a replica's status page, using a different port for each replica on the same host."""
         if node.id in self.http_addrs:
             return self.http_addrs[node.id]
         first = parse_listen_addr(self.flags.http_addr or HTTP_ADDR.default or "")
@@ -115,49 +121,51 @@ class HomeSet(Struct, frozen=True):
 
 
 def parse_nodes(texts: list[str]) -> tuple[Peer, ...]:
-    """Parse `id=host:port` of each replica. Raises ConfigError."""
+    """Parse each replica's `ID=HOST:PORT`, raising ConfigError if the list is invalid."""
     nodes = tuple(map(_parse_node, split_list(texts)))
     for fault in list_faults(nodes, None):
-        raise ConfigError(f"--node: {fault}")
+        raise ConfigError(f"--replica: {fault}")
     return nodes
 
 
 def _parse_node(text: str) -> Peer:
-    node, where = parse_given("--node", text, parse_peer), f"--node: {toml_string(text)}"
+    node, where = parse_given("--replica", text, parse_peer), f"--replica: {toml_string(text)}"
     if node.pin:
-        raise ConfigError(f"{where}: expected no fingerprint, because this command makes the identities")
+        raise ConfigError(f"{where}: omit the fingerprint, because this command generates the identity keys")
     if node.addr.is_every_interface:
-        raise ConfigError(f"{where}: expected the address at which the other replicas reach it")
+        raise ConfigError(f"{where}: expected an address at which the other replicas can reach it")
     if node.id in {".", ".."}:
-        raise ConfigError(f"{where}: expected another id, because a folder cannot have this name")
+        raise ConfigError(f"{where}: this ID is not valid as a directory name")
     return node
 
 
 def fit_ttl(flags: Flags, nodes: Sequence[Peer]) -> Flags:
-    """Set `default_ttl` by the round-trip time to the replicas, if it can be measured from here."""
+    """Tune `default_ttl` to the round-trip time to the replicas, if it can be measured from here."""
     if flags.default_ttl is not None or (seconds := asyncio.run(distance(nodes))) <= 0:
         return flags
     if (ttl := fitting_ttl(seconds)) == DEFAULT_TTL.default:
         return flags
-    typer.echo(f"The replicas are {seconds:.2g} s apart, so default_ttl is {ttl}.")
+    typer.echo(f"The round-trip time to the replicas is {seconds:.2g} s, so default_ttl has been set to {ttl}.")
     return replace(flags, default_ttl=ttl)
 
 
 def make_homes(plan: HomeSet) -> tuple[Peer, ...]:
-    """Make all homes, their configurations last, and return the peer list with fingerprints.
+    """Create all the homes, writing config.toml last, and return the peer list with fingerprints.
 
-    Raises OperatorError if a home exists, before it makes anything; DiskError.
+    Raises:
+        OperatorError: If any of the homes already exists. Nothing is created in that case.
+        DiskError: If a write fails.
     """
     homes = {node: Home(plan.path(node)) for node in plan.nodes}
     if existing := [str(home.path) for home in homes.values() if os.path.lexists(home.path)]:
         raise OperatorError(
-            f"{', '.join(existing)}: exists already. Nothing was changed. For another cluster, choose another --out; "
-            f"to add a chain to these replicas, run `cmkms chain add` on each"
+            f"already exists: {', '.join(existing)}. Nothing was changed. To create another cluster, choose a "
+            "different --out; to add a chain to these replicas, run `cmkms chain add` on each"
         )
     shares = plan.shares
     if plan.threshold and plan.key is not None and not shares:
         if why := KEY_TYPES[plan.key.type_name].why_not_in_shares:
-            raise OperatorError(f"{why}. Nothing was written. Leave out --shares")
+            raise OperatorError(f"{why}. Nothing was written; omit --shares")
         shares = split_key(ED25519, plan.key.scalar(), plan.threshold, [node.id for node in plan.nodes])
     make_private_dir(plan.out, parents=True)
     with _explain_unfinished([home.path for home in homes.values()]):
@@ -199,7 +207,7 @@ def _write_shares(plan: HomeSet, homes: Mapping[Peer, Home], shares: Mapping[str
     marker = KeyMarker(threshold=0 if usual else plan.threshold, why="" if usual else "cluster init --threshold")
     key_id = key_named(plan.flags.chain_id or "")
     at_noise = any(addr.startswith("noise://") for addr in plan.flags.validator_addr)
-    # For such a node all replicas are one signer. Without the whole key they cannot derive its identity.
+    # A Noise node sees all replicas as one signer, and without the whole key they cannot derive that identity.
     signer = Identity.generate() if at_noise else None
     for node, home in homes.items():
         write_key_marker(home, key_id, marker)
@@ -212,7 +220,7 @@ def _write_shares(plan: HomeSet, homes: Mapping[Peer, Home], shares: Mapping[str
 
 
 def _key_reference(plan: HomeSet, home: Home, chain: HomeChain) -> str:
-    """Return the reference to a chain's key. Each of several chains has a folder for its key and its state file."""
+    """Return a chain's key reference. With several chains, each gets its own directory for its key and state."""
     file = home.chain_key_file(key_named(chain.id)) if len(plan.chains) > 1 else home.default_key_file
     return chain.place or str(file.relative_to(home.path))
 
@@ -223,8 +231,10 @@ def _explain_unfinished(paths: list[Path]) -> Generator[None]:
         yield
     except BaseException:
         if existing := [str(path) for path in paths if os.path.lexists(path)]:
-            message = f"Not finished. {', '.join(existing)} may contain identities and the key"
-            typer.echo(f"{message}. Remove them before you try again.", err=True)
+            message = (
+                f"The command did not finish. {', '.join(existing)} may contain identity keys and the consensus key"
+            )
+            typer.echo(f"{message}. Delete them before you try again.", err=True)
         raise
 
 
@@ -237,56 +247,62 @@ def command_for_home(quoted_home: str, command: str) -> str:
 
 
 def print_next(plan: HomeSet, before: Sequence[str], begin: Callable[[str], str]) -> None:
-    """Print the next steps: `before` the homes are copied, and until the cluster signs.
+    """Print the steps that take the new homes to a signing cluster.
 
-    `begin` returns the last step, for the home of one replica on its machine.
+    Args:
+        plan: The homes that were created.
+        before: Steps to complete before the homes are copied to their hosts.
+        begin: Returns the activation step, given the path of one replica's home on its host.
     """
     homes = [shlex.quote(str(plan.path(node))) for node in plan.nodes]
     if plan.is_local:
         start = "\n".join(["Start the replicas:", *(f"cmkms start --home {quoted}" for quoted in homes)])
         print_steps([*before, start, *_relay_step(plan), begin(homes[0])])
         return
-    copy = ["Copy each home to its machine, and to no other machine. For example:"]
+    copy = ["Copy each home to its own host, and nowhere else. For example:"]
     for home, node in zip(homes, plan.nodes, strict=True):
         host = f"[{node.addr.host}]" if ":" in node.addr.host else node.addr.host
         copy.append(f"rsync -a --chmod=D700,F600 {home}/ root@{host}:{SERVICE_HOME}/")
-    # The user is that of the unit file.
+    # The user name matches the systemd unit.
     run = f"sudo chown -R cmkms:cmkms {SERVICE_HOME} && sudo systemctl enable --now cmkms"
     key = "all shares of the key" if plan.threshold else "the key"
-    secret = key if any(chain.key for chain in plan.chains) else "their identities"
+    secret = key if any(chain.key for chain in plan.chains) else "the replicas' identity keys"
     destroy = (
-        f"Delete the homes here, because they contain {secret}:\n"
-        f"find {' '.join(homes)} -type f -exec shred -u {{}} + ; rm -r {' '.join(homes)}"
+        f"Delete the local copies of the homes, which contain {secret}:\nfind {' '.join(homes)} -type f -exec shred "
+        f"-u {{}} + ; rm -r {' '.join(homes)}"
     )
-    steps = ["\n".join(copy), f"Start the replica on each machine:\n{run}", *_relay_step(plan), begin(SERVICE_HOME)]
+    steps = ["\n".join(copy), f"Start the replica on each host:\n{run}", *_relay_step(plan), begin(SERVICE_HOME)]
     print_steps([*before, *steps, destroy])
 
 
 def _relay_step(plan: HomeSet) -> list[str]:
-    """Return how to start the relays, if the replicas have their own machines."""
+    """Return the step that starts the relays, if the nodes are on other hosts."""
     pins = {node.id: load_identity(Home(plan.path(node)).identity_file).public_key.hex() for node in plan.nodes}
     keys = [chain.key.pub_key if chain.key else b"" for chain in plan.chains]
     nodes = [map(parse_validator_addr, chain.validator_addr) for chain in plan.chains]
     if not (commands := relay_commands(zip(nodes, keys, strict=True), pins)):
         return []
     listens = f'priv_validator_laddr = "{NODE.example}"'
-    why = "With a relay, the node misses no block if a machine fails (docs/OPERATING.md)."
-    return ["\n".join([f"{why} On the node's machine, set {listens} in the node's config.toml, and run:", *commands])]
+    why = "With a relay, the node misses no blocks when a replica's host fails (see docs/OPERATING.md)."
+    return ["\n".join([f"{why} On the validator host, set {listens} in the node's config.toml and run:", *commands])]
 
 
 def begin_step(command: str) -> str:
-    stop = "Stop the old signer, make sure that it cannot restart, and remove its key."
+    stop = "Stop the old signer, make sure it cannot restart, and remove its key."
     return f"{stop} Then activate the cluster on one replica:\n{command}"
 
 
-# ----------------------------------------------------------------------------------------------------------- the relays
+# ------------------------------------------------------------------------------------------------------- relay commands
 
 
 def relay_commands(chains: Iterable[tuple[Iterable[ValidatorAddress], bytes]], pins: Mapping[str, str]) -> list[str]:
-    """Return a command for each node. The relay listens at the address that the replicas dial.
+    """Return a `cmkms relay` command for each remote node, listening on the address that the replicas dial.
 
-    `chains`: the nodes and the public key of each chain; `pins`: the fingerprint of each replica, by id. Unknown values
-    are empty, and people fill them in.
+    An empty key or fingerprint becomes a placeholder for the operator to fill in.
+
+    Args:
+        chains: Each chain's node addresses and public key.
+        pins: Each replica's fingerprint, by ID.
     """
     replicas = " ".join(f"--replica {name}#{pin or 'PIN'}" for name, pin in pins.items())
     return [
@@ -299,7 +315,7 @@ def relay_commands(chains: Iterable[tuple[Iterable[ValidatorAddress], bytes]], p
 
 
 def relay_commands_of(config: NodeConfig, own_pin: str) -> list[str]:
-    """Return the commands for the nodes in a replica's configuration, which may be incomplete."""
+    """Return the relay commands for the nodes in a replica's configuration, which may be incomplete."""
     first_seen = TrustOnFirstUse(config.home, ())
     pins = {}
     for name, peer in stored_members(config).items():
@@ -312,7 +328,7 @@ def relay_commands_of(config: NodeConfig, own_pin: str) -> list[str]:
 
 
 def _pub_key_of(config: NodeConfig, chain: ChainConfig) -> bytes:
-    """Return the public key; empty if only a store or a device has it."""
+    """Return the chain's public key, or empty bytes if it would have to be fetched from a store or device."""
     if chain.key.pub_key:
         return bytes.fromhex(chain.key.pub_key)
     with suppress(CmkmsError):

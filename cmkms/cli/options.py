@@ -1,4 +1,4 @@
-"""The options that several commands share, and a flag for each setting."""
+"""Options shared by several commands, and decorators that generate a flag for each setting."""
 
 from __future__ import annotations
 
@@ -21,39 +21,42 @@ _Given = TypeVar("_Given", bound=Struct)
 
 
 class OutputFormat(StrEnum):
-    """Text for people, JSON for programs."""
+    """The output formats: human-readable text or JSON."""
 
     TEXT = "text"
     JSON = "json"
 
 
 def flag(form: str, meaning: str, **more: Any) -> Any:
-    """Return an option for `Annotated`. `form`: its names and its value, as `--last, -n N`; `more` is for typer."""
+    """Return a Typer option for use in `Annotated`.
+
+    `form` lists the option's names and metavar, as in `--last, -n N`. Other keyword arguments are passed to Typer.
+    """
     words = form.replace(",", "").split()
     names = [word for word in words if word.startswith("-")]
     return typer.Option(*names, metavar=" ".join(words[len(names) :]) or None, help=meaning, **more)
 
 
 def argument(form: str, meaning: str, **more: Any) -> Any:
-    """Return an argument for `Annotated`. `form` is what `--help` shows for it, as `ID...`."""
+    """Return a Typer argument for use in `Annotated`. `form` is its metavar, such as `ID...`."""
     return typer.Argument(metavar=form, help=meaning, **more)
 
 
 HomeDir = Annotated[str | None, flag("--home DIR", HOME.hint)]
-Output = Annotated[OutputFormat, flag("--output, -o", "Text for people, or JSON for programs.")]
-Chain = Annotated[str, argument("CHAIN", "Chain id.")]
-OnlyChain = Annotated[str | None, argument("[CHAIN]", "Chain id. Not needed with only one chain.")]
-MaybeChain = Annotated[str | None, argument("[CHAIN]", "Chain id. Default: every chain.")]
-ChainAgain = Annotated[str | None, flag("--confirm CHAIN", "The same: repeat the chain id.")]
-Yes = Annotated[bool, flag("--yes", "Skip the question.")]
-Timeout = Annotated[float, flag("--timeout SECONDS", "Give up after this many seconds.", min=0)]
+Output = Annotated[OutputFormat, flag("--output, -o", "Output format.")]
+Chain = Annotated[str, argument("CHAIN", "Chain ID.")]
+OnlyChain = Annotated[str | None, argument("[CHAIN]", "Chain ID. Optional if there is only one chain.")]
+MaybeChain = Annotated[str | None, argument("[CHAIN]", "Chain ID. Default: every chain.")]
+ChainAgain = Annotated[str | None, flag("--confirm CHAIN", "Confirm without prompting, by repeating the chain ID.")]
+Yes = Annotated[bool, flag("--yes", "Do not prompt for confirmation.")]
+Timeout = Annotated[float, flag("--timeout SECONDS", "Timeout in seconds.", min=0)]
 StatusAddr = Annotated[
-    str | None, flag("--http-addr HOST:PORT", "Ask the replica at this address, not the replica of --home.")
+    str | None, flag("--http-addr HOST:PORT", "Query the replica at this address instead of the local one.")
 ]
 
 
 def parse_given(name: str, text: str, parse: Callable[[str], _Value]) -> _Value:
-    """Parse the value of the flag or argument `name`. Raises ConfigError."""
+    """Parse the value of the flag or argument `name`, converting a ValueError into a ConfigError."""
     try:
         return parse(text)
     except ValueError as error:
@@ -61,12 +64,9 @@ def parse_given(name: str, text: str, parse: Callable[[str], _Value]) -> _Value:
 
 
 def _option(setting: Setting) -> Any:
-    names = [setting.flag]
     kind: Any = {Kind.LIST: list[str], Kind.SWITCH: bool}.get(setting.kind, str)
-    if setting.kind is Kind.SWITCH:
-        flags = (setting.flag, "--" + setting.formerly.replace("_", "-"))
-        names = [f"{flag}/--no-{flag.removeprefix('--')}" for flag in flags]
-    return Annotated[kind | None, typer.Option(*names, metavar=setting.metavar or None, help=setting.hint)]
+    name = setting.flag + (f"/--no-{setting.flag.removeprefix('--')}" if setting.kind is Kind.SWITCH else "")
+    return Annotated[kind | None, typer.Option(name, metavar=setting.metavar or None, help=setting.hint)]
 
 
 _OPTIONS: Final = {setting.key: _option(setting) for setting in (HOME, *NODE_SETTINGS, *CHAIN_SETTINGS) if setting.hint}
@@ -75,7 +75,7 @@ _OPTIONS: Final = {setting.key: _option(setting) for setting in (HOME, *NODE_SET
 def takes_settings(
     *, without: Collection[str] = ()
 ) -> Callable[[Callable[Concatenate[Flags, _Own], None]], Callable[..., None]]:
-    """Give a command a flag for every setting. Its first argument is a `Flags` with all of them."""
+    """Add a flag for every setting to a command, which receives their values as its first argument."""
     return _takes({name: option for name, option in _OPTIONS.items() if name not in without}, Flags)
 
 
@@ -86,7 +86,7 @@ def takes_relay_settings() -> Callable[[Callable[Concatenate[RelayFlags, _Own], 
 def takes(
     kind: type[_Given], *, without: Collection[str] = ()
 ) -> Callable[[Callable[Concatenate[_Given, _Own], None]], Callable[..., None]]:
-    """Give a command a flag for every field of `kind`. Its first argument is a `kind` with all of them."""
+    """Add a flag for every field of `kind` to a command, which receives a `kind` as its first argument."""
     hints = get_type_hints(kind, include_extras=True)
     return _takes({name: option for name, option in hints.items() if name not in without}, kind)
 
@@ -108,7 +108,7 @@ def _takes(
             for name, option in options.items()
         ]
         parameters += [parameter.replace(kind=keyword) for parameter in own]
-        # Required options come first in `--help`.
+        # List required options first in `--help`.
         parameters.sort(key=lambda parameter: parameter.default is not empty)
         run.__name__, run.__doc__, run.__annotations__ = command.__name__, command.__doc__, {}
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]

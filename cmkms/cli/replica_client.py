@@ -1,4 +1,4 @@
-"""Sends requests to a running replica: by the socket in its home, or, for its status only, by HTTP."""
+"""The CLI's client for a running replica, over the control socket or, for the status only, over HTTP."""
 
 from __future__ import annotations
 
@@ -35,23 +35,23 @@ from cmkms.replica.control.requests import (
 )
 
 TIMEOUT_SECONDS: Final = 2.0
-"""A replica on this machine answers within milliseconds, and one in another city within a tenth of a second."""
+"""HTTP timeout. A local replica responds within milliseconds, and a distant one within about 0.1 s."""
 
 _Reply = TypeVar("_Reply", bound=Struct)
 
 
 def home_at(home: str | None) -> Home:
-    """Find the home of a command. `home_check.py` has checked it."""
+    """Resolve a command's home directory, which `home_check.py` has already validated."""
     return find_home(Flags(home=home), os.environ)[0]
 
 
-ON_A_SECOND_REPLICA: Final = "this threshold needs two confirmations: run the same command on one more replica"
+ON_A_SECOND_REPLICA: Final = "this threshold requires two confirmations; run the same command on one more replica"
 
 
 class ReplicaClient:
-    """The replica that runs with a home, and one of its chains; None if it has only one.
+    """A client for one chain on the replica that runs in a given home.
 
-    A request goes to the key that is in use on the chain, unless `key` names another one.
+    `chain` may be None if the replica has only one. Requests go to the chain's key in use unless `key` is given.
     """
 
     def __init__(self, home: str | None, chain: str | None = None, key: KeyId | None = None) -> None:
@@ -64,47 +64,49 @@ class ReplicaClient:
         """Send a request, addressed to this client's chain or key unless it names its own.
 
         Raises:
-            OperatorError: The replica refuses.
-            UnavailableError: It is not running.
+            OperatorError: If the replica rejects the request.
+            UnavailableError: If the replica is not running.
         """
         if request.chain is None:
             request = replace(request, chain=self._key or self.chain, is_exact=self._key is not None)
         return call(self._socket, request)
 
     def served_keys(self) -> list[ServedKey]:
-        """Return the live keys of the chain, the one in use first. Raises as `call`."""
+        """Return the chain's live keys, starting with the one in use."""
         return compat.served_keys(self)
 
     def for_key(self, key: ServedKey) -> ReplicaClient:
         return ReplicaClient(self._home, key.chain_id, key.id)
 
     def require_approved(self, key: ServedKey, changing: Iterable[str] | None = None) -> None:
-        """Raise OperatorError, with the remedy, unless the members of a key are approved to hold its shares.
+        """Raise OperatorError, with the remedy, unless a key's members are approved to hold its shares.
 
         Args:
-            key: The key.
-            changing: For a membership change, the replicas that it adds or removes. Only the other members need an
-                approval then, and only on this machine.
+            key: The key to check.
+            changing: For a membership change, the replicas that it adds or removes. In that case only the other members
+                need approval, and only on this host.
         """
         compat.check_approvals(self.for_key(key), CheckApprovals(changing=None if changing is None else [*changing]))
 
 
 def open_skipped(replica: ReplicaClient, key_id: KeyId, height: int, confirm: str | None, *, yes: bool = False) -> None:
-    """Let a running cluster sign a height that its guards skip, after the operator typed the chain id."""
+    """Allow a running cluster to sign a height that its guards are skipping, once the operator confirms."""
     typer.echo(
-        f"height {height} is skipped: this key may have signed it, before a restore or in another signer", err=True
+        f"height {height} is being skipped because this key may have signed it, before a restore or through "
+        "another signer",
+        err=True,
     )
-    what = f"sign height {height}: this key has signed nothing there, here or elsewhere, and no other signer runs"
+    what = f"confirm that this key has not signed at height {height} anywhere, and that no other signer is running"
     confirm_by_chain_id(key_id, confirm, what, yes=yes)
     if replica.call(OpenHeight(height=height)).needs_second_replica:
-        typer.echo(f"height {height} is confirmed here, but {ON_A_SECOND_REPLICA}")
+        typer.echo(f"height {height} is confirmed on this replica, but {ON_A_SECOND_REPLICA}")
         return
     typer.echo(
-        f"done: {chain_of(key_id)} can sign height {height}. If its node does not ask for that again, restart the node"
+        f"done: {chain_of(key_id)} can sign height {height}. If its node does not repeat the request, restart the node"
     )
 
 
-# ---------------------------------------------------------------------------------------------------------- its status
+# ---------------------------------------------------------------------------------------------------------- status
 
 
 def ask_status(home: str | None, http_addr: str | None = None) -> NodeStatus:
@@ -112,12 +114,12 @@ def ask_status(home: str | None, http_addr: str | None = None) -> NodeStatus:
 
 
 def fetch_status(home: str | None, http_addr: str | None) -> tuple[NodeStatus, str]:
-    """Return the status of the replica with this home or address, parsed and as text.
+    """Return the status of the replica with this home or address, both parsed and as raw JSON.
 
-    Raises OperatorError, and UnavailableError if no replica answers.
+    Raises OperatorError for invalid options, and UnavailableError if no replica responds.
     """
     if http_addr is None and not home_at(home).path.is_dir():
-        # The home of a replica in a container is not visible here, only its address is.
+        # A containerized replica's home is not visible from here, but its HTTP address is.
         http_addr = os.environ.get("CMKMS_HTTP_ADDR")
     if http_addr is None:
         path = home_at(home).control_socket
@@ -132,18 +134,18 @@ def fetch_status(home: str | None, http_addr: str | None) -> tuple[NodeStatus, s
 
 
 def read_status(text: str, where: str) -> NodeStatus:
-    """Parse a status. Raises UnavailableError."""
+    """Parse a status document, raising UnavailableError if it is not in the expected format."""
     try:
         return read_json_as(text, NodeStatus)
     except ValueError as error:
         raise UnavailableError(
-            f"{where}: the answer is not from a cmkms of this release: {error}. If it is a replica, use the cmkms that "
-            f"started it"
+            f"{where}: the response is not from this release of cmkms: {error}. If this is a replica, query it with "
+            "the version of cmkms that it runs"
         ) from None
 
 
 def _get(address: HostPort, where: str) -> str:
-    # urllib.request would use a proxy and follow redirects.
+    # Avoid urllib.request, which would use a proxy and follow redirects.
     connection = HTTPConnection(address.host, address.port, timeout=TIMEOUT_SECONDS)
     try:
         connection.request("GET", "/status", headers={"accept": "application/json"})
@@ -151,9 +153,11 @@ def _get(address: HostPort, where: str) -> str:
             content = response.read(MAX_ANSWER_BYTES + 1)
     except (OSError, HTTPException) as error:
         why = getattr(error, "strerror", None) or str(error) or type(error).__name__
-        raise UnavailableError(f"no status from {where}: {why}. Does a replica run there?") from None
+        raise UnavailableError(
+            f"cannot get the status from {where}: {why}; check that a replica is listening there"
+        ) from None
     finally:
         connection.close()
     if response.status != HTTPStatus.OK or len(content) > MAX_ANSWER_BYTES:
-        raise UnavailableError(f"no status from {where}: it answered {response.status} {response.reason}")
+        raise UnavailableError(f"cannot get the status from {where}: HTTP {response.status} {response.reason}")
     return content.decode("utf-8", "replace")

@@ -1,4 +1,4 @@
-"""Tables and summaries for many chains."""
+"""Table formatting, and summaries that keep the output short when there are many chains."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from cmkms.monitoring.status import group_by_message, summarise_troubles
 from cmkms.replica.doctor import Finding
 
 _OF_A_CHAIN: Final = frozenset({"rpc", "validator"})
-"""Findings about these concern one chain, which the text names."""
+"""Subjects of doctor findings that concern a single chain, which is named in their text."""
 
 
 def short_address(address: str) -> str:
-    """Shorten a validator's address: 12 digits are enough to recognise it."""
+    """Abbreviate a validator address to 12 digits, which is enough to recognize it."""
     return f"{address[:12]}\u2026" if address else ""
 
 
 def aligned(names: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> Iterator[str]:
-    """Return the lines of a table, the names of its columns first. Texts from files and nodes are escaped."""
+    """Yield the lines of a table, header first, escaping any control characters in the cells."""
     cells = [[printable(cell).replace("\n", "\\n") for cell in row] for row in (names, *rows)]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     for row in cells:
@@ -29,13 +29,13 @@ def aligned(names: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> Iterator
 
 
 def most_common(troubles: Mapping[KeyId, str]) -> str:
-    """Return the trouble that most chains have. It names none, because they change several times a second."""
+    """Return the most common problem, without listing the affected chains, since that list changes constantly."""
     text, chains = max(group_by_message(troubles.items()).items(), key=lambda one: len(one[1]), default=("", [""]))
     return text.replace("CHAIN", chains[0]) if len(troubles) == 1 else text
 
 
 def worst_first(findings: Iterable[Finding], chains: Sequence[str]) -> Iterator[Finding]:
-    """Sort the findings of `cmkms doctor` for many chains, and show once what several chains have in common."""
+    """Sort doctor findings by severity, merging those that several chains have in common."""
     found, shown = [*findings], dict[tuple[str, str], None]()
     for kind in ("bad", "doubt", "good"):
         new = dict.fromkeys(_subject(finding, chains) for finding in found if finding.kind == kind)
@@ -45,7 +45,7 @@ def worst_first(findings: Iterable[Finding], chains: Sequence[str]) -> Iterator[
 
 
 def _subject(finding: Finding, chains: Sequence[str]) -> tuple[str, str]:
-    """Return the chain that a finding is about, if its text names one, and the text without it."""
+    """Return the chain that a finding concerns, if its text names one, and the remaining text."""
     first, _, rest = finding.text.partition(": ")
     if first in chains:
         return first, rest

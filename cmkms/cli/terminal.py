@@ -1,4 +1,4 @@
-"""Prints what commands report, and asks the operator."""
+"""Terminal output, confirmation prompts and exit codes."""
 
 from __future__ import annotations
 
@@ -13,45 +13,45 @@ from msgspec.structs import asdict
 
 from cmkms.core.errors import OperatorError
 
-if TYPE_CHECKING:  # `--help` waits for none of these.
+if TYPE_CHECKING:  # Importing these at run time would slow down `--help`.
     from cmkms.cli.options import OutputFormat
     from cmkms.core.votes.names import KeyId
     from cmkms.replica.doctor import Finding
 
-_FINDING_LABELS: Final = {"good": ("ok", "green"), "doubt": ("warning", "yellow"), "bad": ("WRONG", "red")}
+_FINDING_LABELS: Final = {"good": ("ok", "green"), "doubt": ("warning", "yellow"), "bad": ("error", "red")}
 
 _COMMAND: Final = re.compile(
     r"`cmkms ([a-z][^`]*)`(?!(?: prints(?: it)?)? (?:there|(?:at|on) (?!(?:one|every|each) replica|this )))"
 )
-"""Commands in messages, except those for another machine."""
+"""Matches a command in a message, unless the following words say to run it on another host."""
 _WITHOUT_HOME: Final = re.compile(
     r"(?:init|import|explain|relay|version|kms-server|kms-client|cluster init|shares recovery-key|shares combine)\b"
 )
-"""Commands without --home, or with the home of something else."""
+"""Matches commands that take no `--home`, or whose `--home` is not a replica's."""
 
 EXIT_FAILED: Final = 1
 EXIT_OPERATOR: Final = 2
-"""The operator must act. systemd does not restart a service that ends with it (RestartPreventExitStatus)."""
+"""Exit code for errors that need an operator. systemd does not restart the service (RestartPreventExitStatus)."""
 
 
 class CommandPrefix:
-    """The user and home of this command. Commands in messages are printed with the same."""
+    """The `sudo -u` prefix and `--home` option of the current invocation, which are added to suggested commands."""
 
     before = ""
     after = ""
 
 
 def printable(text: object) -> str:
-    """Prepare a text for a terminal: complete the commands in it, and escape control characters.
+    """Prepare text for the terminal: complete any suggested commands and escape control characters.
 
-    Names from files and nodes can contain anything.
+    Escaping is necessary because names that come from files and nodes can contain anything.
     """
     completed = _COMMAND.sub(_with_prefix, str(text))
     return "".join(char if char.isprintable() or char == "\n" else ascii(char)[1:-1] for char in completed)
 
 
 def _with_prefix(found: re.Match[str]) -> str:
-    """Add home and user to a command that a message names."""
+    """Add the current user and home to a command that appears in a message."""
     if _WITHOUT_HOME.match(found[1]) or "--home" in found[1] or "--help" in found[1]:
         return found[0]
     return f"`{CommandPrefix.before}cmkms {found[1]}{CommandPrefix.after}`"
@@ -62,13 +62,13 @@ def print_json(value: object) -> None:
 
 
 def print_findings(findings: Iterable[Finding], output: OutputFormat) -> None:
-    """Print each finding of a doctor at once. Exits with 1 if something is wrong."""
+    """Print doctor findings as they arrive, and exit with 1 if any is an error."""
     found: list[Finding] = []
     for finding in findings:
         found.append(finding)
         if output == "text":
-            word, colour = _FINDING_LABELS[finding.kind]
-            typer.echo(f"{typer.style(f'{word:8}', fg=colour)}{printable(finding.about)}: {printable(finding.text)}")
+            word, color = _FINDING_LABELS[finding.kind]
+            typer.echo(f"{typer.style(f'{word:8}', fg=color)}{printable(finding.about)}: {printable(finding.text)}")
     if output == "json":
         print_json([asdict(finding) for finding in found])
     if any(finding.kind == "bad" for finding in found):
@@ -76,7 +76,7 @@ def print_findings(findings: Iterable[Finding], output: OutputFormat) -> None:
 
 
 def print_steps(steps: Iterable[str]) -> None:
-    """Print the next steps. After the first line of a step come its commands."""
+    """Print a numbered list of next steps. Each step is a description followed by lines of commands."""
     typer.echo("\nNext:")
     for number, step in enumerate(steps, 1):
         typer.echo(f"  {number}. " + step.replace("\n", "\n     "))
@@ -91,27 +91,25 @@ def confirm(question: str, *, yes: bool) -> None:
 
 
 def confirm_by_chain_id(key_id: KeyId, confirmed: str | None, what: str, *, yes: bool = False) -> None:
-    """Return only if the operator gave --yes or the chain id, or types the chain id now.
+    """Require the operator to confirm with `--yes`, with `--confirm` or by typing the chain ID.
 
-    `what` follows "Type the chain id to". Raises OperatorError for another text.
+    `what` completes the prompt "Type the chain ID to ...". Raises OperatorError if the ID does not match.
     """
-    from cmkms.core.votes.names import chain_of, signs_for  # noqa: PLC0415 - `--help` does not wait for it
+    from cmkms.core.votes.names import chain_of, signs_for  # noqa: PLC0415 - keeps `--help` fast
 
     typed = key_id if yes and confirmed is None else confirmed
     if typed is None:
         with _explain_no_answer("--confirm CHAIN"):
-            typed = typer.prompt(f"Type the chain id to {what}", err=True)
+            typed = typer.prompt(f"Type the chain ID to {what}", err=True)
     if not signs_for(key_id, typed):
-        raise OperatorError(
-            f"what was typed, {typed!r}, is not the chain id, {chain_of(key_id)!r}; nothing was changed"
-        )
+        raise OperatorError(f"{typed!r} does not match the chain ID {chain_of(key_id)!r}; nothing was changed")
 
 
 @contextmanager
 def _explain_no_answer(flag: str) -> Generator[None]:
-    """After Ctrl-C at a question, or in a script without a terminal, report that nothing was changed."""
+    """Report that nothing was changed if a prompt is interrupted or there is no terminal."""
     try:
         yield
     except typer.Abort:
-        typer.echo(f"\nnothing was changed; a script has to give {flag}", err=True)
+        typer.echo(f"\nnothing was changed; to run this non-interactively, pass {flag}", err=True)
         raise typer.Exit(EXIT_FAILED) from None

@@ -1,4 +1,4 @@
-"""Polls a running replica until it has finished something, and tells the operator what the wait is for."""
+"""Poll a running replica until an operation completes, telling the operator what it is waiting for."""
 
 from __future__ import annotations
 
@@ -12,34 +12,34 @@ from cmkms.cli.terminal import printable
 from cmkms.core.errors import UnavailableError
 
 STEP_SECONDS: Final = 0.1
-"""The polling interval. A reply takes a millisecond."""
+"""The polling interval. Each request takes about a millisecond."""
 
 REPORT_AFTER_SECONDS: Final = 1.0
-"""`wait_for` reports what it waits for after this time, and then this often. Most waits are shorter."""
+"""Delay before the first progress message, and between messages. Most waits finish sooner."""
 
 _Result = TypeVar("_Result")
 
 
 class NotYetError(UnavailableError):
-    """The replica responds, but the awaited condition does not hold yet."""
+    """The replica is responding, but the awaited condition does not hold yet."""
 
 
 class WaitAbortedError(UnavailableError):
-    """The awaited condition can no longer come about, so `wait_for` stops retrying."""
+    """The awaited condition can no longer be met, so `wait_for` should stop retrying."""
 
 
 def wait_for(seconds: float, attempt: Callable[[], _Result], on_timeout: str = "") -> _Result:
     """Call `attempt` until it stops raising UnavailableError, and return its result.
 
-    This also covers a replica that does not respond, because it may be starting.
+    An unresponsive replica is retried too, because it may be starting.
 
     Args:
-        seconds: How long to keep trying.
-        attempt: Raises UnavailableError, usually NotYetError, with the reason to show to the operator.
-        on_timeout: Advice that ends the timeout message, and is printed after Ctrl-C.
+        seconds: Timeout.
+        attempt: Raises UnavailableError, usually NotYetError, with the reason to show the operator.
+        on_timeout: Advice that is appended to the timeout message and printed after Ctrl-C.
 
     Raises:
-        UnavailableError: The time is up, or `attempt` raised WaitAbortedError.
+        UnavailableError: On timeout, or if `attempt` raises WaitAbortedError.
     """
     begun, reported = time.monotonic(), ""
     report_at = begun + REPORT_AFTER_SECONDS
@@ -53,7 +53,7 @@ def wait_for(seconds: float, attempt: Callable[[], _Result], on_timeout: str = "
                 reason = str(error)
             now = time.monotonic()
             if now >= begun + seconds:
-                raise UnavailableError(f"gave up after {seconds:g} s: {reason}{on_timeout and f'. {on_timeout}'}")
+                raise UnavailableError(f"timed out after {seconds:g} s: {reason}{on_timeout and f'. {on_timeout}'}")
             if reason != reported and now >= report_at:
                 typer.echo(printable(reason), err=True)
                 reported, report_at = reason, now + REPORT_AFTER_SECONDS

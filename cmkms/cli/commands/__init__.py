@@ -1,1 +1,1 @@
-"""The commands: one module for each group."""
+"""Implementations of the CLI commands, with one module or package per command group."""

@@ -1,6 +1,6 @@
-"""`cmkms chain`: adds and removes the chains of this machine while its replica runs.
+"""`cmkms chain`: add, remove and list this host's chains without restarting the replica.
 
-It never changes a guard, so a chain that was removed and added again continues where it was.
+These commands never modify a guard, so a chain that is removed and added again resumes where it left off.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ from cmkms.replica.control.requests import (
 )
 
 LOADING_SECONDS: Final = 30.0
-"""A key store can be slow. The replica serves the chain as soon as the store answers, also after this time."""
+"""How long to wait for the replica to load a chain.
+
+A key store can be slow. If this times out, the replica still starts serving the chain once the store responds.
+"""
 
 app = typer.Typer()
 app.command("allow-height")(allow_height)
@@ -45,18 +48,21 @@ app.command("allow-height")(allow_height)
 @app.command()
 def add(
     chain: Chain,
-    validator_addr: Annotated[list[str], flag("--validator-addr ADDR", "Where its node waits for a signer. Repeat.")],
+    validator_addr: Annotated[
+        list[str], flag("--validator-addr ADDR", "Address on which the node listens for a signer. Repeatable.")
+    ],
     key: Annotated[
-        str | None, flag("--key FILE", "Its consensus key, which is copied; or a place, as vault:PATH.")
+        str | None, flag("--key FILE", "Consensus key file to copy, or a key store reference such as vault:PATH.")
     ] = None,
-    new_key: Annotated[bool, flag("--generate-key", "Make a new key, for a new validator.")] = False,
-    rpc: Annotated[list[str] | None, flag("--rpc URL", "The RPC of a node, best of a sentry. Repeat.")] = None,
+    new_key: Annotated[bool, flag("--generate-key", "Generate a key for a new validator.")] = False,
+    rpc: Annotated[list[str] | None, flag("--rpc URL", "RPC endpoint, preferably a sentry's. Repeatable.")] = None,
     home: HomeDir = None,
 ) -> None:
-    """Sign for one more chain. Run it on every machine.
+    """Add a chain to this replica.
 
-    The replica need not be restarted, and the other chains sign on. If this machine signed for the chain before, it
-    continues where it was. A chain that is new here is activated by `cmkms cluster begin`, once, when all have it.
+    Run this on every host. No restart is needed, and other chains are not interrupted. If this host has signed for the
+    chain before, it resumes where it left off. Otherwise, run `cmkms cluster activate` once, after adding the chain on
+    all hosts.
     """
     at = home_at(home)
     key_id = key_named(parse_given("CHAIN", chain, parse_chain_id))
@@ -68,44 +74,51 @@ def add(
         values["rpc"] = urls[0] if len(urls) == 1 else urls
     before = _read_config(at)
     content, lines = with_chain(before, values)
-    # Mistakes in the settings of other chains are older, and do not matter here.
+    # Ignore errors in other chains' settings, which this change did not cause.
     if why := load_running_config(Flags(home=str(at.path)), os.environ, content).faulty.get(key_id):
         raise OperatorError(why)
     if whole is not None:
         make_private_dir((own := at.chain_key_file(key_id)).parent)
         write_key_file(own, whole)
         if new_key:
-            typer.echo(f"Made {own}. Keep a copy offline, and give it to the other machines by --key.")
-    _write_config(at, content, f"Add this to config.toml. The replica loads it without a restart:\n\n{lines}")
+            typer.echo(
+                f"Generated {own}. Back it up offline, and pass it to this command on the other hosts with --key."
+            )
+    _write_config(
+        at, content, f"Add the following to config.toml. The replica will load it without a restart:\n\n{lines}"
+    )
     if rpc and len(rpc) > 1:
-        typer.echo(
-            "Earlier releases of cmkms cannot read several URLs in rpc. Before you install one, leave only one URL."
-        )
+        typer.echo("Earlier releases of cmkms accept only one URL in rpc. Remove the others before you downgrade.")
     _reload(home, chain, is_served=True)
 
 
 @app.command()
 def remove(chain: Chain, home: HomeDir = None, yes: Yes = False) -> None:
-    """Stop signing for a chain on this machine. Its key and guard stay, and `cmkms chain add` continues with them."""
+    """Stop signing for a chain on this host.
+
+    The chain's key and guard are kept, so `cmkms chain add` can resume with them later.
+    """
     at = home_at(home)
     before = _read_config(at)
     config = load_running_config(Flags(home=str(at.path)), os.environ)
     ids = config.chain_ids
-    # A machine that was set up after a rotation may have the id of that key in its file.
+    # A host that was set up after a key rotation may list the chain under the rotated key's ID.
     names = (chain, *keys_of(chain_named(chain), (*read_rotated_keys(at), *(key.id for key in config.chains))))
     content = next((text for name in names if (text := without_chain(before, name)) is not None), None)
     if content is None and (chain in ids or chain not in _served(home)):
-        raise OperatorError(f"{at.config_file} has no chain {chain} that can be removed; it has {', '.join(ids)}")
+        raise OperatorError(
+            f"cannot remove chain {chain} from {at.config_file}; the configured chains are {', '.join(ids)}"
+        )
     if content is not None:
         load_running_config(Flags(home=str(at.path)), os.environ, content)
-    confirm(f"Stop signing for {chain} on this machine?", yes=yes)
+    confirm(f"Stop signing for {chain} on this host?", yes=yes)
     if content is not None:
-        _write_config(at, content, f"Remove the lines of {chain} from config.toml, and run this command again")
+        _write_config(at, content, f"Remove the settings for {chain} from config.toml, then run this command again")
     _reload(home, chain, is_served=False)
 
 
 def _served(home: str | None) -> tuple[str, ...]:
-    """Return the chains of the running replica. It may sign for a chain that is no longer in the file."""
+    """Return the chains that the running replica serves, which may include some that are no longer configured."""
     try:
         return ask_status(home).chain_ids
     except UnavailableError:
@@ -114,7 +127,7 @@ def _served(home: str | None) -> tuple[str, ...]:
 
 @app.command(name="list")
 def list_chains(home: HomeDir = None, output: Output = OutputFormat.TEXT) -> None:
-    """Show the chains of this machine."""
+    """List the chains on this host and their status."""
     status = ask_status(home)
     if output is OutputFormat.JSON:
         print_json([{"chain": one.chain_id, "validator": one.address, "state": _state(one)} for one in status.chains])
@@ -131,19 +144,19 @@ def _state(chain: ChainStatus) -> str:
 
 
 def _choose_key(home: Home, key_id: KeyId, key: str | None, *, new_key: bool) -> tuple[str, WholeKey | None]:
-    """Return the value of `key` for config.toml, and the key to write into the home, if any."""
+    """Return the `key` setting for config.toml, and the key to write to the home directory, if any."""
     own = home.chain_key_file(key_id)
     reference = str(own.relative_to(home.path))
     if new_key:
         if key is not None or not is_missing(own):
-            raise OperatorError(f"--generate-key: {key or own} exists already. To use that key, leave this option out")
+            raise OperatorError(f"--generate-key: {key or own} already exists; omit this option to use that key")
         return reference, generate_key(ED25519)
     if key is None:
         has_later_key = any(key.key and not key.has_ended for key in _rotated_keys(home, chain_of(key_id)))
         if is_missing(own) and is_missing(home.shares_marker(key_id)) and not has_later_key:
             raise OperatorError(
-                f"give the key of {key_id} by --key FILE, the same on every machine. For a new validator, use "
-                f"--generate-key on the first machine"
+                f"no key for {key_id}; pass the same key on every host with --key FILE. For a new validator, use "
+                "--generate-key on the first host"
             )
         return reference, None
     file = Path(key).expanduser()
@@ -155,7 +168,9 @@ def _choose_key(home: Home, key_id: KeyId, key: str | None, *, new_key: bool) ->
     if is_missing(own):
         return reference, whole
     if load_key_file(own).pub_key != whole.pub_key:
-        raise OperatorError(f"{own}: is another key of {key_id}, which may have signed here. Move it away first")
+        raise OperatorError(
+            f"{own} holds a different key for {key_id}, which may have been used to sign; move it out of the way first"
+        )
     return reference, None
 
 
@@ -165,22 +180,22 @@ def _rotated_keys(home: Home, chain: ChainId) -> list[RotatedKey]:
 
 
 def _read_config(home: Home) -> str:
-    """Read config.toml, to change its chains. Raises OperatorError if flags or variables name the chain."""
+    """Read config.toml for editing, or raise OperatorError if the chain is set by a flag or environment variable."""
     given = given_outside_file(Flags(), os.environ)
     if found := given.get(CHAIN_ID.variables[0]):
         raise OperatorError(
-            f"{found[1]} names the chain of this replica. Write chain_id, validator_addr and the like into "
-            f"{home.config_file} instead, restart the replica without these flags or variables, and run this again"
+            f"this replica's chain is set by {found[1]}. Move chain_id, validator_addr and related settings to "
+            f"{home.config_file}, restart the replica without those flags or variables, and try again"
         )
     return read_config_text(home.config_file)
 
 
 def _write_config(home: Home, content: str, instead: str) -> None:
-    """Write the file. If that fails, print what to do `instead`, and exit."""
+    """Write config.toml, or print the manual steps in `instead` and exit if it is not writable."""
     try:
         write_config(home.config_file, content)
     except (CmkmsError, OSError) as error:
-        typer.echo(f"{home.config_file} cannot be written here ({error})", err=True)
+        typer.echo(f"cannot write {home.config_file} ({error})", err=True)
         typer.echo(instead)
         raise typer.Exit from None
 
@@ -190,18 +205,18 @@ def _reload(home: str | None, chain: str, *, is_served: bool) -> None:
     try:
         replica.call(Reload(removed=None if is_served else chain))
     except UnavailableError:
-        typer.echo("done. The replica is not running: it uses the new settings from its next start")
+        typer.echo("done. The replica is not running and will use the new settings when it starts")
         return
 
     def loaded() -> ChainStatus | None:
         chains = {one.chain_id: one for one in ask_status(home).chains}
-        # The status lists a served `net#2` as `net`. After a removal, `net` may be another chain that stays.
+        # The status lists a served `net#2` as `net`. After a removal, however, `net` may be a different chain.
         shown = chains.get(ChainId(chain)) or (chains.get(chain_named(chain)) if is_served else None)
         if (shown is not None) != is_served:
-            raise NotYetError("the replica has not read it yet")
+            raise NotYetError("the replica has not reloaded its configuration yet")
         return shown
 
     if (status := wait_for(LOADING_SECONDS, loaded)) is None:
-        typer.echo(f"done: this machine signs no more for {chain}. Its key and its guard stay")
+        typer.echo(f"done: this host no longer signs for {chain}; its key and guard have been kept")
         return
     typer.echo(printable(f"{chain}: {_state(status)}"))

@@ -1,4 +1,4 @@
-"""`cmkms config` and `cmkms doctor`: show the configuration, and what is wrong with a replica. They change nothing."""
+"""`cmkms config` and `cmkms doctor`: read-only commands that show the configuration and diagnose a replica."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ app = typer.Typer()
 @app.command()
 @takes_settings()
 def check(flags: Flags) -> None:
-    """Check flags, variables, config.toml and the home. Exit code 0 if `cmkms start` can use them, else 2."""
+    """Validate the configuration and the home directory.
+
+    Checks flags, environment variables and config.toml. Exits with 0 if `cmkms start` can use them, or with 2 if not.
+    """
     config = load_config(flags, os.environ)
     chains: list[LoadedKey] = []
     findings = [*diagnose_home(config), *diagnose_chains(config, chains)]
@@ -45,8 +48,8 @@ def check(flags: Flags) -> None:
         raise OperatorError("\n".join(faults))
     members = stored_members(config)
     count, names = len(members), ", ".join(members)
-    role = "the only signer of" if count == 1 else f"one of {count} replicas ({names}) that sign for"
-    typer.echo(f"The configuration is good: {config.id} is {role} {', '.join(config.chain_ids)}.")
+    role = "the standalone signer for" if count == 1 else f"one of {count} replicas ({names}) for"
+    typer.echo(f"The configuration is valid: {config.id} is {role} {', '.join(config.chain_ids)}.")
     for finding in findings:
         if finding.kind == "doubt":
             typer.echo(f"Warning: {finding.text}")
@@ -55,7 +58,7 @@ def check(flags: Flags) -> None:
 @app.command()
 @takes_settings()
 def show(flags: Flags, output: Output = OutputFormat.TEXT) -> None:
-    """Show every setting, its value, and where the value comes from."""
+    """Print every setting with its effective value and source."""
     _, values = resolve_config(flags, os.environ)
     if output is OutputFormat.JSON:
         print_json([asdict(value) for value in with_former_keys(values)])
@@ -71,13 +74,16 @@ def doctor(
     flags: Flags,
     rpc: Annotated[
         str | None,
-        flag("--rpc URL", "RPC of a node, to check that the key is in the validator set. Default: the setting `rpc`."),
+        flag(
+            "--rpc URL", "RPC endpoint used to check that the key is in the validator set. Default: the `rpc` setting."
+        ),
     ] = None,
     output: Output = OutputFormat.TEXT,
 ) -> None:
-    """Check home, keys, disk, clock, ports, the other replicas and the nodes, and show what to do.
+    """Diagnose problems with this host and replica, and suggest fixes.
 
-    Works whether the replica runs or not, and changes nothing. Exit code 0 if nothing is wrong (there may be warnings).
+    Checks the home directory, keys, disk, clock, ports, peers and nodes. It changes nothing, and works whether or not
+    the replica is running. Exits with 0 if there are no errors, even if there are warnings.
     """
     harden_process()
     config = load_running_config(flags, os.environ)
@@ -99,7 +105,7 @@ def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:
         hangs = isinstance(error.__context__, TimeoutError)
         yield Finding("bad" if hangs else "doubt", "replica", str(error))
         yield from map(diagnose_guard, chains)
-        if not hangs:  # A replica that hangs still has its ports and connections.
+        if not hangs:  # A hung replica still holds its ports and connections.
             yield from asyncio.run(diagnose_network(config))
     else:
         yield from diagnose_cluster(running)

@@ -1,6 +1,6 @@
-"""`cmkms guard` and `cmkms state`: show, replace and raise guards, and export the last signed height.
+"""`cmkms guard` and `cmkms state`: inspect, replace and raise guards, and import or export the last sign state.
 
-A guard forgets nothing unless the operator types the chain id.
+Any operation that makes a guard forget a vote requires the operator's confirmation.
 """
 
 from __future__ import annotations
@@ -57,17 +57,17 @@ from cmkms.replica.home import guard_recovery
 from cmkms.replica.home.guard_opening import GuardReport, inspect_guard, member_ids, others_that_sign
 from cmkms.replica.home.key_loading import LoadedKey
 
-_BLOCKED: Final = ", blocked: nothing is signed at or below it"
+_BLOCKED: Final = ", blocked: nothing at or below it can be signed"
 _LEAVING_SECONDS: Final = 10.0
-"""The other replicas stop within a fifth of a second."""
+"""Timeout for an export. Peers normally stop signing within 0.2 s."""
 _TYPO_SIMILARITY: Final = 0.8
-"""A word this similar to the name of a signer is a typing error, not a file name."""
+"""Similarity to a signer's name above which a `--to` value is treated as a typo rather than a file name."""
 
 guard = typer.Typer()
 state = typer.Typer()
 
 
-# --------------------------------------------------------------------------------------------------------- show a guard
+# --------------------------------------------------------------------------------------------------- inspecting a guard
 
 
 def _fields(report: GuardReport) -> dict[str, Any]:
@@ -96,7 +96,7 @@ def _fields(report: GuardReport) -> dict[str, Any]:
 
 
 def _watermark(record: GuardRecord) -> str:
-    # Every new guard is blocked at 0/0/0, where nothing can be signed anyway.
+    # Every new guard is blocked at 0/0/0, which is not worth showing because nothing can be signed there.
     is_blocked = record.sign_bytes is None and record.hrs.height > 0
     return f"{record.hrs} (height/round/step){_BLOCKED if is_blocked else ''}"
 
@@ -107,11 +107,11 @@ def _text_fields(report: GuardReport) -> Iterator[tuple[str, object]]:
     yield "file", report.path
     yield "state", describe_guard(report.state)
     if record is not None:
-        yield "approved", _watermark(record)
-        # 0: the time was not known when the guard was made.
+        yield "watermark", _watermark(record)
+        # The timestamp is 0 if it was unknown when the guard was created.
         yield "at", rfc3339(record.accepted_at) if record.accepted_at else ""
-        yield "members", f"{', '.join(report.members)}; member list {record.roster_id.number}"
-        yield "may go to", record.allowed_height or ""
+        yield "members", f"{', '.join(report.members)} (membership version {record.roster_id.number})"
+        yield "allowed", record.allowed_height or ""
         yield "key", "exported to another signer" if record.is_exported else ""
     yield "disabled", f"since {rfc3339(disabled.since)}: {disabled.reason}" if disabled else ""
     yield from (("damage", damage) for damage in report.damage)
@@ -120,7 +120,10 @@ def _text_fields(report: GuardReport) -> Iterator[tuple[str, object]]:
 
 @guard.command(name="show")
 def show_guard(chain: MaybeChain = None, home: HomeDir = None, output: Output = OutputFormat.TEXT) -> None:
-    """Show the guards. The replica may be running."""
+    """Show each guard's state, watermark and members.
+
+    This is safe to run while the replica is running.
+    """
     all_files = [loaded.files for loaded in load_chains(home, chain)]
     reports = [inspect_guard(files) for files in all_files]
     if output is OutputFormat.JSON:
@@ -132,7 +135,7 @@ def show_guard(chain: MaybeChain = None, home: HomeDir = None, output: Output = 
 
 
 def _fail_if_lost(all_files: list[GuardFiles], reports: list[GuardReport]) -> None:
-    """Exit with 1 if a guard cannot be read that may have signed: the empty output does not mean that it did not."""
+    """Exit with 1 if a guard that may have signed is unreadable, so that empty output is not read as "unused"."""
     if any(
         report.record is None and guard_recovery.may_have_answered(files)
         for files, report in zip(all_files, reports, strict=True)
@@ -142,10 +145,13 @@ def _fail_if_lost(all_files: list[GuardFiles], reports: list[GuardReport]) -> No
 
 @guard.command()
 def verify(chain: MaybeChain = None, home: HomeDir = None) -> None:
-    """Check the guards. Exit code 0 if all can be used, else 1. The replica may be running."""
+    """Check the integrity of the guards.
+
+    Exits with 0 if all of them are usable, or with 1 if not. This is safe to run while the replica is running.
+    """
     reports = [inspect_guard(loaded.files) for loaded in load_chains(home, chain)]
     for report in reports:
-        good = [f"good, at {report.record.hrs}"] if report.record and not report.problems else []
+        good = [f"ok, at {report.record.hrs}"] if report.record and not report.problems else []
         for line in (*good, *report.problems, *(f"damage: {damage}" for damage in report.damage)):
             typer.echo(f"{report.key_id}: {printable(line)}")
     if any(report.problems for report in reports):
@@ -154,7 +160,10 @@ def verify(chain: MaybeChain = None, home: HomeDir = None) -> None:
 
 @state.command(name="show")
 def show_state(chain: MaybeChain = None, home: HomeDir = None, output: Output = OutputFormat.TEXT) -> None:
-    """Show the last signed height of each chain. The replica may be running."""
+    """Show the last signed height for each chain.
+
+    This is safe to run while the replica is running.
+    """
     all_files = [loaded.files for loaded in load_chains(home, chain)]
     reports = [inspect_guard(files) for files in all_files]
     if output is OutputFormat.JSON:
@@ -168,7 +177,7 @@ def show_state(chain: MaybeChain = None, home: HomeDir = None, output: Output = 
     _fail_if_lost(all_files, reports)
 
 
-# ------------------------------------------------------------------------------------------------------ replace a guard
+# ---------------------------------------------------------------------------------------------------- replacing a guard
 
 
 @guard.command()
@@ -179,29 +188,29 @@ def replace(
     ] = None,
     above: Annotated[int | None, flag("--above HEIGHT", "Sign only above this height.", min=0)] = None,
     lower: Annotated[
-        bool, flag("--lower", "Allow a lower height: a test network was reset with its old chain id.")
+        bool, flag("--lower", "Allow a lower height, for a testnet that was reset with the same chain ID.")
     ] = False,
     home: HomeDir = None,
     yes: Yes = False,
     confirm: ChainAgain = None,
 ) -> None:
-    """Replace a guard that is lost, damaged or disabled. Stop the replica first.
+    """Replace a lost, damaged or disabled guard while the replica is stopped.
 
-    A single replica: enter the last height that the key signed, because the old guard does not know it any more. If
-    that is too low, the key can sign a height twice. A height above the newest block of the chain is safe.
+    For a standalone replica, specify the last height that the key signed, since the old guard can no longer be trusted.
+    If the height is too low, the validator can double-sign. Any height above the chain's latest block is safe.
 
-    --lower --above 0 starts again at height 1, for a test network that was reset with its old chain id. Never use it on
-    a chain that continues, because the replica would sign the same heights twice.
+    For a testnet that was reset with the same chain ID, --lower --above 0 starts again at height 1. Never use this on a
+    chain that has not been reset, because the validator would double-sign.
 
-    One of several replicas: this gives up the old guard. Start the replica again, and run `cmkms cluster change` on a
-    replica that signs.
+    In a cluster, this only discards the old guard. Restart the replica, then run `cmkms cluster change` on an active
+    member.
     """
     keys = load_keys(home, chain)
     in_use = keys[0].files
     if lower and not in_use.alone:
         raise OperatorError(
-            f"with several replicas, all guards are lowered together: run `cmkms cluster lower {quote(chain)} "
-            f"--to HEIGHT` while all run"
+            f"in a cluster, all guards must be reset together; run `cmkms cluster reset-watermark {quote(chain)} --to "
+            "HEIGHT` while all replicas are running"
         )
     broken = [key for key in keys if _is_broken(key.files)]
     has_height = from_state is not None or above is not None or lower
@@ -210,30 +219,32 @@ def replace(
         _give_up([key.files for key in chosen], confirm, yes=yes)
         return
     if (from_state is None) == (above is None):
-        raise OperatorError("how far has the key signed? Add --from-state FILE or --above HEIGHT")
+        raise OperatorError("specify the last signed height with either --from-state FILE or --above HEIGHT")
     if above is not None and not lower and (newest := _newest_block(keys[0])) > above:
         raise OperatorError(
-            f"--above {above}: the chain is at height {newest}, and the key may have signed up to there. Give a height "
-            f"above that"
+            f"--above {above}: the chain is at height {newest}, and the key may have signed up to that point; specify "
+            "a greater height"
         )
     plans = _plan_replacements(keys, broken, from_state or above or 0, lowers=lower)
     for _, plan in plans:
         typer.echo(
-            f"chain                    {chain}\n"
-            f"old guard, as readable   {plan.readable.hrs if plan.readable else 'nothing'}\n"
-            f"new guard                blocked up to {plan.seal}: nothing at or below it is ever signed again\n"
-            f"by                       {plan.origin}",
+            f"chain       {chain}\nold guard   {plan.readable.hrs if plan.readable else 'unreadable'}\nnew "
+            f"guard   blocked up to {plan.seal}; nothing at or below it will be signed again\nbased on    "
+            f"{plan.origin}",
             err=True,
         )
     if lower:
-        typer.echo("THE GUARD IS LOWERED: the key can sign the heights above again, with other content.", err=True)
-    typer.echo("It signs alone. Continue only if no other replica or node signs with this key.", err=True)
-    what = "let its guard forget what it has signed" if lower else "replace its guard"
+        typer.echo(
+            "THIS RESETS THE WATERMARK: the key will be able to sign different votes at heights it has already signed.",
+            err=True,
+        )
+    typer.echo("This replica is standalone. Continue only if no other replica or node signs with this key.", err=True)
+    what = "make its guard forget what it has signed" if lower else "replace its guard"
     confirm_by_chain_id(in_use.key_id, confirm, what, yes=yes)
     sign = signs(load_identity(in_use.home.identity_file).seed)
     for files, plan in plans:
         record = guard_recovery.replace_guard(files, Disk(), plan, sign)
-        typer.echo(f"{files.key_id}: has a new guard, blocked up to {record.hrs}. The old guard's file is kept")
+        typer.echo(f"{files.key_id}: created a new guard, blocked up to {record.hrs}; the old guard file has been kept")
 
 
 def _is_broken(files: GuardFiles) -> bool:
@@ -244,7 +255,10 @@ def _is_broken(files: GuardFiles) -> bool:
 def _plan_replacements(
     keys: Sequence[LoadedKey], broken: Sequence[LoadedKey], source: Path | int, *, lowers: bool
 ) -> list[tuple[GuardFiles, guard_recovery.Replacement]]:
-    """Plan a new guard for each broken one, and in a reset for each one above it. Otherwise for the key in use."""
+    """Plan a replacement for each broken guard and, in a reset, for each guard above the new height.
+
+    If there are none, plan one for the key that signed `source`.
+    """
     signer = signer_of(source, keys) if isinstance(source, Path) else keys[0]
     height = source if isinstance(source, int) else guard_recovery.read_state(signer.files, source).hrs.height
     records = ((key, inspect_guard(key.files).record) for key in keys if lowers)
@@ -268,23 +282,28 @@ def _give_up(guards: Sequence[GuardFiles], confirm: str | None, *, yes: bool) ->
         _print_guard(files, report)
         if guard_recovery.may_have_answered(files) and not others_that_sign(files):
             typer.echo(
-                "This home knows no other guard that signs, so a new guard could join none. If this replica signed "
-                "alone, write only its own line into `peer`, and run this with --above HEIGHT.",
+                "This home knows of no other active guard, so a new guard would have no cluster to join. If this "
+                "replica was standalone, leave only its own entry in `peer` and run this command with --above "
+                "HEIGHT.",
                 err=True,
             )
         elif not report.problems:
             typer.echo(
-                "The guard looks healthy. Give it up only if you are sure that it is not. Until it is replaced, the "
-                "others sign without it, and may stop if one more fails.",
+                "The guard appears to be healthy. Discard it only if you are sure that it is not. Until it is "
+                "replaced, the other replicas sign without it, and one more failure may stop them.",
                 err=True,
             )
-    confirm_by_chain_id(guards[0].key_id, confirm, "give up this replica's guard", yes=yes)
+    confirm_by_chain_id(guards[0].key_id, confirm, "discard this replica's guard", yes=yes)
     for files in guards:
         for path in guard_recovery.give_up_guard(files, Disk()):
             typer.echo(f"kept: {path}")
     chain = guards[0].chain_id
-    then = f"; then, where one signs: cmkms cluster change {quote(chain)}" if answered else ": a new guard is activated"
-    typer.echo(f"{chain}: given up. Start this replica{then}")
+    then = (
+        (f", then run this on an active member: cmkms cluster change {quote(chain)}")
+        if answered
+        else (" to create a new guard for activation")
+    )
+    typer.echo(f"{chain}: guard discarded. Start this replica{then}")
 
 
 def _print_guard(files: GuardFiles, report: GuardReport) -> None:
@@ -299,19 +318,20 @@ def _print_guard(files: GuardFiles, report: GuardReport) -> None:
         typer.echo(f"          {printable(problem)}", err=True)
 
 
-def birth(
+def retry_activation(
     chain: OnlyChain = None,
     home: HomeDir = None,
     restart: Annotated[
-        bool, flag("--restart", "Remove this replica's guard, which is not ready. The next start makes a new one.")
+        bool, flag("--restart", "Discard this replica's inactive guard, so that the next start creates a new one.")
     ] = False,
     yes: Yes = False,
     confirm: ChainAgain = None,
 ) -> None:
-    """Retry an activation that failed. Stop the replica first.
+    """Recover from an activation that cannot complete.
 
-    Use it only if the log or `cmkms status` shows this command, and if no replica has a ready guard. Run it on every
-    replica that the message names, then start them all.
+    Use this only when the log or `cmkms status` recommends it and no replica has an active guard. Stop each replica
+    that the message names, run this with --restart on each, then start them all. Without --restart, it only shows the
+    guard's state.
     """
     guards = [key.files for key in load_keys(home, chain)]
     files = next((files for files in guards if not guard_recovery.may_have_answered(files)), guards[0])
@@ -321,33 +341,38 @@ def birth(
             typer.echo(f"{files.key_id}: {printable(line)}")
         return
     _print_guard(files, report)
-    typer.echo("Continue only if no replica's guard is ready. `cmkms guard show` shows it on each replica.", err=True)
-    confirm_by_chain_id(files.key_id, confirm, "set this replica's guard aside", yes=yes)
+    typer.echo(
+        "Continue only if no replica has an active guard; check with `cmkms guard show` on each replica.", err=True
+    )
+    confirm_by_chain_id(files.key_id, confirm, "discard this replica's guard", yes=yes)
     aside = guard_recovery.restart_activation(files, Disk())
-    typer.echo(f"{files.key_id}: the guard was set aside as {aside.name}; the next start makes a new one")
+    typer.echo(f"{files.key_id}: moved the guard to {aside.name}; the next start will create a new one")
     if not files.alone:
-        typer.echo("Do the same on every other replica that waits for this activation, then start them all.", err=True)
+        typer.echo(
+            "Do the same on every other replica that is waiting for this activation, then start them all.", err=True
+        )
 
 
-# --------------------------------------------------------------------------------------------- raise a guard, export it
+# ------------------------------------------------------------------------------ raising a guard and exporting its state
 
 
 def allow_height(
     chain: Chain,
-    height: Annotated[int, argument("HEIGHT", "A height that the chain has really reached.", min=1)],
+    height: Annotated[int, argument("HEIGHT", "A height that the chain has actually reached.", min=1)],
     home: HomeDir = None,
     yes: Yes = False,
     confirm: ChainAgain = None,
 ) -> None:
-    """Sign a height that is skipped. Run it on one replica, while all run.
+    """Allow signing at a height that cmkms is refusing to sign.
 
-    cmkms skips a height that the key may have signed already, before a restore or with another signer.
+    cmkms skips a height that the key may have signed before a restore or through another signer. To allow it, run this
+    on one replica while all of them are running.
 
-    It also refuses heights more than ten million above the last signed one, because a broken node may ask for them. To
-    allow these, stop each replica in turn, and run the command there.
+    cmkms also refuses heights more than ten million above the last signed one, in case a faulty node requests them. To
+    allow such a jump, stop each replica in turn and run this on its host.
     """
     files, *others = (key.files for key in load_keys(home, chain))
-    reachable = height + MAX_HEIGHT_JUMP  # The chain continues while the operator restarts the replicas.
+    reachable = height + MAX_HEIGHT_JUMP  # The chain advances while the operator restarts the replicas.
     try:
         ceiling = guard_recovery.allow_height(files, Disk(), reachable)
     except HomeLockedError:
@@ -357,7 +382,7 @@ def allow_height(
         if not inspect_guard(other).problems:
             guard_recovery.allow_height(other, Disk(), reachable)
     typer.echo(
-        f"{chain}: heights up to {ceiling} are allowed now" if ceiling else f"{chain}: any first height is allowed"
+        f"{chain}: heights up to {ceiling} are now allowed" if ceiling else f"{chain}: any initial height is allowed"
     )
     _warn_of_limits(files)
 
@@ -365,18 +390,21 @@ def allow_height(
 @state.command(name="import")
 def import_state(
     chain: Chain,
-    file: Annotated[Path, argument("FILE", "The state file of any signer.")],
+    file: Annotated[Path, argument("FILE", "State file from any supported signer.")],
     home: HomeDir = None,
 ) -> None:
-    """Raise the guard to the height in a state file. It is never lowered. Stop the replica first."""
+    """Raise the guard to the height in a state file.
+
+    Stop the replica first. This never lowers the guard.
+    """
     files = signer_of(file, load_keys(home, chain)).files
     done = guard_recovery.import_state(files, Disk(), file)
     _warn_of_limits(files)
     if done.moved:
         blocked = _BLOCKED if done.sealed else ""
-        typer.echo(f"{chain}: the guard was raised from {done.before} to {done.after}{blocked}")
+        typer.echo(f"{chain}: raised the guard from {done.before} to {done.after}{blocked}")
     else:
-        typer.echo(f"{chain}: the guard is at {done.before} already: nothing to raise")
+        typer.echo(f"{chain}: the guard is already at {done.before}; nothing to raise")
 
 
 def _warn_of_limits(files: GuardFiles) -> None:
@@ -390,21 +418,26 @@ def export(
     home: HomeDir = None,
     to: Annotated[
         str | None,
-        flag("--to SIGNER", "tmkms, horcrux, cosmos-kms or cometbft (default). Another text is a file to write."),
+        flag(
+            "--to SIGNER",
+            "Output format: tmkms, horcrux, cosmos-kms or cometbft (default). Any other value is used as --out.",
+        ),
     ] = None,
-    out: Annotated[Path | None, flag("--out FILE", "Write a new file instead of standard output.")] = None,
+    out: Annotated[Path | None, flag("--out FILE", "Write to a new file instead of standard output.")] = None,
 ) -> None:
-    """Write the last signed height to a file, for another signer that continues with the key.
+    """Export the last sign state and stop signing, to move to another signer.
 
-    Stop the node first. While the replica runs, the file holds what a majority of the guards knows, so one file is
-    enough for the whole cluster. From then on the replicas sign nothing. Stop them permanently. If the other signer
-    never starts, run `cmkms cluster begin` to sign here again.
+    Stop the node first. If the replicas are running, the exported state reflects a majority of the guards, so one file
+    covers the whole cluster. The replicas sign nothing after an export, and you should stop them permanently. If you
+    never start the other signer, run `cmkms cluster activate` to reclaim the key.
     """
     signer = Signer(to) if to in tuple(Signer) else Signer.COMETBFT
     if to is not None and to != signer:
         if "." not in to and (meant := get_close_matches(to.lower(), tuple(Signer), 1, _TYPO_SIMILARITY)):
-            raise OperatorError(f"--to {to}: did you mean {meant[0]}? A file of that name is --out {to}")
-        out = Path(to)  # as in the first release
+            raise OperatorError(
+                f"--to {to}: did you mean {meant[0]}? To write to a file with this name, use --out {to}"
+            )
+        out = Path(to)  # compatibility with the first release
     in_use, *others = load_keys(home, chain, all_keys=True)
     keys = [in_use, *(key for key in others if guard_recovery.may_have_answered(key.files))]
     for key in keys:
@@ -422,27 +455,31 @@ def export(
         typer.echo(f"Wrote {out}", err=True)
     if not running and not in_use.files.alone:
         typer.echo(
-            f"This is the height of ONE guard of {len(member_ids(in_use.files))}. Start the replicas again, without "
-            f"the node, and run this while they run. Then it is the height of a majority.",
+            f"This is the state of only ONE of {len(member_ids(in_use.files))} guards. To export the state of a "
+            "majority, start the replicas without the node and run this command again.",
             err=True,
         )
     if last.sign_bytes is None and last.hrs != NEVER:
         typer.echo(
-            f"The file has no signature for the {last.hrs.words}, so a validator that is alone on its chain may halt "
-            f"there. Let the node sign another block, stop it, and export again.",
+            f"The file contains no signature for the {last.hrs.words}, so a chain on which this is the only "
+            "validator may halt there. Let the node sign another block, stop it, and export again.",
             err=True,
         )
     if any(key.config.is_rotated for key in keys):
         typer.echo(
-            printable("The key was rotated. Give that signer the one that `cmkms key show` lists as signing."), err=True
+            printable("The key has been rotated. Give the new signer the key that `cmkms key show` lists as signing."),
+            err=True,
         )
     typer.echo(
-        f"Copy it {WHERE_TO[signer]}. Before that signer starts, stop every replica and remove its key.", err=True
+        f"Copy it {WHERE_TO[signer]}. Before you start that signer, stop every replica and delete its key.", err=True
     )
 
 
 def _stop_signing_here(keys: Sequence[LoadedKey]) -> SignState:
-    """Stop the guards of a stopped replica, and return the highest of their states. Raises HomeLockedError."""
+    """Mark a stopped replica's guards as exported, and return the highest of their states.
+
+    Raises HomeLockedError if the replica is running.
+    """
     states = [guard_recovery.export_state(key.files, key.key) for key in keys]
     for key in keys:
         guard_recovery.give_away(key.files, Disk())
@@ -450,24 +487,24 @@ def _stop_signing_here(keys: Sequence[LoadedKey]) -> SignState:
 
 
 def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
-    """Stop signing with all keys of a chain on all replicas, and return the highest state of their guards.
+    """Stop all replicas from signing with any of the chain's keys, and return their guards' highest state.
 
-    Raises UnavailableError if a node stays connected, or if no majority answers.
+    Raises UnavailableError if a node is still connected or if no majority responds.
     """
     replica = ReplicaClient(home, chain_id)
 
     def export() -> ExportReply:
-        """Succeed once no node is connected, and the remaining guards are too few to sign."""
+        """Request the export, succeeding once no node is connected and too few guards remain to form a quorum."""
         reply = replica.call(ExportKey())
         if reply.serving:
-            raise NotYetError(f"a node is connected to {reply.serving}, and may request more signatures. Stop the node")
+            raise NotYetError(f"a node is connected to {reply.serving} and may request more signatures; stop the node")
         if reply.is_returning:
             raise NotYetError(
-                "some replicas may not know yet that the key was reclaimed. Start them, or let the node connect once"
+                "some replicas may not know yet that the key was reclaimed; start them, or let the node connect once"
             )
         progress = replica.call(GetProgress())
         if len(progress.members) - reply.stopped >= progress.quorum_size:
-            raise NotYetError(f"only {reply.stopped} of {len(progress.members)} replicas stopped")
+            raise NotYetError(f"only {reply.stopped} of {len(progress.members)} replicas have stopped signing")
         if reply.can_sign:
             raise NotYetError("too few replicas have stopped signing with the new key")
         return reply
@@ -485,7 +522,7 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
     members = chain.guard.members
     if len(watermarks) <= len(members) // 2:
         raise UnavailableError(
-            f"only {len(watermarks)} of {len(members)} guards answer, and the others may have accepted a later vote"
+            f"only {len(watermarks)} of {len(members)} guards responded, and the others may have accepted a later vote"
         )
     hrs, last = max(exported.highest_vote or NEVER, *watermarks), chain.last_signed
     if last is None or (last.height, last.round, last.step) != (hrs.height, hrs.round, hrs.step):

@@ -1,4 +1,4 @@
-"""`cmkms identity`: shows the fingerprint of this replica, or forgets that of another. Never shows a private key."""
+"""`cmkms identity`: print this replica's fingerprint, or forget a peer's trust-on-first-use fingerprint."""
 
 from __future__ import annotations
 
@@ -24,13 +24,16 @@ app = typer.Typer()
 @app.command()
 def show(
     home: HomeDir = None,
-    replica_id: Annotated[str | None, flag("--id NAME", "Name of this replica.")] = None,
-    raft_addr: Annotated[str | None, flag("--raft-addr HOST:PORT", "Where the others reach this one.")] = None,
+    replica_id: Annotated[str | None, flag("--id NAME", "ID of this replica.")] = None,
+    raft_addr: Annotated[
+        str | None, flag("--raft-addr HOST:PORT", "Address at which peers reach this replica.")
+    ] = None,
     output: Output = OutputFormat.TEXT,
 ) -> None:
-    """Print the line of this replica for the others, `id=host:port#FINGERPRINT`.
+    """Print this replica's peer list entry, `ID=HOST:PORT#FINGERPRINT`.
 
-    The fingerprint is the public identity key. Name and address are those of config.toml, which need not be finished.
+    The fingerprint is the replica's public identity key. The ID and address come from config.toml, which does not have
+    to be complete.
     """
     place, own_id, addr = find_own_entry(Flags(home=home, id=replica_id, raft_addr=raft_addr), os.environ)
     identity = load_identity(place.identity_file)
@@ -42,28 +45,31 @@ def show(
     else:
         typer.echo(line)
     if own_id is None:
-        typer.echo("ID: this replica has no name yet. Replace ID by its name, or give --id.", err=True)
+        typer.echo("This replica has no ID yet. Replace ID in the line above, or pass --id.", err=True)
     if addr is None:
-        message = "HOST:PORT: replace it by the address at which the others reach this replica, or give --raft-addr."
+        message = "Replace HOST:PORT with the address at which peers reach this replica, or pass --raft-addr."
         typer.echo(message, err=True)
     elif addr.is_loopback:
-        typer.echo(f"Only this machine can connect to {addr}. The others need an address of its network.", err=True)
+        typer.echo(f"{addr} is reachable only from this host. Peers on other hosts need a network address.", err=True)
     if output is OutputFormat.TEXT:
         with suppress(ConfigError):
             for command in relay_commands_of(load_unfinished(Flags(home=home, id=replica_id), os.environ), pin):
-                typer.echo(f"For the relay on the node's machine (docs/OPERATING.md):\n{command}", err=True)
+                typer.echo(f"To set up the relay on the validator host (see docs/OPERATING.md):\n{command}", err=True)
 
 
 @app.command()
-def forget(member: Annotated[str, argument("ID", "The replica that has a new home.")], home: HomeDir = None) -> None:
-    """Accept a new identity of another replica, because it has a new home.
+def forget(
+    member: Annotated[str, argument("ID", "ID of the replica whose home was recreated.")], home: HomeDir = None
+) -> None:
+    """Forget a peer's fingerprint after its home was recreated.
 
-    If `peer` has no fingerprint for a replica, cmkms remembers the first one that it sees. This forgets it, so the next
-    machine with the consensus key and this id is accepted. Run it on each of the others. They need no restart.
+    If a `peer` entry has no fingerprint, cmkms trusts the first one it sees. This command clears that fingerprint, so
+    the next host that presents the same ID and the consensus key is accepted. Run it on each of the other replicas; no
+    restart is needed.
     """
     path = home_at(home).known_peer_file(parse_given("ID", member, parse_replica_id))
     try:
         path.unlink()
     except FileNotFoundError:
-        raise OperatorError(f"{path}: no such file. This replica has no fingerprint of {member}") from None
-    typer.echo(f"{member} is forgotten. The next replica with this id and the consensus key is accepted.")
+        raise OperatorError(f"this replica has no saved fingerprint for {member} ({path} does not exist)") from None
+    typer.echo(f"Forgot {member}'s fingerprint. The next replica with this ID and the consensus key will be accepted.")

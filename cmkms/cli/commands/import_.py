@@ -1,6 +1,7 @@
-"""`cmkms import`: makes homes for replicas that take over the keys of another signer.
+"""`cmkms import`: migrate from tmkms, Horcrux, cosmos/kms, the Go CometKMS or a node.
 
-It never changes the other signer's files, and never copies its state, because that signer may still sign.
+The command generates replica homes from the other signer's keys and settings. It never modifies that signer's files,
+and it does not copy its sign state, because the signer may still be running.
 """
 
 from __future__ import annotations
@@ -50,12 +51,12 @@ from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import usual_threshold
 
 _SINGLE_NODE: Final = "node-0=127.0.0.1:9430"
-_ADD_THE_OTHERS: Final = "Once the replicas exist, `cmkms chain add` adds each further chain to them"
+_ADD_THE_OTHERS: Final = "Once the replicas exist, add the remaining chains with `cmkms chain add`"
 _PIN: Final = "file:priv/pin"
 
 
 class _Imported(Struct, frozen=True):
-    """One chain of the other signer. `why_no_key` says why there is no key."""
+    """What was found for one of the other signer's chains. If `key` is None, `why_no_key` explains why."""
 
     id: str | None
     key: WholeKey | None
@@ -64,30 +65,30 @@ class _Imported(Struct, frozen=True):
     found: tuple[ForeignChain, ...]
     last: HRS
     where: str
-    """The file with the last signed height, or why there is none."""
+    """The file that contains the last signed height, or the reason that there is none."""
     left_out: tuple[str, ...]
     device: Device | None
-    """The device with the key, if no file has it."""
+    """The device that holds the key, if the key is not in a file."""
 
     @property
     def place(self) -> str | None:
-        """The reference to the key, if it is in a device."""
+        """The key reference, if the key is in a device."""
         return f"pkcs11:{self.device.key}" if self.device else None
 
     @property
     def origin(self) -> str | None:
-        """Where the key was taken from; None if there is none."""
+        """Where the key was found, or None if it was not."""
         if self.device:
             return self.device.description
         return ", ".join(dict.fromkeys(map(str, key_files(list(self.found))))) if self.key else None
 
     @property
     def gaps(self) -> list[str]:
-        """A sentence for each thing that the operator still has to provide."""
+        """Descriptions of the information that the operator still has to provide."""
         missing = {
             self.why_no_key: not self.key and not self.place,
-            "the address of its node is not known": not self.nodes,
-            f"its last signed height is not known: {self.where}": self.last == NEVER,
+            "its node's address is unknown": not self.nodes,
+            f"its last signed height is unknown: {self.where}": self.last == NEVER,
         }
         return [what for what, is_missing in missing.items() if is_missing]
 
@@ -95,29 +96,36 @@ class _Imported(Struct, frozen=True):
 @takes_settings(without=("home", "id", "peer"))
 def import_(
     flags: Flags,
-    paths: Annotated[list[Path], argument("PATH...", "A tmkms.toml, another signer's home or homes, a key file.")],
+    paths: Annotated[
+        list[Path], argument("PATH...", "A tmkms.toml, one or more home directories of another signer, or a key file.")
+    ],
     node: Annotated[
-        list[str] | None, flag("--node ID=HOST:PORT", "A replica, where the others reach it. Repeat.")
+        list[str] | None, flag("--replica ID=HOST:PORT", "ID and peer address of a replica. Repeat for each replica.")
     ] = None,
-    out: Annotated[Path | None, flag("--out DIR", "Make the replicas' homes there, each by its id.")] = None,
+    out: Annotated[
+        Path | None, flag("--out DIR", "Create a home for each replica in this directory, named after its ID.")
+    ] = None,
     shares: Annotated[
-        bool, flag("--shares", "Split the key, so that no machine has it whole. Shares of Horcrux are kept.")
+        bool, flag("--shares", "Split the key so that no host holds all of it. Existing Horcrux shares are reused.")
     ] = False,
 ) -> None:
-    """Take over the keys and settings of tmkms, Horcrux, cosmos/kms, the Go CometKMS, a node, or a bare key.
+    """Import the keys and settings from another signer.
 
-    Shows what was found. With --out, it makes the home of one replica, or of each replica in --node. The old signer
-    continues to sign. `cmkms cluster begin --from` reads its last signed height at the cut-over.
+    Supports tmkms, Horcrux, cosmos/kms, the Go CometKMS, a node's home directory and plain key files. Without --out, it
+    only shows what it found. With --out, it creates a home for each --replica, or for a single replica if none is
+    given.
 
-    A key file among the paths overrides the key that a configuration names. With several chains, write --rpc and
-    --validator-addr as CHAIN=ADDRESS.
+    The old signer can keep running. At the cutover, `cmkms cluster activate --from` reads its last signed height.
+
+    A key file among the paths overrides the key named in a configuration. With several chains, write --rpc and
+    --validator-addr values as CHAIN=ADDRESS.
     """
     harden_process()
     found = find_chains(paths)
     ids: list[str | None] = list(dict.fromkeys(chain.id for chain in found if chain.id is not None))
     ids = ids or [flags.chain_id]
     if flags.chain_id not in {None, *ids}:
-        raise OperatorError(f"--chain-id {flags.chain_id}: no such chain there; found {', '.join(map(str, ids))}")
+        raise OperatorError(f"--chain-id {flags.chain_id}: no such chain; found {', '.join(map(str, ids))}")
     wanted = [chain_id for chain_id in ids if flags.chain_id in {None, chain_id}]
     _check_named_keys([chain for chain in found if chain.id in {None, *wanted}])
     chains = [_read_chain(chain_id, [chain for chain in found if chain.id in {None, chain_id}]) for chain_id in wanted]
@@ -128,7 +136,9 @@ def import_(
     else:
         _show(chains[0])
     if out is None:
-        typer.echo("\nNothing was written. To make the replicas' homes: --out DIR, with --node ID=HOST:PORT for each.")
+        typer.echo(
+            "\nNothing was written. To create the homes, add --out DIR, and --replica ID=HOST:PORT for each replica."
+        )
         return
     homes = _home_set(flags, node or [_SINGLE_NODE], out, chains, in_shares=shares)
     make_homes(homes)
@@ -136,49 +146,52 @@ def import_(
     in_device = ", ".join(chain.place for chain in chains if chain.place)
     keys = "the keys" if len(chains) > 1 else "the key"
     key = f"{keys} at {in_device}" if in_device else what + keys
-    typer.echo(f"\nMade {made}, {'each ' if len(homes.nodes) > 1 else ''}with {key}.")
+    typer.echo(f"\nCreated {made}, {'each ' if len(homes.nodes) > 1 else ''}with {key}.")
     named = " ".join(f"--from {shlex.quote(str(path.absolute()))}" for path in paths)
     if not homes.is_local:
-        named += "    (on another machine: a copy, made after the stop)"
+        named += "    (on another host, use a copy taken after the signer stopped)"
     has_state = any(one.files.states for chain in chains for one in chain.found)
     is_certain = not any(ambiguous_states(chain.found) for chain in chains)
     is_overridden = any(not (one.is_key_file or one.files.states) for chain in chains for one in chain.found)
     source = named if has_state and is_certain and not is_overridden else FROM_STATE
-    # Without an id it is for all of them.
+    # Without a chain ID, the command activates every chain.
     only = f" {shlex.quote(chains[0].id or '')}" if len(chains) == 1 else ""
 
     def begin(home: str) -> str:
-        return begin_step(f"{command_for_home(home, f'cluster begin{only}')} {source}")
+        return begin_step(f"{command_for_home(home, f'cluster activate{only}')} {source}")
 
     print_next(homes, [*_node_step(homes), *_device_step(chains)], begin)
 
 
 def _check_named_keys(found: list[ForeignChain]) -> None:
-    """Refuse a key file that would replace the different keys of several chains."""
+    """Reject a key file that would override different keys on several chains."""
     named = next((chain.home for chain in found if chain.is_key_file), None)
     keys = {chain.id: (chain.files.keys, chain.devices, chain.why_no_key) for chain in found if chain.id is not None}
     if named is not None and len(set(keys.values())) > 1:
         raise OperatorError(
-            f"{named}: it is not known which of {', '.join(map(str, keys))} this key is for. Select that chain with "
+            f"{named}: cannot tell which of {', '.join(map(str, keys))} this key belongs to; select the chain with "
             f"--chain-id. {_ADD_THE_OTHERS}"
         )
 
 
 def _find_key(found: list[ForeignChain]) -> WholeKey | Device:
-    """Raises OperatorError unless these homes have exactly one key."""
+    """Return the key in these homes, raising OperatorError unless there is exactly one."""
     devices, files = dict.fromkeys(device for chain in found for device in chain.devices), key_files(found)
     if not devices:
         return read_key(found)
     if any(chain.is_key_file for chain in found):
-        read_key(found)  # It would have replaced the devices if it were intact.
+        read_key(found)  # Raises, because an intact key file would have overridden the devices.
     if len(devices) > 1 or files:
         places = " and ".join([*map(str, files), *(device.description for device in devices)])
-        raise OperatorError(f"{places} may be different keys. Keep one in a copy of the configuration, and name that")
+        raise OperatorError(
+            f"{places} may be different keys; make a copy of the configuration that lists only one of them, and "
+            "import that"
+        )
     return next(iter(devices))
 
 
 def _read_chain(chain_id: str | None, found: list[ForeignChain]) -> _Imported:
-    """Read the key, nodes and last signed height of one chain. Raises OperatorError for a damaged state."""
+    """Read one chain's key, nodes and last signed height, raising OperatorError if its state is corrupt."""
     found, key, device, why = prefer_named_key(found), None, None, ""
     try:
         located = _find_key(found)
@@ -190,7 +203,7 @@ def _read_chain(chain_id: str | None, found: list[ForeignChain]) -> _Imported:
     for addr in dict.fromkeys(addr for chain in found for addr in chain.nodes):
         try:
             found_at = parse_validator_addr(addr)
-            # At tcp://, a node has a new id after each start.
+            # A node that listens on tcp:// generates a new ID on every start.
             nodes.append(str(found_at if found_at.scheme is Scheme.NOISE else replace(found_at, node_id=None)))
         except ValueError as error:
             left_out[f"the node at {addr}: {error}"] = None
@@ -198,7 +211,7 @@ def _read_chain(chain_id: str | None, found: list[ForeignChain]) -> _Imported:
     if candidates := ambiguous_states(found):
         where = describe_ambiguity(candidates)
     elif chain_id is not None:
-        # If the key is in a device, the signature in the state is not checked here. The cut-over checks it.
+        # For a key in a device, the state's signature is verified at the cutover instead.
         verify = partial(signed_by, key.pub_key) if key else lambda *_: True
         state, where = last_signature_of(found, key_named(chain_id), verify)
         last = state.hrs
@@ -206,35 +219,35 @@ def _read_chain(chain_id: str | None, found: list[ForeignChain]) -> _Imported:
 
 
 def _show(chain: _Imported) -> None:
-    """Print what was found of a single chain."""
+    """Print what was found for a single chain."""
     last = f"{chain.last.words} ({chain.where})"
     if chain.last == NEVER:
-        last = f"not known: {chain.where}" if chain.where else "not known"
-    lines = [("chain", chain.id or "not known: add --chain-id")]
+        last = f"unknown: {chain.where}" if chain.where else "unknown"
+    lines = [("chain", chain.id or "unknown; add --chain-id")]
     lines += [("from", f"{one.signer}: {one.home}") for one in chain.found]
     lines += [("validator", chain.key.address if chain.key else chain.place or chain.why_no_key)]
     lines += [("key from", chain.origin)] if chain.origin else []
     lines += [("public key", genesis_pub_key(chain.key.pub_key)["value"])] if chain.key else []
-    lines += [("signed last", last)]
-    lines += [("node", ", ".join(chain.nodes) or "not known: add --validator-addr")]
+    lines += [("last signed", last)]
+    lines += [("node", ", ".join(chain.nodes) or "unknown; add --validator-addr")]
     typer.echo()
     _print([*lines, *_differences([chain])])
 
 
 def _show_all(chains: list[_Imported]) -> None:
-    """Print a row for each of several chains, those first that lack something."""
+    """Print a table of several chains, starting with those that are missing information."""
     rows = [
         (
             chain.id or "",
             short_address(chain.key.address if chain.key else ""),
             chain.key.type_name if chain.key else "in a device" if chain.place else "MISSING",
-            ", ".join(addr.rpartition("@")[2].removeprefix("tcp://") for addr in chain.nodes) or "not known",
-            "not known" if chain.last == NEVER else f"{chain.last.height}/{chain.last.round}",
+            ", ".join(addr.rpartition("@")[2].removeprefix("tcp://") for addr in chain.nodes) or "unknown",
+            "unknown" if chain.last == NEVER else f"{chain.last.height}/{chain.last.round}",
         )
         for chain in sorted(chains, key=lambda chain: not chain.gaps)
     ]
     typer.echo()
-    typer.echo("\n".join(aligned(("chain", "validator", "key", "node", "signed last"), rows)))
+    typer.echo("\n".join(aligned(("chain", "validator", "key", "node", "last signed"), rows)))
     for line in summarise_troubles((chain.id or "", ". ".join(chain.gaps)) for chain in chains if chain.gaps):
         typer.echo(printable(line))
     typer.echo()
@@ -248,18 +261,18 @@ def _show_all(chains: list[_Imported]) -> None:
 
 
 def _differences(chains: list[_Imported]) -> list[tuple[str, str]]:
-    """Return what the new homes do differently from the old signer. Nodes with the same difference share a line."""
+    """Return the ways in which the new homes differ from the old signer, merging identical lines across nodes."""
     celestia = [chain.id for chain in chains if chain.id and CELESTIA.fullmatch(chain.id)]
     of = f" for {name_some(celestia)}" if len(chains) > 1 else ""
-    lines = [("raw bytes", f'signed, too{of}: the new homes get raw_bytes = "celestia"')] if celestia else []
+    lines = [("raw bytes", f'also signed{of}; the new homes set raw_bytes = "celestia"')] if celestia else []
     if any(one.has_extension_setting for chain in chains for one in chain.found):
-        lines.append(("extensions", "always signed when the node asks, so sign_extensions is not needed"))
+        lines.append(("extensions", "always signed on request, so sign_extensions is not needed"))
     alike = group_by_text(
         (reduce(lambda text, addr: text.replace(addr, "each node"), chain.nodes, what), what)
         for chain in chains
         for what in chain.left_out
     )
-    return lines + [("left out", text if len(whole) > 1 else whole[0]) for text, whole in alike.items()]
+    return lines + [("not imported", text if len(whole) > 1 else whole[0]) for text, whole in alike.items()]
 
 
 def _print(lines: Iterable[tuple[str, str]]) -> None:
@@ -268,7 +281,7 @@ def _print(lines: Iterable[tuple[str, str]]) -> None:
 
 
 def _home_set(flags: Flags, node: list[str], out: Path, chains: list[_Imported], *, in_shares: bool) -> HomeSet:
-    """Return the homes to make. Raises OperatorError if the operator has to add something."""
+    """Describe the homes to create, raising OperatorError if required information is missing."""
     nodes = parse_nodes(node)
     rpcs = _per_chain("--rpc", flags.rpc, [chain.id for chain in chains])
     usable = [
@@ -279,17 +292,17 @@ def _home_set(flags: Flags, node: list[str], out: Path, chains: list[_Imported],
     if len(usable) < len(chains):
         keyless = [chain for chain in chains if not chain.key and not chain.place]
         prefix = f"{keyless[0].id}: " if keyless and len(chains) > 1 else ""
-        why = prefix + keyless[0].why_no_key if keyless else "the chain is not known. Add --chain-id ID"
+        why = prefix + keyless[0].why_no_key if keyless else "the chain ID is unknown; add --chain-id ID"
         raise OperatorError(f"{why}. Nothing was written")
     if in_shares and len(nodes) == 1:
-        raise OperatorError("--shares: needs several replicas. Name each with --node")
+        raise OperatorError("--shares requires several replicas; specify each with --replica")
     if in_shares and len(usable) > 1:
         raise OperatorError(
-            "--shares: takes a single chain. Leave it out, and split each key after the activation with "
-            "`cmkms cluster change CHAIN --shares`"
+            "--shares works with only one chain. Omit it, and split each key after activation with `cmkms cluster "
+            "change CHAIN --shares`"
         )
     if in_shares and usable[0].place:
-        raise OperatorError(f"--shares: the key is in a device, {usable[0].place}, which does not release it")
+        raise OperatorError(f"--shares: the key is in a device ({usable[0].place}) and cannot be exported")
     device, flags = _device_table(chains), fit_ttl(flags, nodes)
     flags, http_addrs = _keep_settings(flags, nodes, chains[0].found)
     for chain in usable:
@@ -301,7 +314,7 @@ def _home_set(flags: Flags, node: list[str], out: Path, chains: list[_Imported],
 
 
 def _per_chain(option: str, values: Sequence[str], ids: Sequence[str | None]) -> dict[str | None, tuple[str, ...]]:
-    """Assign the values of an option to chains. With several chains, each value begins with `CHAIN=`."""
+    """Assign an option's values to chains. With several chains, each value must start with `CHAIN=`."""
     assigned: dict[str | None, tuple[str, ...]] = dict.fromkeys(ids, ())
     next_chain = re.compile(rf",\s*(?=(?:{'|'.join(re.escape(name or '') for name in ids)})=)")
     for value in (part for text in values for part in next_chain.split(text) if part):
@@ -309,8 +322,8 @@ def _per_chain(option: str, values: Sequence[str], ids: Sequence[str | None]) ->
         if chain is None and len(ids) > 1:
             example = shlex.quote(f"{ids[0]}=ADDRESS")
             raise OperatorError(
-                f"{option}: there are several chains, so name the chain before each address, as in {option} {example}. "
-                f"The chains are {', '.join(map(str, ids))}"
+                f"{option}: there are several chains, so prefix each address with its chain ID, as in {option} "
+                f"{example}. The chains are {', '.join(map(str, ids))}"
             )
         assigned[chain or ids[0]] += split_list([value.removeprefix(f"{chain}=")])
     return assigned
@@ -319,9 +332,9 @@ def _per_chain(option: str, values: Sequence[str], ids: Sequence[str | None]) ->
 def _keep_settings(
     flags: Flags, nodes: Sequence[Peer], found: Sequence[ForeignChain]
 ) -> tuple[Flags, dict[str, HostPort]]:
-    """Add the settings of the old replicas, unless a flag overrides them, and find each new replica's HTTP address.
+    """Carry over the old replicas' settings unless a flag overrides them, and choose each HTTP address.
 
-    A new replica takes the address of the old replica with the same name, or else with the same position.
+    A new replica inherits the address of the old replica with the same name or, failing that, in the same position.
     """
     before = [home for home in found if home.settings]
     if not before:
@@ -332,7 +345,7 @@ def _keep_settings(
     for node, same_position in zip(nodes, before, strict=False):
         if addr := by_name.get(node.id, same_position).settings.get("http_addr"):
             listening = parse_listen_addr(addr)
-            # A new machine does not have the address of the old machine.
+            # The new host cannot bind to the old host's address.
             is_anywhere = listening.is_every_interface or listening.is_loopback
             http_addrs[node.id] = HostPort(listening.host if is_anywhere else node.addr.host, listening.port)
     distinct = {(node.addr.host, http_addrs[node.id].port) for node in nodes if node.id in http_addrs}
@@ -340,13 +353,13 @@ def _keep_settings(
 
 
 def _device_table(chains: list[_Imported]) -> dict[str, str]:
-    """Return the table `[pkcs11]` for the device with the keys, if there is one."""
+    """Return the `[pkcs11]` table for the device that holds the keys, if any."""
     devices = {(chain.device.table, chain.device.reached_by): chain for chain in chains if chain.device}
     if len(devices) > 1:
         which = "; ".join(f"{chain.id} in {chain.origin}" for chain in devices.values())
         raise OperatorError(
-            f"the keys are in several devices, and a replica uses one: {which}. Import each chain into a cluster of "
-            f"its own, with --chain-id, another --out, and other ports in --node and --http-addr"
+            f"the keys are in several devices, but a replica supports only one: {which}. Import each chain into a "
+            "separate cluster, using --chain-id, a different --out, and different ports in --replica and --http-addr"
         )
     return next(({**dict(table), "pin": _PIN} for table, _ in devices), {})
 
@@ -355,13 +368,18 @@ def _device_step(chains: list[_Imported]) -> list[str]:
     device = next((chain.device for chain in chains if chain.device), None)
     if device is None:
         return []
-    pin = f"Write the device's PIN into {_PIN.removeprefix('file:')} of each home, with mode 0600: {device.pin}."
+    pin = f"Write the device's PIN to {_PIN.removeprefix('file:')} in each home, with mode 0600: {device.pin}."
     names = "`module`, `token` and `serial`" if "serial" in dict(device.table) else "`module` and `token`"
-    return [f"{pin}\nCheck {names} below [pkcs11] in each config.toml. `cmkms key check` then finds the key."]
+    return [
+        (
+            f"{pin}\nCheck {names} under [pkcs11] in each config.toml, then verify access to the key with `cmkms key "
+            "check`."
+        )
+    ]
 
 
 def _in_shares(homes: HomeSet, found: tuple[ForeignChain, ...]) -> HomeSet:
-    """Give each replica the share of one cosigner, or split the key now."""
+    """Give each replica one Horcrux cosigner's share, or arrange for the key to be split."""
     threshold, shares = read_shares(list(found))
     count = len(homes.nodes)
     if not shares or len(shares) != count or homes.key is None:
@@ -371,14 +389,14 @@ def _in_shares(homes: HomeSet, found: tuple[ForeignChain, ...]) -> HomeSet:
 
 
 def _node_step(homes: HomeSet) -> list[str]:
-    """Return which node addresses are missing, or only worked on the old signer's machine."""
+    """Return the steps needed for node addresses that are missing or only valid on the old signer's host."""
     addrs = {chain.id: [parse_validator_addr(text) for text in chain.validator_addr] for chain in homes.chains}
     steps: list[str] = []
     if missing := [chain for chain, found in addrs.items() if not found]:
-        steps.append(f"Write validator_addr of {', '.join(missing)}, the node's address, into every config.toml.")
+        steps.append(f"In every config.toml, set validator_addr for {', '.join(missing)} to the node's address.")
     all_addrs = [addr for found in addrs.values() for addr in found]
     local = [str(addr) for addr in all_addrs if addr.path or HostPort(addr.host, addr.port).is_loopback]
     if local and not homes.is_local:
-        was = f"{name_some(local)} worked only on the old signer's machine"
-        steps.append(f"Write the node's own address into validator_addr in every config.toml: {was}.")
+        was = f"{name_some(local)} was reachable only from the old signer's host"
+        steps.append(f"In every config.toml, set validator_addr to the node's network address: {was}.")
     return steps

@@ -1,6 +1,6 @@
-"""`cmkms init`: makes the home of one replica, or completes a home of the Go CometKMS.
+"""`cmkms init`: create one replica's home directory, or complete a Go CometKMS home.
 
-It never overwrites a file, never makes a consensus key, and never assumes that a replica signs alone.
+The command never overwrites a file, generates a consensus key, or assumes that a replica is standalone.
 """
 
 from __future__ import annotations
@@ -33,23 +33,26 @@ from cmkms.signing.shares.store import KeyMarker, read_key_marker, write_key_mar
 def init(
     flags: Flags,
     alone: Annotated[
-        bool, flag("--alone", "This replica is the only signer of its key: its peer list names no other.")
+        bool, flag("--standalone", "Set this replica up as the only signer for its key, with no peers.")
     ] = False,
-    shares: Annotated[bool, flag("--shares", "This replica gets a share of the key (docs/KEYS.md).")] = False,
+    shares: Annotated[bool, flag("--shares", "Set this replica up to receive a key share (docs/KEYS.md).")] = False,
     public_key: Annotated[
-        str, flag("--public-key KEY", "The key that the other replicas share, as `cmkms key show` prints it there.")
+        str, flag("--public-key KEY", "Public key of the shared key, as printed by `cmkms key show` on a member.")
     ] = "",
 ) -> None:
-    """Make a home: configuration, folders, and the identity for connections. Never overwrites, makes no key.
+    """Create the home directory for a single replica.
 
-    It writes the options into config.toml. If the home has a config.toml, as that of a Go CometKMS has, it adds only
-    what is missing. Without --peer or --alone, config.toml has no peer list, and the replica does not start.
-    `cmkms cluster init` makes the homes of several replicas at once.
+    Writes config.toml from the given options, and creates the directories and the replica's identity key. It does not
+    generate a consensus key or overwrite anything. If the home already has a config.toml, for example from the Go
+    CometKMS, only the missing files are added.
+
+    The replica will not start without a peer list, so pass --peer or --standalone, or edit config.toml afterwards. To
+    set up a whole cluster at once, use `cmkms cluster init`.
     """
     home, _ = find_home(flags, os.environ)
     key = parse_given("--public-key", public_key, _parse_public_key) if public_key else b""
     if key and not shares:
-        raise OperatorError("--public-key: is for key shares. Add --shares")
+        raise OperatorError("--public-key requires --shares")
     if home.path.is_dir() and not is_missing(home.config_file):
         if key and flags.chain_id and flags == Flags(home=flags.home, chain_id=flags.chain_id):
             _set_public_key(home, flags.chain_id, key)
@@ -58,21 +61,21 @@ def init(
         return
     peers = check_flags(flags)
     if shares and (alone or flags.chain_id is None):
-        raise OperatorError("--shares: needs --chain-id, and other replicas to split the key with")
+        raise OperatorError("--shares requires --chain-id and other replicas to share the key with")
     if alone:
         flags = listed_alone(flags)
     identity = make_home(home)
     own = next((peer for peer in peers if peer.id == (flags.id or DEFAULT_ID)), None)
     if own is not None and (fault := foreign_pin(peers, own, identity.public_key.hex())):
-        raise OperatorError(f"{home.identity_file}: {fault}; the home has no config.toml yet")
+        raise OperatorError(f"{home.identity_file}: {fault}; config.toml was not created")
     if shares:
         write_key_marker(home, key_named(flags.chain_id or ""), KeyMarker(key))
     create_durably(home.config_file, render_sample(flags).encode())
-    what = "a replica that is the only signer" if alone or len(peers) == 1 else "a replica"
-    typer.echo(f"Made the home of {what}: {home.path}")
-    typer.echo("  config.toml  every setting, explained")
-    typer.echo("  data/        for the guard, which records what was signed: never copy it, never restore it")
-    typer.echo("  priv/        for keys; it has the identity for connections")
+    what = "a standalone replica" if alone or len(peers) == 1 else "a replica"
+    typer.echo(f"Created the home directory for {what}: {home.path}")
+    typer.echo("  config.toml  all settings, with comments")
+    typer.echo("  data/        the guard's record of what was signed; never copy or restore it")
+    typer.echo("  priv/        private keys, including the replica's identity key")
     line = Peer(own.id, own.addr, identity.public_key.hex()) if own is not None else "LINE"
     print_steps(_steps(home, flags, f"cmkms cluster add {line}", in_shares=shares))
 
@@ -87,48 +90,48 @@ def _parse_public_key(text: str) -> bytes:
 
 
 def _set_public_key(home: Home, name: str, key: bytes) -> None:
-    """Write the public key that the others share into a home. A running replica finds it there."""
+    """Record which public key this home may accept a share of. A running replica picks up the change."""
     configured = load_unfinished(Flags(home=str(home.path)), os.environ).keys_of(chain_named(name))
-    # The home may have been set up with the id of a rotated key, or may have adopted one.
+    # The home may have been set up with a rotated key's ID, or may have adopted one since.
     named = key_named(name)
     markers = {key_id: read_key_marker(home, key_id) for key_id in (named, *(live.id for live in configured))}
     known = (one for one, marker in markers.items() if marker is not None and marker.key == key)
     key_id = next(known, None) or next((one for one, marker in markers.items() if marker is not None), named)
     if (marker := markers[key_id]) is None:
-        raise OperatorError(f"{home.path}: waits for no key share of chain {named}. Nothing was changed")
+        raise OperatorError(f"{home.path} is not expecting a key share for chain {named}. Nothing was changed")
     if marker.key not in {b"", key}:
-        raise OperatorError(f"{home.path}: has a share of another key, {marker.key.hex()}. Nothing was changed")
+        raise OperatorError(f"{home.path} has a share of a different key, {marker.key.hex()}. Nothing was changed")
     write_key_marker(home, key_id, replace(marker, key=key))
-    typer.echo(f"This replica accepts a share of the key {key.hex()}, and of no other key")
+    typer.echo(f"This replica will accept a share only of the key {key.hex()}")
 
 
 def _complete(home: Home, *, nothing_given: bool) -> None:
-    """Add what is missing to a home that has a configuration. Raises OperatorError, DiskError."""
+    """Add any missing files and directories to a home that already has a configuration."""
     if not nothing_given:
         inside = ", ".join(sorted(entry.name for entry in home.path.iterdir()))
-        message = f"{home.path}: is a home already, with {inside}. Nothing was changed"
-        raise OperatorError(f"{message}. Edit {home.config_file}, or choose another --home")
+        message = f"{home.path} is already a home directory (it contains {inside}). Nothing was changed"
+        raise OperatorError(f"{message}. Edit {home.config_file}, or choose a different --home")
     missing = [path for path in (home.data_dir, home.priv_dir, home.identity_file) if is_missing(path)]
     if not missing:
         typer.echo(f"{home.path}: nothing is missing. Nothing was changed")
         return
-    # A home without an identity was never one of ours.
+    # A home without an identity key was not created by cmkms.
     rewritten = home.identity_file in missing and _keep_guard_protected(home)
     make_home(home)
     added = [str(path.relative_to(home.path)) for path in missing]
     if rewritten:
-        # cmkms would read `allow_unsafe` as the former name of this setting.
+        # Otherwise cmkms would interpret `allow_unsafe` as the old name of this setting.
         added.append("allow_unsafe_disk = false in config.toml")
     typer.echo(f"{home.path}: added {', '.join(added)}. Nothing else was changed")
     typer.echo(f"Next: cmkms config check --home {shlex.quote(str(home.path))}")
 
 
 def _keep_guard_protected(home: Home) -> bool:
-    """Write `allow_unsafe_disk = false` if the file has `allow_unsafe` of the Go CometKMS. Return whether it did."""
+    """Add `allow_unsafe_disk = false` if the file sets the Go CometKMS's `allow_unsafe`; return True if so."""
     table = read_config_file(home)
     if ALLOW_UNSAFE_DISK.key in table or not table.get(ALLOW_UNSAFE_DISK.formerly):
         return False
-    # It comes first, because a table may follow.
+    # Prepend the setting, because at the end of the file it could fall inside a table.
     write_config(home.config_file, f"{ALLOW_UNSAFE_DISK.key} = false\n{read_config_text(home.config_file)}")
     return True
 
@@ -137,23 +140,26 @@ def _steps(home: Home, flags: Flags, joins: str, *, in_shares: bool) -> list[str
     where = shlex.quote(str(home.path))
     chain = shlex.quote(flags.chain_id) if flags.chain_id else "CHAIN"
     missing = [key for key in ("chain_id", "validator_addr") if not getattr(flags, key)]
-    steps = [f"Write {' and '.join(missing)} into {home.config_file}."] if missing else []
+    steps = [f"Set {' and '.join(missing)} in {home.config_file}."] if missing else []
     if not flags.peer:
         (sole,) = listed_alone(flags).peer
         steps.append(f"""\
-Write peer there: all replicas as "id=host:port", the same list in every home.
-If this replica signs alone: peer = ["{sole}"]""")
+Set peer in that file to every replica's "id=host:port", using the same list in every home.
+For a standalone replica: peer = ["{sole}"]""")
     start = "sudo systemctl enable --now cmkms" if where == SERVICE_HOME else command_for_home(where, "start")
     if in_shares:
-        return [*steps, start, f"Run this on as many replicas as sign together:\n{joins}"]
-    begins = begin_step(f"{command_for_home(where, f'cluster begin {chain}')} {FROM_STATE}")
+        return [*steps, start, f"Run this on as many members as the signing threshold requires:\n{joins}"]
+    begins = begin_step(f"{command_for_home(where, f'cluster activate {chain}')} {FROM_STATE}")
     return [
         *steps,
         f"""\
-Copy the node's priv_validator_key.json to {home.default_key_file} (mode 0600), the same in every home.
-For a new validator, make a key in one home only: {command_for_home(where, "key generate")}""",
+Copy the node's priv_validator_key.json to {home.default_key_file} (mode 0600), using the same key in every home.
+For a new validator, generate a key in one home only: {command_for_home(where, "key generate")}""",
         f"{command_for_home(where, 'config check')}\n{start}",
-        f"If other replicas sign for this chain already, run this on one of them:\n{joins}\nIf not: {begins}"
+        (
+            f"To join a cluster that already signs for this chain, run this on one of its members:\n{joins}\n"
+            f"Otherwise: {begins}"
+        )
         if len(flags.peer) > 1
         else begins,
     ]

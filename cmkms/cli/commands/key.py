@@ -1,4 +1,7 @@
-"""`cmkms key`: makes, shows, checks and moves a consensus key. Never shows the private key, never overwrites one."""
+"""`cmkms key`: generate, show, check and move consensus keys.
+
+These commands never print or overwrite a private key.
+"""
 
 from __future__ import annotations
 
@@ -53,22 +56,25 @@ app.command()(rotate)
 app.command("delete-retired")(delete_retired)
 
 _REGISTER: Final = """
-This key is new. Register it on the chain: in the genesis file, or by the transaction that creates the
-validator."""
+Register this new key on the chain, either in the genesis file or with a create-validator transaction."""
 _NO_COPY: Final = """\
-This key cannot be copied, so it is lost with the device. To have a copy, make the key in a file, copy the
-file, and then move the key here: cmkms key move"""
+This key cannot be exported, so it is lost if the device fails. To keep a backup, generate the key in a file
+instead, back up that file, and then import it with: cmkms key move"""
 _DISCARDED: Final = """
-A discarded key is never offered again, but it still signs if its transaction reaches the chain. Once you are sure that
+A discarded key is never offered again, but will still sign if its transaction reaches the chain. Once you are sure that
 the transaction was not sent, run `cmkms key delete-retired --discarded` on every replica."""
 
 _Forms = dict[str, str | dict[str, str]]
-_WhichChain = Annotated[str | None, flag("--chain-id CHAIN", "Chain of the key, if config.toml has several.")]
-KeyTypeName = Annotated[str, flag("--type TYPE", f"Type of a new key: {' or '.join(KEY_TYPES)}. The chain decides.")]
+_WhichChain = Annotated[
+    str | None, flag("--chain-id CHAIN", "Chain that the key belongs to, if several are configured.")
+]
+KeyTypeName = Annotated[
+    str, flag("--type TYPE", f"Type of key to generate, as required by the chain: {' or '.join(KEY_TYPES)}.")
+]
 
 
 def make_key(key_type: str) -> WholeKey:
-    """Make a new key. Raises OperatorError."""
+    """Generate a key of the named type, raising OperatorError if the type is unknown."""
     if key_type not in KEY_TYPES:
         raise OperatorError(f"--type {key_type!r}: expected {' or '.join(KEY_TYPES)}")
     return generate_key(KEY_TYPES[key_type])
@@ -76,41 +82,49 @@ def make_key(key_type: str) -> WholeKey:
 
 @app.command()
 def generate(home: HomeDir = None, chain_id: _WhichChain = None, key_type: KeyTypeName = ED25519.name) -> None:
-    """Make a new consensus key, for a validator that has none yet. Never overwrites."""
+    """Generate a consensus key for a new validator.
+
+    An existing key is never overwritten.
+    """
     key = make_key(key_type)
     config = load_unfinished(Flags(home=home), os.environ)
     chain = _keys_named(config, chain_id)[0]
     stores, owner = _stores_for(config, chain, chain_id)
     _refuse_shares(config.home, chain.id)
     if chain.key.path is not None:
-        # With several chains, each key has a folder, which may be missing.
+        # With several chains, each key has its own directory, which may not exist yet.
         make_private_dir(chain.key.path.parent)
     stores.create(chain.key, owner, key)
     typer.echo(_format_forms(_forms(config.home, owner.key_id, chain.key.place, key)))
     typer.echo(_REGISTER)
     can_be_copied = isinstance(stores.load(chain.key, owner), WholeKey)
-    typer.echo("Keep a copy offline, because nobody else can restore the key." if can_be_copied else _NO_COPY)
+    typer.echo(
+        ("Keep an offline backup of this key; it cannot be recovered if it is lost.") if can_be_copied else _NO_COPY
+    )
 
 
 @app.command()
 def show(
     home: HomeDir = None,
     chain_id: _WhichChain = None,
-    prefix: Annotated[str, flag("--prefix PREFIX", "Address prefix of the chain, for valcons.")] = "cosmos",
+    prefix: Annotated[
+        str, flag("--prefix PREFIX", "The chain's Bech32 prefix, used for the valcons address.")
+    ] = "cosmos",
     output: Output = OutputFormat.TEXT,
 ) -> None:
-    """Print the public keys of each chain, and whether each is signing, pending or discarded.
+    """Print each chain's public keys and addresses.
 
-    pub_key is the form of genesis files and `cometbft show-validator`, create_validator that of the transaction with
-    this name. valcons is the validator's address for `query slashing signing-info` and explorers. noise_id is the id of
-    the replicas for a node at noise://.
+    Each key is listed as signing, pending or discarded. pub_key is the format used by genesis files and
+    `cometbft show-validator`, and create_validator is the format for that transaction. valcons is the address used by
+    `query slashing signing-info` and block explorers. noise_id is the replicas' peer ID for a node that listens on
+    noise://.
     """
     if not re.fullmatch(r"[a-z]{1,20}", prefix):
-        raise OperatorError(f"--prefix {prefix!r}: expected small letters, such as cosmos or osmo")
+        raise OperatorError(f"--prefix {prefix!r}: expected lowercase letters, such as cosmos or osmo")
     config = load_unfinished(Flags(home=home), os.environ)
     keys = _keys_named(config, chain_id, every_chain=True)
     states = _states(config, keys)
-    # A rotated key in shares has no public key until the replicas have generated it.
+    # A shared key that is being rotated in has no public key until the DKG completes.
     keys = [key for key in keys if not (key.is_rotated and _is_being_generated(config.home, key.id))] or keys
     found = [_look_up(config, key, chain_id, prefix) | {"state": states[key.id].value} for key in keys]
     if output is OutputFormat.JSON:
@@ -140,7 +154,9 @@ def _is_being_generated(home: Home, key_id: KeyId) -> bool:
 def _look_up(config: NodeConfig, chain: ChainConfig, chain_id: str | None, prefix: str) -> _Forms:
     stores, owner = _stores_for(config, chain, chain_id)
     if _is_being_generated(config.home, owner.key_id):
-        raise OperatorError("there is no key yet. The replicas make it when all are connected. Start them")
+        raise OperatorError(
+            "there is no key yet; start all the replicas, and they will generate it once they are connected"
+        )
     marker = read_key_marker(config.home, owner.key_id) if owner.key_id else None
     key = stores.load(chain.key, owner) if marker is None else KeyInShares(marker.key)
     return _forms(config.home, owner.key_id, chain.key.place if marker is None else "none: in shares", key, prefix)
@@ -148,7 +164,7 @@ def _look_up(config: NodeConfig, chain: ChainConfig, chain_id: str | None, prefi
 
 @app.command()
 def check(home: HomeDir = None) -> None:
-    """Check that every key can be read. It also finds copies that nothing uses any more."""
+    """Check that every key can be loaded, and find unused copies."""
     harden_process()
     config = load_config(Flags(home=home), os.environ)
     faults: list[str] = []
@@ -163,12 +179,15 @@ def check(home: HomeDir = None) -> None:
             continue
         record = inspect_guard(loaded.files).record
         if record is not None and record.key_hash != loaded.files.key_hash:
-            faults.append(f"{name}: {chain.key.place} holds another key than the guard of this replica expects")
+            faults.append(f"{name}: the key in {chain.key.place} is not the one that this replica's guard expects")
             continue
         place = "shares" if isinstance(loaded.key, KeyInShares) else chain.key.place
-        typer.echo(f"{name}: the key of validator {loaded.key.address}, in {place}")
+        typer.echo(f"{name}: key for validator {loaded.key.address}, in {place}")
         unused = spare_copies(config, loaded.key.pub_key)
-        faults += [f"{path}: a copy of the key of {name}, which nothing uses: rm {quote(str(path))}" for path in unused]
+        faults += [
+            (f"{path} is an unused copy of the key for {name}; delete it with: rm {quote(str(path))}")
+            for path in unused
+        ]
     if faults:
         kind = UnavailableError if temporary == len(faults) else OperatorError
         raise kind("\n".join(faults))
@@ -176,27 +195,31 @@ def check(home: HomeDir = None) -> None:
 
 @app.command()
 def move(
-    to: Annotated[str, flag("--to STORE:NAME", "Such as encrypted-file:priv/key.sealed; see docs/KEYS.md.")],
+    to: Annotated[
+        str, flag("--to STORE:NAME", "Destination, such as encrypted-file:priv/key.sealed (see docs/KEYS.md).")
+    ],
     home: HomeDir = None,
     chain_id: _WhichChain = None,
 ) -> None:
-    """Move the key to a device, a store or an encrypted file.
+    """Move the key to an HSM, a key store or an encrypted file.
 
-    The command writes the key there, reads it back, changes config.toml, and removes the copy in the home. If it is
-    interrupted, the key is in at least one place. Run the command again to continue. During a rotation, the chain's
-    other keys move to the same store.
+    The command writes the key to the destination, reads it back, updates config.toml and deletes the copy in the home
+    directory. If it is interrupted, the key still exists in at least one place, and you can run it again to resume.
+    During a rotation, the chain's other keys move to the same store.
     """
     harden_process()
     config = load_unfinished(Flags(home=home), os.environ)
     keys = _keys_named(config, chain_id)
     if is_missing(file := config.home.config_file):
-        raise OperatorError(f"{file}: no such file. Make it with `cmkms init`, because it has to name the new place")
+        raise OperatorError(
+            f"{file} does not exist, so the key's new location cannot be recorded; create it with `cmkms init`"
+        )
     with _one_at_a_time(config.home.path):
         target = parse_given("--to", to, partial(parse_key_reference, home=config.home.path))
         whole = [key for key in keys if is_missing(config.home.shares_marker(key.id))] or keys
         in_use = stored_key_in_use(config, keys[0].chain_id)
         first = in_use if in_use in whole else whole[0]
-        # The reader may close the pipe after the first line, so nothing is printed until all keys are moved.
+        # The reader may close the pipe after the first line, so print nothing until every key has been moved.
         lines = [line for key in whole for line in _move(config, key, chain_id, target, is_beside=key != first)]
     typer.echo("\n".join(lines))
 
@@ -204,7 +227,7 @@ def move(
 def _move(
     config: NodeConfig, chain: ChainConfig, chain_id: str | None, target: KeyReference, *, is_beside: bool
 ) -> list[str]:
-    """Move one key to `target`, or beside it where a rotation would put it. Returns what to print."""
+    """Move one key to `target`, or next to it as a rotation would, and return the lines to print."""
     _refuse_shares(config.home, chain.id)
     file, folder, source = config.home.config_file, config.home.path, chain.key
     stores, owner = _stores_for(config, chain, chain_id)
@@ -218,8 +241,8 @@ def _move(
     if isinstance(key, WholeKey):
         stores.create(target, owner, key)
     elif target.place != source.place:
-        raise OperatorError(f"{source.place}: a device does not release its key. Move the copy that you keep offline")
-    again = "\nThen run the same command again, which removes the old copy"
+        raise OperatorError(f"{source.place}: a key cannot be exported from a device; move your offline backup instead")
+    again = "\nThen run the same command again to delete the old copy"
     if chain.is_rotated:
         file = config.home.rotated_keys_file
         update_rotated_key(config.home, chain.id, key=target.written(folder))
@@ -228,63 +251,63 @@ def _move(
     config = load_unfinished(Flags(home=str(folder)), os.environ)
     unused = delete_key(config, key.pub_key, only_spare_copies=True, confirm=lambda _files: None)
     lines = [
-        f"{target.place} holds the key of validator {key.address}. It was read back and is correct.",
-        f"{file} names it. A running replica continues with the key in its memory.",
-        *(f"{path}: removed. Its blocks stay on the disk until they are overwritten." for path in unused),
+        f"{target.place} now holds the key for validator {key.address}, verified by reading it back.",
+        f"Updated {file}. A running replica keeps using the key that it has in memory.",
+        *(f"Deleted {path}. Its data remains on the disk until it is overwritten." for path in unused),
     ]
     is_elsewhere = source.place != target.place if source.path is None else not is_key_file_in_use(config, source.path)
     if is_elsewhere and not (source.path and is_missing(source.path)):
-        lines.append(f"{source.place} still holds the key. Remove it when nothing else uses it.")
+        lines.append(f"{source.place} still holds the key. Delete it once nothing else uses it.")
     return lines
 
 
 @contextmanager
 def _one_at_a_time(folder: Path) -> Generator[None]:
-    """Prevent a second `key move` from removing the key that this one is about to name. Raises UnavailableError."""
+    """Lock the home so that a concurrent `key move` cannot delete the key this one is about to refer to."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         yield
     except BlockingIOError:
-        raise UnavailableError("another command is moving a key of this home. Wait until it ends") from None
+        raise UnavailableError("another command is moving a key in this home; wait for it to finish") from None
     finally:
         os.close(descriptor)
 
 
 def _config_with_key(config: NodeConfig, chain: ChainConfig, target: KeyReference) -> str:
-    """Return config.toml with the new reference to a chain's key. Raises OperatorError."""
+    """Return the text of config.toml with the chain's key reference changed to `target`."""
     file, folder, state = config.home.config_file, config.home.path, chain.state_file
     values = {"key": target.written(folder)}
     new_default = default_state_file(config.home, target, chain.id if len(config.chain_ids) > 1 else None)
     if state.exists() and state != new_default:
-        # The state file is beside the old key. The new default place would be another one.
+        # The state file defaults to the key's directory, so pin its current path before the key moves.
         values["state"] = str(state.relative_to(folder) if state.is_relative_to(folder) else state)
     edited = with_values(read_config_text(file), chain.id, values)
     if edited is None:
         line = " and ".join(f"{key} = {json.dumps(value)}" for key, value in values.items())
-        raise OperatorError(f"{file}: this command cannot change it. Write {line} there after you moved the key")
+        raise OperatorError(f"cannot edit {file} automatically; move the key yourself, then set {line} in that file")
     return edited
 
 
 def _refuse_shares(home: Home, key_id: KeyId) -> None:
-    """Raise OperatorError if this chain uses key shares, because a whole key beside them would be another key."""
+    """Raise OperatorError if the chain uses key shares, since any whole key in this home would be a different key."""
     own = home.shares_marker(key_id)
     markers = [own] if key_id else [*own.parent.glob("*.shares")]
     if any(not is_missing(marker) for marker in markers):
         raise OperatorError(
-            f"{home.path}: this chain uses key shares, and no replica has the whole key. Nothing was changed. `cmkms "
-            f"shares show` shows who has a share"
+            f"{home.path}: this chain uses key shares, so no replica has the whole key. Nothing was changed. Run "
+            "`cmkms shares show` to list the share holders"
         )
 
 
 def _keys_named(config: NodeConfig, chain_id: str | None, *, every_chain: bool = False) -> list[ChainConfig]:
-    """Return the live keys of a chain, or the single key that an id such as `testnet-1#2` names."""
+    """Return a chain's live keys, or the single key named by an ID such as `testnet-1#2`."""
     chains = config.chain_ids
-    if chains == ("",) or (chain_id is None and (every_chain or len(chains) == 1)):  # The chain may have no id yet.
+    if chains == ("",) or (chain_id is None and (every_chain or len(chains) == 1)):  # The chain ID may be unset.
         return list(config.chains)
     keys = [] if chain_id is None else config.keys_of(chain_named(chain_id))
     if not (named := [key for key in keys if chain_id in {key.chain_id, key.id}]):
-        raise OperatorError(f"which chain? Add --chain-id with one of {', '.join(chains)}")
+        raise OperatorError(f"specify the chain with --chain-id: one of {', '.join(chains)}")
     return named
 
 

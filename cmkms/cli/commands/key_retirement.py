@@ -1,4 +1,4 @@
-"""`cmkms key delete-retired` deletes the keys that a rotation has left behind on this machine."""
+"""`cmkms key delete-retired`: delete the keys that a rotation has left on this host."""
 
 from __future__ import annotations
 
@@ -33,12 +33,13 @@ from cmkms.replica.status.rotation import danger_of
 
 def delete_retired(
     home: HomeDir = None,
-    discarded: Annotated[bool, flag("--discarded", "Also delete the keys of abandoned rotations.")] = False,
+    discarded: Annotated[bool, flag("--discarded", "Also delete keys from aborted rotations.")] = False,
     yes: Yes = False,
 ) -> None:
-    """Delete the keys that a rotation has retired from this machine. Run it on every machine.
+    """Delete keys that were retired by a rotation.
 
-    A key that another chain still signs with is kept. The guards of deleted keys stay, so no copy can sign here.
+    Run this on every host. A key that another chain still uses is kept. The guards of deleted keys are kept too, so
+    that a restored copy of the key cannot sign here.
     """
     harden_process()
     has_unloaded = discarded and _unload_discarded(home, yes=yes)
@@ -48,7 +49,7 @@ def delete_retired(
     }
     if not retired and not has_unloaded:
         states = "retired or discarded" if discarded else "retired"
-        raise OperatorError(f"no key of this machine is {states}. `cmkms status` shows how far a rotation is")
+        raise OperatorError(f"no key on this host is {states}; check the rotation's progress with `cmkms status`")
     kept: list[str] = []
     for key_id, key in retired.items():
         pub_key = bytes.fromhex(key.pub_key)
@@ -60,17 +61,17 @@ def delete_retired(
             continue
         update_rotated_key(config.home, key_id, is_deleted=True)
         for file in files:
-            typer.echo(f"{file}: deleted")
+            typer.echo(f"Deleted {file}")
         if not files:
-            typer.echo("No file here has this key. If it is in a key store, delete it there.")
+            typer.echo("This key is not in any local file. If it is in a key store, delete it there.")
     if kept:
         raise OperatorError("\n".join(dict.fromkeys(kept)))
 
 
 def _unload_discarded(home: str | None, *, yes: bool) -> bool:
-    """Have the replica stop serving its discarded keys, so that they can be deleted. Returns whether there were any.
+    """Make the replica unload its discarded keys so that they can be deleted, and return whether it had any.
 
-    The replica must be running, because only it knows whether such a key has begun to sign after all.
+    The replica must be running, because only it knows whether such a key has started signing after all.
     """
     config = load_config(Flags(home=home), os.environ)
     stored, unused = read_rotated_keys(config.home), _discarded_keys(home)
@@ -81,7 +82,11 @@ def _unload_discarded(home: str | None, *, yes: bool) -> bool:
         return False
     for key_id in key_ids:
         typer.echo(printable(f"{chain_of(key_id)}: discarded key {addresses[key_id] or 'that was never generated'}"))
-    confirm("If the transaction for such a key reaches the chain, the validator stops signing. Delete?", yes=yes)
+    confirm(
+        "If the rotation transaction for a deleted key reaches the chain, the validator will stop signing. Delete "
+        "anyway?",
+        yes=yes,
+    )
     for key_id in key_ids:
         update_rotated_key(config.home, key_id, pub_key=pub_keys[key_id] or "", is_deleted=not pub_keys[key_id])
     ReplicaClient(home).call(Reload())
@@ -89,7 +94,7 @@ def _unload_discarded(home: str | None, *, yes: bool) -> bool:
 
 
 def _discarded_keys(home: str | None) -> set[tuple[str, str]]:
-    """Return the chain and address of each key that the replica shows as discarded."""
+    """Return the chain ID and address of each key that the replica reports as discarded."""
     chains = ask_status(home).chains
     return {(chain.chain_id, key.address) for chain in chains for key in chain.keys if key.state is KeyState.DISCARDED}
 
@@ -112,9 +117,9 @@ def _chains_served_with(home: str | None, address: str) -> list[str]:
 def _confirm_deletion(key_id: KeyId, key: RotatedKey, files: Sequence[Path], *, yes: bool) -> None:
     address = address_of(bytes.fromhex(key.pub_key))
     if not key.is_discarded:
-        typer.echo(printable(f"{chain_of(key_id)}: validator {address}, signed last at height {key.last_height}"))
+        typer.echo(printable(f"{chain_of(key_id)}: validator {address}, last signed at height {key.last_height}"))
         typer.echo(
-            f"No chain on this machine signs with it. Unless it is used elsewhere, also delete its backups and any old "
-            f"signer's copy: {danger_of(key)}."
+            "No chain on this host uses this key. Unless it is used elsewhere, also delete its backups and any "
+            f"previous signer's copy: {danger_of(key)}."
         )
     confirm(f"Delete {', '.join(map(str, files)) or 'it from the list'}?", yes=yes)

@@ -1,4 +1,4 @@
-"""`cmkms key rotate` gives a running validator a new consensus key, or aborts the rotation."""
+"""`cmkms key rotate`: start or abort a consensus key rotation on a running validator."""
 
 from __future__ import annotations
 
@@ -39,36 +39,39 @@ from cmkms.replica.control.requests import (
 )
 
 _MAX_LAG_BLOCKS: Final = 5
-"""An RPC node that is further behind the validator's last vote would report the change of keys too late."""
+"""Maximum lag of an RPC endpoint behind the last vote. A slower one would report the key change too late."""
 _GRACE_SECONDS: Final = 5.0
-"""How long a problem must last before the command gives up. A replica reconnects, or retries a store, within this."""
+"""How long a problem must persist before the command gives up. This allows for a reconnect or a store retry."""
 _BEFORE: Final = """\
 Before you send the transaction:
-- Copy the new key to a safe place, as you did with the old one. The chain allows one change in each unbonding period,
-  and no way back: a validator that loses its new key signs nothing for weeks.
-- Keep the old key on all machines. It signs until the chain uses the new one, two blocks after the transaction.
+- Back up the new key, as you did the old one. The chain allows one rotation per unbonding period and it cannot be
+  undone, so a validator that loses its new key cannot sign for weeks.
+- Keep the old key on every host. It signs until the chain switches keys, two blocks after the transaction.
 """
 
 
 def rotate(
     chain: OnlyChain = None,
     home: HomeDir = None,
-    shares: Annotated[bool, flag("--shares", "Generate the new key as shares, so that no machine has it.")] = False,
-    abort: Annotated[bool, flag("--abort", "Discard the pending key instead.")] = False,
+    shares: Annotated[bool, flag("--shares", "Generate the new key as shares so that no host ever holds it.")] = False,
+    abort: Annotated[bool, flag("--abort", "Discard the pending key.")] = False,
     yes: Yes = False,
     output: Output = OutputFormat.TEXT,
     timeout: Timeout = 60,
 ) -> None:
-    """Create a new consensus key for a running validator, and print the transaction that registers it.
+    """Rotate the consensus key of a running validator.
 
-    Run it on one replica while all are running; the others get the key from there. The old key signs until the chain
-    uses the new one, so no block is missed. While the new key is pending, running the command again finishes an
-    interrupted rotation and prints the same transaction.
+    Generates a new key and prints the transaction that registers it. Run this on one replica while all of them are
+    running; it distributes the key to the others. The old key keeps signing until the chain switches, so no blocks are
+    missed.
+
+    While the new key is pending, running the command again resumes an interrupted rotation and prints the same
+    transaction.
     """
     replica = ReplicaClient(home, chain)
     if abort:
         if shares:
-            raise OperatorError("--abort creates no key, so it takes no --shares")
+            raise OperatorError("--abort cannot be combined with --shares")
         _abort(replica, output, timeout, yes=yes)
         return
     plan = replica.call(PlanRotation(in_shares=shares)).plan
@@ -82,37 +85,40 @@ def rotate(
     if output is OutputFormat.JSON:
         print_json({"name": plan.key_id, "address": address, "pub_key": registered})
         return
-    typer.echo(printable(f"The new key of {chain_of(plan.key_id)} is ready on all replicas: validator {address}\n"))
+    typer.echo(printable(f"The new key for {chain_of(plan.key_id)} is ready on all replicas: validator {address}\n"))
     typer.echo(_BEFORE)
     typer.echo(f"simd tx staking rotate-cons-pub-key '{json.dumps(registered)}' --from OPERATOR")
 
 
 def _check_chain(plan: RotationPlan) -> None:
-    """Require a current RPC node, and a validator that the chain lets rotate. Raises CmkmsError."""
+    """Check that an RPC endpoint is up to date and that the chain allows this validator to rotate its key."""
     with ThreadPoolExecutor() as pool:
         reports = list(pool.map(partial(_ask_node, plan), plan.rpc))
     current = [report for report in reports if not report.trouble]
     troubles = "; ".join(report.trouble for report in reports if report.trouble)
     if not current:
         raise UnavailableError(
-            f"no node in `rpc` is current, so the replicas would not see the chain change keys: {troubles}. Repair "
-            f"one, or add another to config.toml on every machine"
+            f"no endpoint in `rpc` is up to date, so the replicas would not see the key change: {troubles}. Fix one, "
+            "or add another to config.toml on every host"
         )
     newest = max(current, key=lambda report: report.height)
     if newest.is_jailed:
-        raise OperatorError(f"{exclusion(newest)}. The chain does not let it rotate its key")
+        raise OperatorError(f"{exclusion(newest)}. The chain does not allow it to rotate its key")
     if newest.is_outside:
         raise OperatorError(
-            f"validator {plan.address} is not in the validator set. A jailed validator cannot rotate its key, so "
-            f"unjail it first. If you have just sent a rotation, see `cmkms status`"
+            f"validator {plan.address} is not in the validator set. If it is jailed, unjail it before rotating its "
+            "key. If you have just sent a rotation transaction, check `cmkms status`"
         )
     if len(current) == 1:
-        warning = "warning: only one node in `rpc` is current. If it fails at the change, a few blocks are missed"
+        warning = (
+            "warning: only one endpoint in `rpc` is up to date; if it fails during the key change, a few blocks "
+            "will be missed"
+        )
         typer.echo(printable(f"{warning}. {troubles or 'Add a second one'}"), err=True)
 
 
 def _check_relays(chain: ChainStatus) -> None:
-    """Refuse if a relay would never give the new key to its node, and warn if it needs more than a majority."""
+    """Fail if a relay could never pass the new key to its node, and warn if its quorum exceeds a majority."""
     if not (notice := chain.relay_notice):
         return
     if any(link.relay_quorum > len(chain.parts) for link in chain.connections):
@@ -134,23 +140,23 @@ def _ask_node(plan: RotationPlan, rpc: str) -> OnChain:
 
 
 def confirm_further_key(plan: RotationPlan, *, yes: bool) -> None:
-    """Ask before a second rotation, because the operator may only want to see the first one's transaction again."""
+    """Prompt before a second rotation, in case the operator only wanted to see the first one's transaction."""
     if plan.key_id in plan.states or len(plan.states) == 1:
         return
     states = list(plan.states.values())
     is_unfinished = KeyState.RETIRED in states or states.count(KeyState.SIGNING) > 1
-    # A script that has finished or abandoned its last rotation needs no --yes.
+    # A script whose previous rotation was completed or aborted does not need --yes.
     if is_unfinished or sys.stdin.isatty():
         effect = " and discard the pending one" if KeyState.PENDING in states else ""
         confirm(
-            f"Validator {plan.address} is signing, and this is not the first rotation. The chain allows one in each "
-            f"unbonding period. Create a further key{effect}?",
+            f"Validator {plan.address} is signing, and its key has been rotated before. The chain allows one "
+            f"rotation per unbonding period. Generate another key{effect}?",
             yes=yes,
         )
 
 
 def _wait_until_ready(replica: ReplicaClient, plan: RotationPlan, timeout: float, *, shares: bool) -> bytes:
-    """Return the new public key. A problem that needs the operator ends the wait early."""
+    """Wait for the new public key and return it, failing early on a problem that needs the operator."""
     stuck_since: float | None = None
 
     def advance() -> bytes:
@@ -168,22 +174,22 @@ def _wait_until_ready(replica: ReplicaClient, plan: RotationPlan, timeout: float
             raise NotYetError(progress.waiting_for)
         return bytes.fromhex(progress.pub_key)
 
-    return wait_for(timeout, advance, "Run this command again to finish, or with --abort to discard the key")
+    return wait_for(timeout, advance, "Run this command again to resume, or add --abort to discard the key")
 
 
 def _abort(replica: ReplicaClient, output: OutputFormat, timeout: float, *, yes: bool) -> None:
     key_id = replica.call(AbortRotation()).key_id
-    confirm(f"Discard the pending key of {printable(chain_named(key_id))}? It will never be offered again", yes=yes)
+    confirm(f"Discard the pending key for {printable(chain_named(key_id))}? It will never be offered again", yes=yes)
 
     def discard() -> None:
         if members := replica.call(AbortRotation(key_id=key_id)).pending_on:
             raise NotYetError(f"the key is still pending on {', '.join(members)}")
 
-    wait_for(timeout, discard, "See `cmkms status` there")
+    wait_for(timeout, discard, "Check `cmkms status` there")
     if output is OutputFormat.JSON:
         print_json({"name": key_id, "state": KeyState.DISCARDED.value})
         return
     typer.echo(
-        "The pending key is discarded. It still signs if its transaction reaches the chain. Once you are sure that the "
-        "transaction was not sent, run `cmkms key delete-retired --discarded` on every replica."
+        "The pending key has been discarded, but it will still sign if its transaction reaches the chain. Once you "
+        "are sure that the transaction was not sent, run `cmkms key delete-retired --discarded` on every replica."
     )

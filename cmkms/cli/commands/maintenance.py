@@ -1,4 +1,4 @@
-"""`cmkms maintenance`: announces planned work, which silences the warnings about missing replicas."""
+"""`cmkms maintenance`: start and end a maintenance window, which silences warnings about missing replicas."""
 
 from __future__ import annotations
 
@@ -20,22 +20,23 @@ app = typer.Typer()
 
 @app.command()
 def on(
-    seconds: Annotated[str, flag("--for DURATION", "How long it lasts, at most 24h.")] = "1h",
+    seconds: Annotated[str, flag("--for DURATION", "Length of the window, up to 24h.")] = "1h",
     home: HomeDir = None,
 ) -> None:
-    """Announce planned work, on any replica.
+    """Start a maintenance window for the whole cluster.
 
-    It silences the warnings about missing replicas. Critical alerts still fire, such as when nothing is signed.
+    You can run this on any replica. Warnings about missing replicas are silenced, but critical alerts still fire, for
+    example if signing stops.
     """
     lasts = int(parse_given("--for", seconds, parse_duration))
     if not lasts:
-        raise OperatorError("--for: expected at least 1s. `cmkms maintenance off` ends a maintenance")
+        raise OperatorError("--for: expected at least 1s; to end a maintenance window, run `cmkms maintenance off`")
     until = ReplicaClient(home).call(AnnounceMaintenance(seconds=lasts)).until
-    typer.echo(f"maintenance until {to_minute(until)} UTC")
+    typer.echo(f"maintenance window ends at {to_minute(until)} UTC")
 
 
 @app.command()
 def off(home: HomeDir = None) -> None:
-    """End the maintenance."""
+    """End the maintenance window."""
     ReplicaClient(home).call(AnnounceMaintenance(seconds=0))
-    typer.echo("the maintenance has ended")
+    typer.echo("maintenance window ended")

@@ -1,4 +1,4 @@
-"""`cmkms relay`: connects a node to all replicas, on the node's machine."""
+"""`cmkms relay`: run or configure the relay on the validator host."""
 
 from __future__ import annotations
 
@@ -19,23 +19,26 @@ from cmkms.privval.noise import peer_id
 @takes_relay_settings()
 def relay(
     flags: RelayFlags,
-    save: Annotated[bool, flag("--save", "Write these settings to config.toml in --home, and exit.")] = False,
+    save: Annotated[bool, flag("--save", "Save these settings to config.toml in --home and exit.")] = False,
 ) -> None:
-    """Connect a node to all replicas, so that no block is missed if a replica's machine fails.
+    """Run the relay between a node and the replicas.
 
-    Run it on the node's machine. It has no key. Every flag is also an environment variable (CMKMS_LISTEN), and all
-    but --home are settings of config.toml (listen). Flags win over variables, variables over the file.
+    The relay keeps a connection to every replica, so that the validator misses no blocks when a replica's host fails.
+    It runs on the validator host and does not hold the consensus key.
+
+    Every option can also be set as an environment variable (such as CMKMS_LISTEN) or, except for --home, in config.toml
+    (such as listen). Flags override variables, which override the file.
     """
     config = load_relay_config(flags, os.environ)
     if not save:
         raise typer.Exit(run_relay(config))
     identity = relay_identity(config)
     write_config(config.home.config_file, config.text)
-    typer.echo(f"{config.home.config_file} is written. Set this in the config.toml of every replica:")
+    typer.echo(f"Wrote {config.home.config_file}. Set this in every replica's config.toml:")
     if config.listen.is_every_interface:
-        typer.echo("ADDRESS is the address at which the replicas reach this machine:")
+        typer.echo("(Replace ADDRESS with the address at which the replicas reach this host.)")
     where = f"ADDRESS:{config.listen.port}" if config.listen.is_every_interface else config.listen
     typer.echo(f'validator_addr = "tcp://{identity.node_id}@{where}"')
     if config.node.scheme is Scheme.NOISE:
         laddr = f"noise://{peer_id(identity.public_key)}@{HostPort(config.node.host, config.node.port)}"
-        typer.echo(f'Set this in the config.toml of the node:\npriv_validator_laddr = "{laddr}"')
+        typer.echo(f'Set this in the node\'s config.toml:\npriv_validator_laddr = "{laddr}"')

@@ -1,4 +1,7 @@
-"""`cmkms shares`: manages key shares. Never shows a share, and rebuilds the key only in `combine`."""
+"""`cmkms shares`: manage FROST key shares, including renewal (resharing), thresholds, encryption and recovery.
+
+These commands never print a share, and only `combine` reconstructs the key.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +64,7 @@ app = typer.Typer()
 
 @app.command()
 def show(chain: OnlyChain = None, home: HomeDir = None, output: Output = OutputFormat.TEXT) -> None:
-    """Show which replicas have a key share, since when, and how many sign together."""
+    """Show the share holders, the threshold and the last renewal."""
     replica = ReplicaClient(home, chain)
     in_use = replica.call(GetShares())
     others = [replica.for_key(key).call(GetShares()) for key in _keys_in_shares(replica) if key.id != in_use.key_id]
@@ -73,7 +76,10 @@ def show(chain: OnlyChain = None, home: HomeDir = None, output: Output = OutputF
 
 @app.command()
 def renew(chain: OnlyChain = None, home: HomeDir = None, seconds: Timeout = 30) -> None:
-    """Renew all shares now. Shares stolen before are then worthless. The key stays the same, and signing continues."""
+    """Renew all shares now, invalidating any stolen ones.
+
+    The key itself does not change, and signing is not interrupted.
+    """
     replica = ReplicaClient(home, chain)
     keys = _keys_in_shares(replica)
     for key in keys:
@@ -91,45 +97,48 @@ def _renew(key: ReplicaClient, seconds: float) -> SharesReply:
             return info
         if not info.is_under_way and info.waiting_for:
             raise WaitAbortedError(f"nothing was changed: {info.waiting_for}")
-        raise NotYetError(info.waiting_for or "new shares are being made")
+        raise NotYetError(info.waiting_for or "the new shares are being generated")
 
-    return wait_for(seconds, renewed, "`cmkms shares show` shows the progress")
+    return wait_for(seconds, renewed, "Check the progress with `cmkms shares show`")
 
 
 def _keys_in_shares(replica: ReplicaClient) -> list[ServedKey]:
-    """Return the chain's keys in shares that sign or may come to sign, the one in use first."""
+    """Return the chain's current and pending shared keys, starting with the one in use."""
     if not replica.call(GetShares()).pub_key:
-        return []  # The first key does not exist yet, so the chain is not served.
+        return []  # The first key has not been generated yet, so the chain is not being served.
     return [key for key in replica.served_keys() if key.in_shares and not key.is_outgoing]
 
 
 def _awaits_first_share(replica: ReplicaClient) -> bool:
-    """Return whether the key does not exist yet, or this is a new machine that has not been added yet."""
+    """Return whether the key has yet to be generated, or this host has yet to join the cluster."""
     info = replica.call(GetShares())
     return not info.pub_key or not (info.share_count or any(key.is_active for key in replica.served_keys()))
 
 
 @app.command()
 def threshold(
-    number: Annotated[int, argument("N", "How many sign together; 0: two thirds (default).", min=0)],
+    number: Annotated[int, argument("N", "New threshold, or 0 for the default of two thirds.", min=0)],
     chain: OnlyChain = None,
     home: HomeDir = None,
-    why: Annotated[str, flag("--why TEXT", "The reason. `cmkms shares show` shows it.")] = "",
+    why: Annotated[str, flag("--why TEXT", "Reason for the change, displayed by `cmkms shares show`.")] = "",
     seconds: Timeout = 300,
 ) -> None:
-    """Change how many replicas sign together. Run the same command on as many replicas as it names.
+    """Change how many replicas are needed to sign.
 
-    At least a majority must sign together. A higher number protects against more stolen machines, and against fewer
-    lost machines. The replicas get new shares, and signing continues.
+    The command tells you on how many replicas you need to run it. The threshold must be at least a majority. A higher
+    threshold tolerates more compromised hosts but fewer failed ones. The replicas receive new shares without
+    interrupting signing.
     """
     replica = ReplicaClient(home, chain)
     if _awaits_first_share(replica):
         replica.call(SetThreshold(threshold=number, reason=why))
-        typer.echo(f"{replica.call(GetShares()).next_threshold} sign together when this replica has a share")
+        typer.echo(f"the threshold will be {replica.call(GetShares()).next_threshold} once this replica has a share")
         return
     keys = _keys_in_shares(replica)
     if not keys:
-        raise OperatorError("each replica has the whole key. `cmkms cluster change --shares` splits it into shares")
+        raise OperatorError(
+            "every replica has the whole key; split it into shares with `cmkms cluster change --shares`"
+        )
     first = replica.for_key(keys[0])
     replica.require_approved(keys[0], changing=())
     members = first.call(GetProgress()).members
@@ -141,32 +150,34 @@ def threshold(
     approve([ReplicaClient(home, keys[0].id)], lambda key: request if key.in_shares else None, seconds, confirmed=plan)
     for key in keys if why else ():
         replica.for_key(key).call(SetThreshold(threshold=wanted, reason=why))
-    typer.echo(f"{wanted} of {len(members)} replicas sign together")
+    typer.echo(f"{wanted} of {len(members)} replicas are needed to sign")
 
 
 @app.command()
 def delete_old(chain: OnlyChain = None, home: HomeDir = None) -> None:
-    """Delete the old share of this machine, from before the last change. Run it on each machine.
+    """Delete the share that this host kept from before the last change.
 
-    cmkms keeps old shares while all replicas must sign together, because then one lost machine costs the key. A thief
-    of enough machines could use the old shares.
+    Run this on each host. When every replica is needed to sign, losing one host would lose the key, so cmkms keeps the
+    old shares as a fallback. An attacker who compromises enough hosts could use them, however.
     """
     replica = ReplicaClient(home, chain)
     shared = [replica.for_key(key) for key in replica.served_keys() if key.in_shares]
     for key in [key for key in shared if key.call(GetShares()).keeps_old] or shared[:1] or [replica]:
-        key.call(DeleteOldShares())  # If there is nothing to delete, the replica says why.
-    typer.echo("done: this machine has no old share")
+        key.call(DeleteOldShares())  # If there is nothing to delete, the replica explains why.
+    typer.echo("done: this host no longer has an old share")
 
 
 @app.command()
 def seal(
-    by: Annotated[str, flag("--by STORE:NAME", "Such as vault:secret/kms-0. Each replica needs its own secret.")],
+    by: Annotated[
+        str, flag("--by STORE:NAME", "Location of the secret, such as vault:secret/kms-0. Each replica needs its own.")
+    ],
     home: HomeDir = None,
 ) -> None:
-    """Encrypt the shares of this replica with a secret in a store. Stop the replica first.
+    """Encrypt this replica's shares with a secret from a key store.
 
-    The replica reads the secret at each start. A missing secret is made. If the disk is stolen, revoke the access to
-    the secret, and the thief has no share.
+    Stop the replica first. The secret is generated if it does not exist, and the replica reads it on every start. If
+    the disk is stolen, revoke access to the secret so that the shares cannot be decrypted.
     """
     harden_process()
     parse_given("--by", by, parse_secret_source)
@@ -174,11 +185,11 @@ def seal(
     file, stores = config.home.config_file, KeyStores(config.home.path, config.key_stores)
     content = read_config_text(file)
     if (edited := with_table_value(content, SHARES_TABLE, SEALED_BY.key, by)) is None:
-        raise OperatorError(f"{file}: this command cannot change it. Write [{SHARES_TABLE}] as a separate table")
+        raise OperatorError(f"cannot edit {file} automatically; rewrite [{SHARES_TABLE}] as a separate table")
     with HomeLock(config.home, "cmkms shares seal"):
         chains = {chain.id: marker for chain in config.chains if (marker := read_key_marker(config.home, chain.id))}
         if not chains:
-            raise OperatorError(f"{config.home.path}: has no key shares. `cmkms key move` encrypts a whole key")
+            raise OperatorError(f"{config.home.path} has no key shares; to encrypt a whole key, use `cmkms key move`")
         is_new = stores.make_passphrase(by, Owner(config.id, KeyId("")))
         for chain, marker in chains.items():
             owner = Owner(config.id, chain)
@@ -186,15 +197,15 @@ def seal(
             if after is not None:
                 _reseal(ShareStore(config.home, chain, marker, sealer=EitherSealer(before, after)), after)
         write_setting(file, edited, content)
-    typer.echo(f"The shares here are encrypted with {by}{', which is new' if is_new else ''}.")
-    typer.echo("Start this replica. When all replicas have encrypted their shares, run `cmkms shares renew`.")
-    typer.echo("Then the unencrypted shares that were on the disks are worthless.")
+    typer.echo(f"This replica's shares are now encrypted with {by}{' (newly generated)' if is_new else ''}.")
+    typer.echo("Start this replica. Once every replica has encrypted its shares, run `cmkms shares renew`.")
+    typer.echo("That invalidates the unencrypted shares that were previously on disk.")
 
 
 def _reseal(store: ShareStore, sealer: OwnSealer) -> None:
     if store.damage:
         raise OperatorError(
-            f"nothing was changed: {store.damage[0]}. Run `cmkms shares renew` first, which replaces that share"
+            f"nothing was changed: {store.damage[0]}. Run `cmkms shares renew` first to replace that share"
         )
     sealer.prepare()
     store.reseal(sealer)
@@ -202,29 +213,29 @@ def _reseal(store: ShareStore, sealer: OwnSealer) -> None:
 
 @app.command()
 def rename(
-    old: Annotated[str, argument("OLD", "The chain's id until now.")],
-    new: Annotated[str, argument("NEW", "Its id after the upgrade.")],
+    old: Annotated[str, argument("OLD", "The chain's current ID.")],
+    new: Annotated[str, argument("NEW", "The chain's ID after the upgrade.")],
     home: HomeDir = None,
-    delete_old: Annotated[bool, flag("--delete-old", "Delete the shares from before a threshold change.")] = False,
+    delete_old: Annotated[bool, flag("--delete-old", "Delete shares that predate a threshold change.")] = False,
 ) -> None:
-    """Keep the key shares of a chain whose id was changed by an upgrade.
+    """Carry key shares over to a new chain ID after an upgrade.
 
-    Stop every replica, and run it on each. Then activate the new chain with `cmkms cluster begin`.
+    Stop all replicas and run this on each of them. Then activate the new chain with `cmkms cluster activate`.
     """
     if parse_given("NEW", new, parse_chain_id) == old:
-        raise OperatorError(f"{old} is both the old id and the new id. Nothing was changed")
+        raise OperatorError(f"the old and new chain IDs are both {old}. Nothing was changed")
     config = load_unfinished(Flags(home=home), os.environ)
     stores = KeyStores(config.home.path, config.key_stores)
-    check_private_dir(config.home.priv_dir)  # The service could not read files that root writes there.
+    check_private_dir(config.home.priv_dir)  # The service would be unable to read files that root wrote here.
     with HomeLock(config.home, "cmkms shares rename"):
         moves = [_plan_move(config, stores, *ids) for ids in _renamed_keys(config.home, old, new)]
         if not moves:
-            raise OperatorError(f"{config.home.path}: has no key shares of chain {old}")
+            raise OperatorError(f"{config.home.path} has no key shares for chain {old}")
         if not delete_old and any(_with_former_threshold(move.source) for move in moves):
             raise OperatorError(
-                f"nothing was changed: this replica has kept its share from before the last threshold change, and the "
-                f"new chain would fall back to that threshold. To delete that share, run "
-                f"`cmkms shares rename {shlex.join([old, new])} --delete-old`"
+                "nothing was changed: this replica still has its share from before the last threshold change, so the "
+                "new chain would revert to that threshold. To delete that share, run `cmkms shares rename "
+                f"{shlex.join([old, new])} --delete-old`"
             )
         for move in moves:
             for epoch in _with_former_threshold(move.source):
@@ -232,10 +243,15 @@ def rename(
             if move.new_id != new:
                 write_rotated_key(config.home, move.new_id, read_rotated_keys(config.home)[move.old_id])
             move.target.take_from(move.source)
-    typer.echo(f"Chain {new} uses the key of chain {old} here. Write the new id into {config.home.config_file}.")
+    typer.echo(
+        f"On this host, chain {new} now uses the key from chain {old}. Update the chain ID in "
+        f"{config.home.config_file}."
+    )
     stored = read_rotated_keys(config.home)
     if any(move.new_id != new and not stored[move.new_id].is_discarded for move in moves):
-        typer.echo("A rotation was under way. After `cmkms cluster begin`, run `cmkms key rotate` to resume it.")
+        typer.echo(
+            "A key rotation was in progress. After `cmkms cluster activate`, run `cmkms key rotate` to resume it."
+        )
 
 
 class _Move(NamedTuple):
@@ -246,7 +262,7 @@ class _Move(NamedTuple):
 
 
 def _with_former_threshold(store: ShareStore) -> list[Epoch]:
-    """Return the shares that would decide a new chain's threshold instead of the latest; see `needed_at_first`."""
+    """Return the old shares whose threshold a new chain would adopt instead of the latest; see `needed_at_first`."""
     complete = [epoch for epoch in store.epochs if epoch.id not in store.staged]
     return [
         epoch
@@ -256,9 +272,10 @@ def _with_former_threshold(store: ShareStore) -> list[Epoch]:
 
 
 def _renamed_keys(home: Home, old: str, new: str) -> list[tuple[KeyId, KeyId]]:
-    """Return the old and new id of each key that has yet to move. config.toml may name either chain.
+    """Return the old and new ID of each key that has not been moved yet. config.toml may list either chain.
 
-    The key in use becomes the first key of the new chain, and comes last. Later keys that have not signed follow it.
+    The key in use becomes the new chain's first key and is moved last. Later keys that have never signed are renumbered
+    to follow it.
     """
     stored = read_rotated_keys(home)
     chain, named = chain_named(old), key_named(old)
@@ -277,12 +294,11 @@ def _renamed_keys(home: Home, old: str, new: str) -> list[tuple[KeyId, KeyId]]:
 def _plan_move(config: NodeConfig, stores: KeyStores, old: KeyId, new: KeyId) -> _Move:
     marker = read_key_marker(config.home, old) or KeyMarker()
     if read_key_marker(config.home, new) not in {None, marker}:
-        raise OperatorError(f"{config.home.path}: has shares of another key for chain {chain_of(new)} already")
+        raise OperatorError(f"{config.home.path} already has shares of a different key for chain {chain_of(new)}")
     source, target = (_open_store(config, stores, key, marker) for key in (old, new))
     if source.damage:
         raise OperatorError(
-            f"nothing was changed: {source.damage[0]}. Remove the file of the damaged share. The next renewal makes a "
-            f"new share"
+            f"nothing was changed: {source.damage[0]}. Delete the damaged share file; the next renewal will replace it"
         )
     return _Move(old, new, source, target)
 
@@ -301,62 +317,75 @@ def _show_all(keys: Sequence[SharesReply]) -> None:
 
 
 def _show(info: SharesReply) -> None:
-    typer.echo(f"public key  {info.pub_key or 'none yet: the replicas make it when all are connected'}")
+    typer.echo(f"public key  {info.pub_key or 'none yet; it is generated once all replicas are connected'}")
     if info.is_whole:
-        typer.echo("shares      none: each replica has the whole key")
+        typer.echo("shares      none; every replica has the whole key")
         return
     why = f" ({printable(info.threshold_reason)})" if info.threshold_reason else ""
     if info.epoch:
-        since = f"since {_local_time(info.dealt_at)}" if info.dealt_at else "all made by one machine"
+        since = f"since {_local_time(info.dealt_at)}" if info.dealt_at else "dealt by a single host"
         hours, rest = divmod(info.renew_seconds, 3600)
         every = f"{hours:g}h" * bool(hours) + f"{rest / 60:g}m" * bool(rest)
-        renewed = f"every {every}" if every else "never by itself"
+        renewed = f"every {every}" if every else "only on request"
         typer.echo(f"shares      set {info.epoch}, {since}; renewed {renewed}")
-        typer.echo(f"sign        {info.threshold} of {info.share_count} together{why}")
+        typer.echo(f"threshold   {info.threshold} of {info.share_count}{why}")
     if info.next_threshold != info.threshold:
-        typer.echo(f"from next   {info.next_threshold} together{why}")
+        typer.echo(f"next        threshold {info.next_threshold}{why}")
     for holder, state in info.holders.items():
         typer.echo(f"  {holder}  {state}")
     if info.overdue_since:
         since = f"since {_local_time(info.overdue_since)}: " if info.dealt_at else ""
-        typer.echo(f"overdue     {since}stolen shares are still valid")
+        typer.echo(f"overdue     {since}any stolen shares are still valid")
     if info.waiting_for:
-        typer.echo(f"waits       {printable(info.waiting_for)}")
+        typer.echo(f"waiting     {printable(info.waiting_for)}")
 
 
 def _local_time(seconds: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
 
 
-# ------------------------------------------------------------------------------------------------------- the whole key
+# ------------------------------------------------------------------------------------------------------- key recovery
 
 
 @app.command()
-def recovery_key(out: Annotated[Path, flag("--out FILE", "File for the private half. Keep it offline.")]) -> None:
-    """Make a recovery key. With it, one home is enough to rebuild the consensus key."""
+def recovery_key(out: Annotated[Path, flag("--out FILE", "File for the private key, to be kept offline.")]) -> None:
+    """Generate a recovery key for the shares.
+
+    With the recovery key, any one replica's home is enough to rebuild the consensus key.
+    """
     key = PrivateKey.generate()
     create_durably(out, key.encode().hex().encode() + b"\n")
     public = key.public_key.encode().hex()
-    typer.echo(f"{out} and the home of any replica are enough to rebuild the consensus key. Keep them apart.")
+    typer.echo(
+        f"Together, {out} and any replica's home are enough to rebuild the consensus key. Store them separately."
+    )
     typer.echo(f"For a new cluster: cmkms cluster init --shares --recovery {public}")
-    typer.echo(f'For a cluster that runs, in every config.toml, below [{SHARES_TABLE}]: {RECOVERY.key} = "{public}"')
+    typer.echo(
+        f'For a running cluster, add this under [{SHARES_TABLE}] in every config.toml: {RECOVERY.key} = "{public}"'
+    )
 
 
 @app.command()
 def combine(
-    homes: Annotated[list[Path], argument("HOME...", "The homes of enough stopped replicas.")],
-    out: Annotated[Path, flag("--out FILE", "Where the key is written.")],
+    homes: Annotated[
+        list[Path], argument("HOME...", "Home directories of at least a threshold of replicas, which must be stopped.")
+    ],
+    out: Annotated[Path, flag("--out FILE", "File to write the key to.")],
     chain: Annotated[
-        str | None, flag("--chain-id CHAIN", "Of several. A key id selects that key, not the one in use.")
+        str | None,
+        flag(
+            "--chain-id CHAIN", "Chain ID, if there are several, or a key ID to select a key other than the one in use."
+        ),
     ] = None,
     recovery: Annotated[
-        Path | None, flag("--recovery FILE", "The private half of the recovery key: then one home is enough.")
+        Path | None, flag("--recovery FILE", "Private recovery key, with which one home is enough.")
     ] = None,
-    cmkms: Annotated[bool, flag("--cmkms", "For replicas of cmkms that each have the whole key.")] = False,
+    cmkms: Annotated[bool, flag("--cmkms", "Write the key in cmkms's format instead of tmkms's.")] = False,
 ) -> None:
-    """Rebuild the whole key from its shares, to leave cmkms. The file is for softsign of tmkms.
+    """Reconstruct the whole key from its shares.
 
-    Anybody who gets this file can sign anything.
+    Use this to migrate away from cmkms. By default, the output is a tmkms softsign key. Anyone who obtains the file can
+    sign as the validator.
     """
     harden_process()
     epochs: dict[tuple[int, bytes], dict[int, Epoch]] = {}
@@ -365,38 +394,43 @@ def combine(
     for epoch in [epoch for config in configs for epoch in _shares_in(config, key_id, recovery)]:
         epochs.setdefault((epoch.number, epoch.id), {})[epoch.index] = epoch
     if not epochs:
-        raise OperatorError("there is no share of a key in these homes")
+        raise OperatorError("these homes contain no key shares")
     needed = {at: next(iter(shares.values())).threshold for at, shares in epochs.items()}
     newest = max((at for at, shares in epochs.items() if len(shares) >= needed[at]), default=None)
     if newest is None:
-        raise OperatorError(f"these homes have too few shares of the same renewal: {min(needed.values())} are needed")
+        raise OperatorError(
+            f"these homes contain too few shares from the same share set; {min(needed.values())} are needed"
+        )
     shares = epochs[newest]
     key = Ed25519ScalarKey.from_scalar(interpolate(ED25519, {at: share.secret_share for at, share in shares.items()}))
     if key.pub_key != next(iter(shares.values())).group_key:
-        raise OperatorError("the shares in these homes do not make one key. Nothing was written")
+        raise OperatorError("the shares in these homes do not combine into the expected key. Nothing was written")
     if cmkms:
         write_key_file(out, key)
     elif (content := key_for_tmkms(key)) is not None:
         create_durably(out, content)
     else:
         raise OperatorError(
-            "tmkms cannot use this key. Replicas made it as shares, and half of all such keys have no form for tmkms. "
-            "Nothing was written. With --cmkms, the file is for replicas that each have the whole key"
+            "tmkms cannot use this key: it was generated as shares, and half of all such keys cannot be represented "
+            "in tmkms's format. Nothing was written. Add --cmkms to write a whole key for cmkms instead"
         )
-    reader = "cmkms, as `key` in config.toml" if cmkms else "softsign of tmkms 0.15"
-    typer.echo(f"{out} is the key of validator {key.address}, for {reader}.")
-    typer.echo("Start none of these replicas again: two signers of one key sign twice.")
+    reader = "cmkms (set it as `key` in config.toml)" if cmkms else "the softsign provider of tmkms 0.15"
+    typer.echo(f"Wrote the key of validator {key.address} to {out}, for use with {reader}.")
+    typer.echo("Never start these replicas again: two signers with the same key will double-sign.")
     for other in others:
-        typer.echo(f"The chain has a further key in shares. `--chain-id {shlex.quote(other)}` rebuilds that one.")
+        typer.echo(f"This chain has another shared key. To rebuild that one, add `--chain-id {shlex.quote(other)}`.")
 
 
 def _keys_to_combine(configs: Sequence[NodeConfig], chain: str | None) -> list[KeyId]:
-    """Return the key to rebuild, then the chain's other keys in shares. The home that has signed furthest decides."""
+    """Return the key to rebuild, followed by the chain's other shared keys.
+
+    The home with the highest watermark determines which key is in use.
+    """
     candidates: list[tuple[int, list[KeyId]]] = []
     for config in configs:
         if chain is None and len(config.chain_ids) > 1:
             names = ", ".join(config.chain_ids)
-            raise OperatorError(f"{config.home.path}: which chain? Add --chain-id with one of {names}")
+            raise OperatorError(f"{config.home.path} has several chains; specify one of {names} with --chain-id")
         first, *others = select_keys(config, chain)
         shared = [key.id for key in others if read_key_marker(config.home, key.id) is not None]
         candidates.append((stored_heights(config.home, [first.id])[first.id], [first.id, *shared]))
@@ -404,7 +438,10 @@ def _keys_to_combine(configs: Sequence[NodeConfig], chain: str | None) -> list[K
 
 
 def _shares_in(config: NodeConfig, key_id: KeyId, recovery: Path | None) -> list[Epoch]:
-    """Return the shares in a home, also those that it keeps for others. Raises UnavailableError if its replica runs."""
+    """Return a home's shares, including any recovery copies of its peers' shares.
+
+    Raises UnavailableError if the replica is running.
+    """
     with HomeLock(config.home, "cmkms shares combine"):
         marker = read_key_marker(config.home, key_id)
         store = _open_store(config, KeyStores(config.home.path, config.key_stores), key_id, marker or KeyMarker())
@@ -412,5 +449,5 @@ def _shares_in(config: NodeConfig, key_id: KeyId, recovery: Path | None) -> list
             typer.echo(printable(damage), err=True)
         opened = open_kept(store, ED25519, recovery) if recovery else []
         if recovery and store.sealed() and not opened:
-            raise OperatorError(f"{recovery}: is not the recovery key of these shares")
+            raise OperatorError(f"{recovery} is not the recovery key for these shares")
     return [*store.epochs, *opened]

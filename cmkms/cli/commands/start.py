@@ -1,4 +1,4 @@
-"""`cmkms start`: run this replica."""
+"""`cmkms start`: run the replica daemon."""
 
 from __future__ import annotations
 
@@ -18,15 +18,18 @@ from cmkms.config.value_sources import Flags
 def start(
     flags: Flags,
     never_signed: Annotated[
-        list[str] | None, flag("--never-signed CHAIN", "Only once: the key of CHAIN is new, and has never signed.")
+        list[str] | None,
+        flag(
+            "--never-signed CHAIN", "Activate CHAIN with a new key that has never signed. Use on the first start only."
+        ),
     ] = None,
 ) -> None:
-    """Run a replica. It signs until it is stopped.
+    """Run a replica in the foreground until it is stopped.
 
-    Every flag except --never-signed is also an environment variable (CMKMS_HTTP_ADDR), and every flag except --home is
-    also a setting in config.toml (http_addr). Flags override variables, and variables override the file.
+    Every option except --never-signed can also be set as an environment variable (such as CMKMS_HTTP_ADDR) or, except
+    for --home, in config.toml (such as http_addr). Flags override variables, which override the file.
     """
-    # Imports make no garbage. The replica enables the collector again when it is up.
+    # Imports create no garbage, so collecting only slows startup. The replica re-enables the collector later.
     gc.disable()
     from cmkms.replica.daemon.process import run  # noqa: PLC0415 - see above
 

@@ -1,4 +1,4 @@
-"""`cmkms status`, `history` and `explain`: what the cluster does, what happened to it, and what a message means."""
+"""`cmkms status`, `history` and `explain`: cluster health, recent events and the built-in troubleshooting guide."""
 
 from __future__ import annotations
 
@@ -28,25 +28,25 @@ from cmkms.monitoring.times import duration, to_second, unix
 from cmkms.problems.manual import plain, search
 
 EXIT_DANGER: Final = 3
-"""Exit code of `--check` if another signer uses the key, or may use it."""
+"""Exit code of `--check` when another signer is, or may be, using the key."""
 
 _LABEL_WIDTH: Final = 11
-"""Columns of the labels of the page: "last signed"."""
+"""Width of the label column, which must fit "last signed"."""
 
 _CHAIN_WIDTH: Final = 24
 _MIN_CHAINS: Final = 3
-"""Chains that are shown even on a low terminal."""
+"""Number of chains to show even when the terminal is too short."""
 _LINES_BELOW: Final = 2
-"""Lines below the page: one for the chains that are left out, and one for the prompt."""
+"""Lines reserved below the output: one for the count of omitted chains and one for the prompt."""
 
 _MAX_EXPLANATIONS: Final = 3
-"""A short word is in many rows of the manual."""
+"""Maximum number of results from `explain`, since a short word can match many entries."""
 
 _CLEARED: Final = "\x1b[H\x1b[2J"
 _DOUBTFUL, _BAD = "yellow", "red"
 _COLOURS: Final = {"good": "green", "doubt": _DOUBTFUL, "soft": _DOUBTFUL, "bad": _BAD}
 
-ChainName = Annotated[str | None, argument("[CHAIN]", "Only this chain, by its id.")]
+ChainName = Annotated[str | None, argument("[CHAIN]", "Limit this to one chain.")]
 
 
 def status(
@@ -54,23 +54,26 @@ def status(
     home: HomeDir = None,
     http_addr: StatusAddr = None,
     output: Output = OutputFormat.TEXT,
-    watch: Annotated[float | None, flag("--watch, -w SECONDS", "Show it again every SECONDS.", min=0.2)] = None,
+    watch: Annotated[float | None, flag("--watch, -w SECONDS", "Refresh every SECONDS.", min=0.2)] = None,
     check: Annotated[
         bool,
         flag(
             "--check",
-            "Only report whether the cluster signs now. Exit code 0: it does. 1: it cannot, a chain has no "
-            "node any more, or a validator is jailed or tombstoned. 3: DANGER, another signer uses the key, or "
-            "may use it.",
+            "Run a health check. Exits with 0 if the cluster is signing; 1 if it cannot sign, a chain has lost "
+            "its node, or a validator is jailed or tombstoned; and 3 (DANGER) if another signer is, or may be, "
+            "using the key.",
         ),
     ] = False,
 ) -> None:
-    """Show if the cluster can sign, and what to do if not; its replicas, the leader, and the last signed height.
+    """Show cluster health and how to fix any problems.
 
-    Asks the running replica of this home, or with --http-addr the replica at that address.
+    Reports whether the cluster can sign, the state of each replica, the leader and the last signed height. Queries the
+    local replica, or the one at --http-addr.
     """
     if check and watch is not None:
-        raise OperatorError("--check and --watch: expected one of them; `cmkms cluster wait` waits until it can sign")
+        raise OperatorError(
+            "--check and --watch are mutually exclusive; to wait until the cluster can sign, use `cmkms cluster wait`"
+        )
     if check:
         _check(chain, home, http_addr)
         return
@@ -117,19 +120,19 @@ def _show(
 
 
 def print_can_sign(body: NodeStatus) -> None:
-    """Print that the cluster can sign, and on standard error what else is wrong."""
+    """Print that the cluster can sign, and list any remaining problems on standard error."""
     typer.echo(f"can sign: {can_sign_sentence(body)}")
     notices = summarise_troubles(
         (chain.chain_id, why) for chain in body.chains for why in (chain.alarm, chain.notice) if why
     )
     for trouble in (*body.troubles, *notices, *body.unserved()):
-        typer.echo(printable(f"but {trouble}"), err=True)
+        typer.echo(printable(f"warning: {trouble}"), err=True)
 
 
 def can_sign_sentence(body: NodeStatus) -> str:
-    """Return which chains the cluster signs for, and the leader."""
+    """Return a one-line summary of the cluster's chains and its leader."""
     chains = name_some(body.chain_ids)
-    by = f"{body.lease.holder} is the leader (term {body.lease.epoch})" if body.lease else f"{body.id} signs alone"
+    by = f"{body.lease.holder} is the leader (term {body.lease.epoch})" if body.lease else f"{body.id} is standalone"
     return printable(f"{chains}; {by}")
 
 
@@ -138,39 +141,42 @@ def history(
     last: Annotated[int, flag("--last, -n N", "Show the last N entries.", min=1)] = 50,
     output: Output = OutputFormat.TEXT,
 ) -> None:
-    """Show what happened: new leaders and why, lost and refused votes, changed guards. The newest entry comes last.
+    """Show recent cluster events, oldest first.
 
-    Reads the home of this replica, which may be stopped.
+    Events include leader changes and their causes, missed and refused votes, and guard changes. They are read from the
+    home directory, so the replica does not have to be running.
     """
     entries = read_history(home_at(home).history_file)[-last:]
     if output is OutputFormat.JSON:
         print_json([asdict(entry) for entry in entries])
         return
     if not entries:
-        typer.echo("There is no history yet: this replica has not run.", err=True)
+        typer.echo("There is no history yet because this replica has never run.", err=True)
     for entry in entries:
         when = printable(to_second(entry.time))
         typer.echo(f"{when}  {typer.style(printable(entry.text), fg=_COLOURS.get(entry.kind))}")
 
 
 def explain(
-    words: Annotated[list[str], argument("MESSAGE...", "A code, a message, an alert, or a word of one.")],
+    words: Annotated[list[str], argument("MESSAGE...", "A problem code, message or alert name, or part of one.")],
 ) -> None:
-    """Explain a code, a message or an alert, and show what to run."""
+    """Look up a problem code, message or alert, and show its cause and remedy."""
     text = " ".join(words)
     fitting = search(text)
     if not fitting:
-        raise OperatorError(f"{printable(text)}: not found. Try one word of the message, or run `cmkms doctor`")
+        raise OperatorError(
+            f"no entry matches '{printable(text)}'; try a single word from the message, or run `cmkms doctor`"
+        )
     for entry in fitting[:_MAX_EXPLANATIONS]:
         typer.secho(f"{plain(entry.symptoms)} ({entry.code})", bold=True)
         typer.echo(f"  {plain(entry.explanation)}\n  What to do: {plain(entry.remedy) or 'nothing'}")
 
 
-# ------------------------------------------------------------------------------------------------------------ the page
+# -------------------------------------------------------------------------------------------------------- status output
 
 
 class _Line(NamedTuple):
-    """A line of the page. With a `label`, the text is indented."""
+    """One line of status output. If it has a `label`, the text is aligned in a second column."""
 
     text: str = ""
     colour: str | None = None
@@ -178,9 +184,9 @@ class _Line(NamedTuple):
 
 
 def print_status(body: NodeStatus) -> None:
-    """Print the page, as wide as the terminal. In a pipe, no line is wrapped.
+    """Print the status, wrapped to the terminal's width, or unwrapped when piped.
 
-    A low terminal shows fewer chains, so that the headline does not scroll away.
+    A short terminal shows fewer chains so that the headline does not scroll out of view.
     """
     columns, height = shutil.get_terminal_size() if sys.stdout.isatty() else (sys.maxsize, sys.maxsize)
     lines = [*_wrapped(_lines(body, len(body.chains)), columns)]
@@ -200,7 +206,7 @@ def _wrapped(lines: Iterable[_Line], columns: int) -> Iterator[str]:
 
 
 def _lines(body: NodeStatus, max_chains: int) -> Iterator[_Line]:
-    """Yield the lines of the page: first the cluster, which all replicas show alike, then this replica."""
+    """Yield the status lines: first the cluster-wide view, then the details of this replica."""
     yield from _headline(body)
     yield _Line()
     yield from _replicas(body)
@@ -208,7 +214,7 @@ def _lines(body: NodeStatus, max_chains: int) -> Iterator[_Line]:
     if len(body.chains) > 1:
         yield from _chains(body, max_chains)
         yield _Line()
-        yield _Line("`cmkms status CHAIN` shows more of one chain.")
+        yield _Line("Run `cmkms status CHAIN` for details of one chain.")
     else:
         yield from _chain(body.chains[0])
         yield _Line()
@@ -245,7 +251,7 @@ def _chains(body: NodeStatus, max_chains: int) -> Iterator[_Line]:
     for line, row in zip(aligned(names, shown), (None, *rows), strict=True):
         yield _Line(line, None if row is None or row.tone == "good" else _COLOURS[row.tone])
     if others := len(body.chains) - len(rows):
-        yield _Line(f"{others} more chains. `cmkms chain list` shows all.")
+        yield _Line(f"{others} more chains; run `cmkms chain list` to see them all.")
 
 
 def _replicas(body: NodeStatus) -> Iterator[_Line]:
@@ -264,7 +270,7 @@ def _replicas(body: NodeStatus) -> Iterator[_Line]:
 
 def _chain(chain: ChainStatus) -> Iterator[_Line]:
     yield _Line(chain.chain_id, label="chain")
-    yield _Line(chain.address or "not known", label="validator")
+    yield _Line(chain.address or "unknown", label="validator")
     if len(kept := [key for key in chain.keys if key.state is not KeyState.DELETED]) > 1:
         yield _Line(", ".join(f"{key.address or 'a new key'} {key.state}" for key in kept), label="keys")
     if chain.rotation:
@@ -283,7 +289,7 @@ def _on_chain(report: OnChain) -> Iterator[_Line]:
     if report.trouble:
         yield _Line(report.trouble, _DOUBTFUL, label="on chain")
         return
-    signature = f"our last signature at {report.signed}" if report.signed else "no recent signature of ours"
+    signature = f"last signature at {report.signed}" if report.signed else "no recent signature"
     parts = (f"at height {report.height}", signature, report.describe_age(time.time()))
     yield _Line(", ".join(filter(None, parts)), label="on chain")
     if text := report.incomplete or report.describe_missed():
@@ -296,11 +302,11 @@ def _own_lines(body: NodeStatus, chain: ChainStatus) -> Iterator[_Line]:
         yield _Line(chain.key_notice, _BAD, label="key")
     if chain.relay_notice:
         yield _Line(str(chain.relay_notice), _DOUBTFUL, label="relay")
-    # Every new guard is blocked at 0/0/0, where nothing can be signed anyway.
+    # Every new guard is blocked at 0/0/0, which is not worth showing because nothing can be signed there.
     blocked = f", blocked up to {guard.height}" if guard.sealed and guard.height else ""
     of = f": {', '.join(guard.members)}" if len(guard.members) > 1 else ""
     state = describe_guard(guard.state)
-    at = f"{state} at {guard.height}/{guard.round}/{guard.step}{blocked}; member list {guard.generation}{of}"
+    at = f"{state} at {guard.height}/{guard.round}/{guard.step}{blocked}; membership version {guard.generation}{of}"
     yield _Line(at, None if guard.state == "armed" else _BAD, label="guard")
     if guard.fuse:
         yield _Line(f"since {guard.fuse.since}: {guard.fuse.reason}", _BAD, label="disabled")

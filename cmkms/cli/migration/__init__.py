@@ -1,4 +1,5 @@
-"""The files of other signers: tmkms, Horcrux, cosmos/kms, the Go CometKMS, CometBFT nodes, and bare keys.
+"""Migration support: the file formats of tmkms, Horcrux, cosmos/kms, the Go CometKMS and CometBFT nodes.
 
-It never changes the files that it reads. `keys/file.py` and `keys/state_file.py` read a single key or state.
+This package never modifies the files that it reads. Individual key and state files are parsed by `keys/file.py` and
+`keys/state_file.py`.
 """

@@ -1,4 +1,4 @@
-"""Writes a key and its last signed height in the form of another signer."""
+"""Export a key and its last sign state in another signer's format."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from cmkms.keys.state_file import SignState, render_state
 
 
 class Signer(StrEnum):
-    """A signer that takes over the key."""
+    """A signer that cmkms can export to."""
 
     TMKMS = "tmkms"
     HORCRUX = "horcrux"
@@ -25,18 +25,19 @@ class Signer(StrEnum):
 
 
 WHERE_TO: Final = {
-    Signer.TMKMS: "to where state_file in tmkms.toml says",
-    Signer.HORCRUX: "into Horcrux on every cosigner: horcrux state import CHAIN < FILE",
-    Signer.COSMOS_KMS: "to state/CHAIN.json in the home of cosmos/kms",
-    Signer.COMETBFT: "to data/priv_validator_state.json in the home of the node",
+    Signer.TMKMS: "to the path set as state_file in tmkms.toml",
+    Signer.HORCRUX: "to every Horcrux cosigner and run: horcrux state import CHAIN < FILE",
+    Signer.COSMOS_KMS: "to state/CHAIN.json in the cosmos/kms home directory",
+    Signer.COMETBFT: "to data/priv_validator_state.json in the node's home directory",
 }
 
 
 def key_for_tmkms(key: Ed25519ScalarKey) -> bytes | None:
-    """Return a softsign key without a seed: base64 of scalar and prefix. None if tmkms would read it as another key.
+    """Encode a key as a seedless softsign key (base64 of scalar and prefix), or return None if that is impossible.
 
-    tmkms clears the lowest three bits of the scalar and sets the second highest (RFC 8032, section 5.1.5). The scalar
-    of a seed has these bits, plus a multiple of the group's order. Of other scalars, only half can be written so.
+    tmkms clamps the scalar: it clears the lowest three bits and sets the second-highest (RFC 8032, section 5.1.5). A
+    scalar derived from a seed is always congruent to a clamped value modulo the group order, but only half of all other
+    scalars are.
     """
     scalar = int.from_bytes(key.scalar(), "little")
     for clamped in range(scalar, 2**255, GROUP_ORDER):
@@ -46,22 +47,22 @@ def key_for_tmkms(key: Ed25519ScalarKey) -> bytes | None:
 
 
 def render_for(signer: Signer, state: SignState) -> bytes:
-    """Return a state file with which that signer signs nothing new at or below `state`."""
+    """Return a state file that prevents `signer` from signing anything new at or below `state`."""
     match signer:
         case Signer.TMKMS:
             return _tmkms(state)
         case Signer.HORCRUX:
-            # `horcrux state import` takes height, round and step.
+            # `horcrux state import` reads only the height, round and step.
             return render_state(SignState(state.hrs))
         case _:
             return render_state(state)
 
 
 def _tmkms(state: SignState) -> bytes:
-    """Return the state file of tmkms, whose steps count from 0.
+    """Render a tmkms state file, in which steps are numbered from 0.
 
-    At the stored step, tmkms signs the stored block again, or nil if no block is stored. So if the signed block is not
-    known, the file has the next round, and tmkms refuses its proposal.
+    At the stored step, tmkms will re-sign the stored block, or nil if there is none. If we do not know which block was
+    signed, we therefore store the next round's proposal step, and tmkms refuses that proposal.
     """
     hrs, block = state.hrs, NIL_BLOCK
     if state.sign_bytes is not None:

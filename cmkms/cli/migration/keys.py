@@ -1,6 +1,6 @@
-"""Reads the consensus keys of other signers, and rebuilds a key from the shares of Horcrux.
+"""Read other signers' consensus keys, and reconstruct a key from Horcrux shares.
 
-These are Shamir shares of the secret scalar. They give the key, but not the seed that it was made from.
+Horcrux uses Shamir shares of the secret scalar, so they yield the key but not the seed it was derived from.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import interpolate
 
 _MAX_COSIGNERS: Final = 255
-"""More than any cluster has. The shares have the numbers from 1."""
+"""Upper bound on a share's number. Shares are numbered from 1."""
 
 
 @dataclass(frozen=True, slots=True)
 class Share:
-    """One share of a key: the value at `number` of a polynomial whose value at 0 is the secret scalar."""
+    """A Shamir share: the value at `number` of a polynomial whose value at 0 is the secret scalar."""
 
     number: int
     value: bytes = field(repr=False)
@@ -39,7 +39,7 @@ class Share:
 
 @explain_denied()
 def read_key(found: list[ForeignChain]) -> WholeKey:
-    """Return the key of a chain from these homes, or from a key file among them.
+    """Return a chain's key from the given homes and key files.
 
     Raises OperatorError if there is no key, if two keys differ, or if there are too few shares.
     """
@@ -49,13 +49,15 @@ def read_key(found: list[ForeignChain]) -> WholeKey:
     by_key = {key.pub_key: path for path, key in reversed([*zip(files, keys, strict=True)])}
     if len(by_key) > 1:
         both = " and ".join(f"{path} (validator {address_of(pub_key)})" for pub_key, path in reversed(by_key.items()))
-        raise OperatorError(f"{both} are different keys. Name only the homes of one validator, or add the right file")
+        raise OperatorError(
+            f"{both} are different keys; pass the homes of only one validator, or add the correct key file"
+        )
     shares = [key for key in keys if isinstance(key, Share)]
     key = next((key for key in keys if not isinstance(key, Share)), None) or _join(shares)
     if key is None:
         raise OperatorError(
-            f"{files[0]}: is a share, and there are too few shares for a key. Add the homes of more cosigners, or the "
-            f"file with the whole key"
+            f"{files[0]} is a key share, and there are too few shares to rebuild the key; add more cosigners' homes, "
+            "or a file with the whole key"
         )
     return key
 
@@ -65,14 +67,14 @@ def key_files(found: list[ForeignChain]) -> list[Path]:
 
 
 def public_key_of(path: Path, key_type: str) -> bytes | None:
-    """Return the public key of a key or share; None if this user cannot read it."""
+    """Return the public key of a key or share file, or None if the file is unreadable."""
     with suppress(OperatorError, OSError):
         return _read(path, KEY_TYPES[key_type]).pub_key
     return None
 
 
 def narrow_to(chain: ForeignChain, pub_key: bytes) -> ForeignChain:
-    """Choose this key among the files that a configuration may mean, if it is one of them."""
+    """If the configuration could refer to several key files, select the one that matches `pub_key`."""
     if len(chain.files.keys) <= 1:
         return chain
     matching = (path for path in chain.files.keys if public_key_of(path, chain.key_type) == pub_key)
@@ -80,12 +82,12 @@ def narrow_to(chain: ForeignChain, pub_key: bytes) -> ForeignChain:
 
 
 def prefer_named_key(found: list[ForeignChain]) -> list[ForeignChain]:
-    """Let a whole key from the command line override the keys that configurations name."""
+    """Let a whole key named on the command line override the keys named in configurations."""
     named = [chain for chain in found if chain.is_key_file]
     try:
         pub_key = read_key(named).pub_key if named else None
     except OperatorError:
-        pub_key = None  # It is a share, or is damaged. Reading all keys together reports the latter.
+        pub_key = None  # The file is a share or is corrupt. Corruption is reported when all keys are read.
     if pub_key is None:
         return found
     return [chain if chain.is_key_file else _overridden(narrow_to(chain, pub_key), pub_key) for chain in found]
@@ -96,21 +98,24 @@ def _overridden(chain: ForeignChain, pub_key: bytes) -> ForeignChain:
     if set(keys.values()) == {pub_key}:
         return replace(chain, devices=())
     others = [f"{path} (validator {address_of(key)})" for path, key in keys.items() if key is not None]
-    # The state beside another key says nothing about this one.
+    # The state that belongs to a different key tells us nothing about this one.
     files = Files() if others else replace(chain.files, keys=())
-    left_out = [f"{other} and its state, because another key was named" for other in others]
+    left_out = [f"{other} and its state, because a different key was specified" for other in others]
     return replace(chain, files=files, devices=(), left_out=(*chain.left_out, *left_out))
 
 
 def read_shares(found: list[ForeignChain]) -> tuple[int, dict[int, bytes]]:
-    """Return the threshold of a split key, and its shares by number; 0 if the key is whole."""
+    """Return a split key's threshold and its shares by number. The threshold is 0 for a whole key."""
     shares = [key for key in _read_all(found) if isinstance(key, Share)]
     enough = next((count for count in range(1, len(shares) + 1) if _join(shares[:count]) is not None), 0)
     return enough, {share.number: share.value for share in shares}
 
 
 def _join(shares: list[Share]) -> Ed25519ScalarKey | None:
-    """Rebuild a key; None if the shares are too few or belong to different keys, which only the public key shows."""
+    """Reconstruct a key, or return None if there are too few shares or they belong to different keys.
+
+    Both failures can only be detected by comparing the resulting public key.
+    """
     if not shares:
         return None
     key = Ed25519ScalarKey.from_scalar(interpolate(ED25519, {share.number: share.value for share in shares}))
@@ -132,6 +137,6 @@ def _read(path: Path, bare: KeyType) -> WholeKey | Share:
         value, public = (b64decode(document[name], validate=True) for name in ("privateShard", "pubKey"))
     is_scalar = len(value) == SEED_BYTES and 0 < int.from_bytes(value, "little") < GROUP_ORDER
     if not is_scalar or number not in range(1, _MAX_COSIGNERS + 1):
-        raise OperatorError(f"{path}: is damaged: expected a complete share of Horcrux")
-    # The key comes last, both in a protobuf message and in the older amino form.
+        raise OperatorError(f"{path} is corrupt: expected a complete Horcrux share")
+    # The raw key is at the end of both the protobuf and the older Amino encoding.
     return Share(number, value, public[-SEED_BYTES:])

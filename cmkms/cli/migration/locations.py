@@ -1,8 +1,8 @@
-"""Find the key and state files that another signer's configuration names.
+"""Locate the key and state files that another signer's configuration refers to.
 
-The configured path may be that of a container (`/tmkms/state/x.json`) or of another machine, with the real file beside
-the configuration, under the end of that path. This machine may have an unrelated file at the configured path too. If
-several files qualify and differ, none is chosen: the operator has to name one.
+A configured path may only be valid inside a container (`/tmkms/state/x.json`) or on another host, so we also look for
+its trailing components relative to the configuration file. This host may have an unrelated file at the configured path
+as well. If several candidates differ, none is chosen and the operator has to name one.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from msgspec.structs import replace
 
 
 class Files(Struct, frozen=True):
-    """The files of one chain in one home. They may be missing or unreadable.
+    """The files for one chain in one home, which may be missing or unreadable.
 
     Attributes:
-        keys: The files that may be the key. There are several only if they differ.
-        states: Files that all count, the highest deciding.
-        rival_states: Files of which only one is the state, in place of `states`.
-        folder: The directory beside which files were searched.
+        keys: Candidate key files. There is more than one only if their contents differ.
+        states: State files that all apply; the highest wins.
+        rival_states: Candidate state files of which only one is correct. Used instead of `states`.
+        folder: The configuration's directory, relative to which candidates were found.
     """
 
     keys: tuple[Path, ...] = ()
@@ -32,17 +32,17 @@ class Files(Struct, frozen=True):
     folder: Path = Path()
 
     def with_key(self, key: Path) -> Files:
-        """Choose one of `keys`, and with it the state on the same side: beside the configuration, or not."""
+        """Select one of `keys`, along with the state that is likewise inside or outside `folder`."""
         is_beside = _is_below(key, self.folder)
         same_side = tuple(path for path in self.rival_states if _is_below(path, self.folder) == is_beside)
         return Files((key,), same_side) if len(same_side) == 1 else replace(self, keys=(key,))
 
 
 def locate(folder: Path, keys: Sequence[str], state: str) -> Files:
-    """Find the files for these paths from a configuration in `folder`."""
+    """Resolve the key and state paths from a configuration in `folder`."""
     all_keys = [path for key in keys for path in _candidates(key, folder)]
     distinct_keys, states = _distinct(all_keys), _distinct(_candidates(state, folder))
-    # With the same key on both sides, one side is a copy of the other, and both states are of that key.
+    # If both locations have the same key, one is a copy of the other, so both states belong to that key.
     is_copy = len(all_keys) > len(distinct_keys) == 1
     if len(states) > 1 and not is_copy:
         return Files(distinct_keys, rival_states=states, folder=folder)
@@ -54,9 +54,9 @@ def locate_keys(folder: Path, keys: Sequence[str]) -> tuple[Path, ...]:
 
 
 def _candidates(configured: str, folder: Path) -> list[Path]:
-    """Return the files that a path may mean. If there is none, return the path itself, so that errors name it."""
+    """Return the files that a configured path may refer to, or the path itself so that errors can name it."""
     named = folder / configured
-    if os.path.isfile(named) and _is_below(named, folder):  # noqa: PTH113 - it does not raise if access is denied
+    if os.path.isfile(named) and _is_below(named, folder):  # noqa: PTH113 - unlike Path.is_file, never raises
         return [named]
     parts = [part for part in Path(configured).parts if part not in {"/", ".."}]
     beside = [folder.joinpath(*parts[start:]) for start in range(len(parts))]

@@ -1,6 +1,7 @@
-"""Reads the configurations of other signers: their chains, and the files with keys and states.
+"""Parsers for the configuration files of tmkms, Horcrux, cosmos/kms, the Go CometKMS and CometBFT.
 
-A reader takes a parsed configuration and its path. It raises KeyError or TypeError if something is missing.
+Each reader takes a parsed configuration and its path, and returns the chains with their key and state files. It raises
+KeyError or TypeError if the configuration is incomplete.
 """
 
 from __future__ import annotations
@@ -23,42 +24,42 @@ from cmkms.core.json_text import read_json
 Document = dict[str, Any]
 
 SHARE_STATE: Final = "_share_sign_state.json"
-"""The state of one cosigner of Horcrux. Its signature is partial."""
+"""File name suffix of a Horcrux cosigner's state, which holds only a partial signature."""
 
-_NO_KEY: Final = "no key is configured for it. Also name a file with the key"
-_MANUAL_STEPS: Final = 'Make the homes with `cmkms cluster init`, and write key = "{}" into each config.toml'
+_NO_KEY: Final = "no key is configured for it; add a key file to the paths"
+_MANUAL_STEPS: Final = 'Create the homes with `cmkms cluster init`, and set key = "{}" in each config.toml'
 _DEVICES: Final = {
-    "ledgertm": "a Ledger, which cmkms does not support. Also name a file with the key, if there is one",
+    "ledgertm": "a Ledger, which cmkms does not support; add a key file to the paths if you have one",
     "fortanixdsm": f"Fortanix DSM. {_MANUAL_STEPS.format('pkcs11:LABEL')}",
     "hashicorp": f"HashiCorp Vault. {_MANUAL_STEPS.format('vault-transit:KEY')}",
 }
-"""The providers of tmkms that do not release a key (its src/keyring/providers), and what to do."""
+"""Advice for each tmkms provider (see its src/keyring/providers) that cannot export a key."""
 
 _YUBIHSM: Final = {"module": "/usr/lib/x86_64-linux-gnu/pkcs11/yubihsm_pkcs11.so", "token": "YubiHSM"}
-"""The module of Yubico's packages, and its name for each device."""
+"""The PKCS#11 module path in Yubico's packages, and the token label that it reports for every device."""
 
 _USUAL_REPLICAS: Final = 3
-"""Replicas of the Go CometKMS, if its peer list is on the command line, not in the file."""
+"""Assumed size of a Go CometKMS cluster whose peer list is passed on the command line."""
 
 _KEPT_SETTINGS: Final[dict[str, Callable[[str], object]]] = {
     "http_addr": parse_listen_addr,
     "log_format": parse_log_format,
     "log_level": parse_log_level,
 }
-"""Settings of the Go CometKMS that a new replica keeps. The Go CometKMS accepts any level and format."""
+"""Go CometKMS settings to carry over, with their validators, since it accepts any log level and format."""
 
 _MAX_GENESIS_BYTES: Final = 64 * 1024 * 1024
-"""Some chains have a genesis of gigabytes. Then the operator has to give the chain id."""
+"""Largest genesis file to read. Some are gigabytes in size, in which case the operator supplies the chain ID."""
 
 
 class Device(Struct, frozen=True):
     """A key in a PKCS#11 device.
 
     Attributes:
-        key: Its name, as in `key = "pkcs11:NAME"`.
-        table: The known part of the table `[pkcs11]`.
-        pin: Describes the PIN.
-        reached_by: A slot or connector that tells this device from others, but has no place in the table.
+        key: The key's name, as in `key = "pkcs11:NAME"`.
+        table: The known settings of the `[pkcs11]` table.
+        pin: A description of the PIN, for the operator.
+        reached_by: A slot or connector that identifies the device but has no equivalent in the table.
     """
 
     key: str
@@ -74,17 +75,17 @@ class Device(Struct, frozen=True):
 
 
 class ForeignChain(Struct, frozen=True):
-    """One chain in one home of another signer.
+    """One chain as configured in one home of another signer.
 
     Attributes:
-        home: The configuration, or the single key or state file.
-        id: None for a key or state without a configuration.
-        key_type: For key files that do not contain their type.
-        homes_needed: The states have the last signed height only if this many homes of that signer were read.
-        left_out: Settings that cmkms does not have.
-        has_extension_setting: The configuration switches the signing of vote extensions on or off.
-        devices: The keys in devices. Together with the key files there should be only one.
-        settings: Those of `replica` that cmkms has, too.
+        home: The configuration file, or a standalone key or state file.
+        id: The chain ID, or None for a key or state without a configuration.
+        key_type: The type to assume for key files that do not specify one.
+        homes_needed: How many of this signer's homes must be read to be sure of the last signed height.
+        left_out: Settings that have no cmkms equivalent.
+        has_extension_setting: Whether the configuration enables or disables vote extension signing.
+        devices: Keys held in devices. There should be only one key among these and the key files.
+        settings: The settings of `replica` that cmkms supports as well.
     """
 
     signer: str
@@ -92,7 +93,7 @@ class ForeignChain(Struct, frozen=True):
     id: str | None = None
     files: Files = Files()
     key_type: str = "ed25519"
-    why_no_key: str = "has no key. Also name a file with the key"
+    why_no_key: str = "no key was found; add a key file to the paths"
     homes_needed: int = 1
     nodes: tuple[str, ...] = ()
     left_out: tuple[str, ...] = ()
@@ -103,7 +104,7 @@ class ForeignChain(Struct, frozen=True):
 
     @property
     def is_key_file(self) -> bool:
-        """Whether the operator named the key itself, rather than a configuration."""
+        """Whether the operator named the key file itself rather than a configuration."""
         return self.files.keys == (self.home,)
 
     @property
@@ -112,28 +113,28 @@ class ForeignChain(Struct, frozen=True):
 
 
 def _by_id(key_id: bytes) -> str:
-    """Name a key in a device by its id, as the URI of a key does (RFC 7512)."""
+    """Format a key's object ID as it appears in a PKCS#11 URI (RFC 7512)."""
     return "id=" + "".join(f"%{byte:02x}" for byte in key_id)
 
 
 def _yubihsm_keys(providers: Document, chain_id: str) -> Iterator[Device]:
-    """Yield the consensus keys that tmkms has for a chain in YubiHSMs."""
+    """Yield the YubiHSM consensus keys that tmkms uses for a chain."""
     for device in providers.get("yubihsm", ()):
         login = int(device.get("auth", {}).get("key", 1))
         pin = f"{login:04x}, followed by the password of authentication key {login}"
-        # tmkms writes a serial number with ten digits, and Yubico's module with eight.
+        # tmkms pads serial numbers to ten digits, but Yubico's module pads them to eight.
         serial = {"serial": f"{int(device['serial_number']):08}"} if "serial_number" in device else {}
         connector = device.get("adapter", {}).get("addr")
         reached_by = f"connector {redact_url(connector)}" if connector else ""
         for key in device.get("keys", ()):
             if chain_id in key["chain_ids"] and key.get("type", "consensus") == "consensus":
-                # The PKCS#11 id is the object's number, in two bytes.
+                # The PKCS#11 ID is the object number as two bytes.
                 name = _by_id(int(key["key"]).to_bytes(2, "big"))
                 yield Device(name, tuple((_YUBIHSM | serial).items()), pin, reached_by)
 
 
 def _other_providers(providers: Document, chain_id: str) -> Iterator[str]:
-    """Describe the providers that cmkms cannot import from, if they have a consensus key for this chain."""
+    """Describe each provider that holds a consensus key for this chain but that cmkms cannot import from."""
     for name in sorted(providers.keys() - {"softsign", "yubihsm"}):
         entries = providers[name] if isinstance(providers[name], list) else [providers[name]]
         keys = [key for entry in entries for key in entry.get("keys") or entry.get("signing_keys") or [entry]]
@@ -142,20 +143,20 @@ def _other_providers(providers: Document, chain_id: str) -> Iterator[str]:
 
 
 def _left_out(table: Document, taken: str, of: str = "") -> list[str]:
-    """Name the settings of a table that are not `taken`, so that the operator sees all that is lost."""
+    """List the settings in `table` that are not in `taken`, so that the operator sees what is not imported."""
     names = ", ".join(sorted(table.keys() - taken.split()))
     return [f"{names}{of}"] if names else []
 
 
 def _tmkms(path: Path, document: Document) -> list[ForeignChain]:
-    """`tmkms.toml`: several chains, with keys in files or devices."""
+    """Read a `tmkms.toml`, which may list several chains with keys in files or devices."""
     found: list[ForeignChain] = []
     providers = document["providers"]
     for chain in document["chain"]:
         name = chain["id"]
         soft = [key for key in providers.get("softsign", ()) if name in key["chain_ids"]]
         devices, elsewhere = tuple(_yubihsm_keys(providers, name)), next(_other_providers(providers, name), "")
-        # An "account" key (secp256k1) signs votes only if there is no other key.
+        # An "account" key (secp256k1) is used for votes only if there is no consensus key.
         has_consensus_key = devices or elsewhere or any(key.get("key_type") != "account" for key in soft)
         kind = "consensus" if has_consensus_key else "account"
         keys = [key["path"] for key in soft if key.get("key_type", "consensus") == kind]
@@ -172,7 +173,7 @@ def _tmkms(path: Path, document: Document) -> list[ForeignChain]:
                 "tmkms",
                 path,
                 name,
-                # With a second key in a device that cmkms cannot read, the file may be the wrong one.
+                # If there is also a key in a device that we cannot read, the file may be the wrong key.
                 locate(path.parent, [] if elsewhere else keys, state),
                 key_type="ed25519" if kind == "consensus" else "secp256k1",
                 why_no_key=f"its key is in {elsewhere}" if elsewhere else _NO_KEY,
@@ -186,7 +187,7 @@ def _tmkms(path: Path, document: Document) -> list[ForeignChain]:
 
 
 def _cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
-    """cosmos/kms' `kms.yaml`: keys in files, PKCS #11 tokens or AWS KMS."""
+    """Read a cosmos/kms `kms.yaml`, whose keys are in files, PKCS#11 tokens or AWS KMS."""
     found: list[ForeignChain] = []
     for chain in document["chains"]:
         name = chain["id"]
@@ -200,7 +201,7 @@ def _cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
         nodes = [node for node in document.get("validators", ()) if node["chain_id"] == name]
         left_out = _left_out(chain, "id state_file")
         left_out += [text for node in nodes for text in _left_out(node, "addr chain_id", f" of {node['addr']}")]
-        advice = "write the label of the token there as `token` into [pkcs11]"
+        advice = "set `token` under [pkcs11] to the label of the token in that slot"
         left_out += [f"{device.reached_by}: {advice}" for device in devices if device.reached_by]
         found.append(
             ForeignChain(
@@ -218,41 +219,41 @@ def _cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
 
 
 def _require_usable(key: Document) -> Document:
-    """Return a key of cosmos/kms unchanged. Raises OperatorError if cmkms cannot use it."""
+    """Return a cosmos/kms key entry unchanged, or raise OperatorError if cmkms cannot use it."""
     kind, backend = (key.get("algorithm") or "ed25519").lower(), key.get("backend") or "file"
     if kind != "ed25519":
-        raise OperatorError(f"its key is a {kind} key, which cmkms cannot use")
+        raise OperatorError(f"its key type is {kind}, which cmkms does not support")
     if backend not in {"file", "pkcs11"}:
-        raise OperatorError(f"its key is in {backend}, which does not release it, and which cmkms does not support")
+        raise OperatorError(f"its key is in {backend}, which cannot export it and which cmkms does not support")
     return key
 
 
 def _cosmos_device(key: Document) -> Device:
-    """cosmos/kms names a token by its label or by its slot (config/config.go)."""
+    """Describe a cosmos/kms PKCS#11 key, whose token is identified by label or by slot (config/config.go)."""
     name = key.get("key_label") or _by_id(bytes.fromhex(key["key_id"].removeprefix("0x")))
     table = {"module": key["module"]} | ({"token": key["token_label"]} if key.get("token_label") else {})
     slot = f"slot {key['slot']}" if "slot" in key else ""
-    return Device(name, tuple(table.items()), "the one that cosmos/kms has", slot)
+    return Device(name, tuple(table.items()), "the same PIN that cosmos/kms uses", slot)
 
 
 def _horcrux(path: Path, document: Document) -> list[ForeignChain]:
-    """Horcrux' `config.yaml`. Its chains are those with a key or state file in the home.
+    """Read a Horcrux `config.yaml`, discovering its chains from the key and state files in the home.
 
-    `threshold` cosigners made a signature, so any n - threshold + 1 homes include one of them.
+    Each signature involved `threshold` cosigners, so any n - threshold + 1 homes include at least one of them.
     """
     home, shared = path.parent, document.get("thresholdMode")
     key_dir, states = Path(document.get("keyDir") or ""), home / "state"
     key = "_shard.json" if shared else "_priv_validator_key.json"
     endings = ["_priv_validator_state.json", *([SHARE_STATE] if shared else [])]
     chains = {file.name.removesuffix(key) for keys in (home, home / key_dir) for file in _glob(keys, f"*{key}")}
-    # Unlike `glob`, this raises if access is denied.
+    # Unlike `glob`, `iterdir` raises if access is denied.
     names = [file.name for file in states.iterdir()] if states.is_dir() else []
     chains |= {name.removesuffix(ending) for ending in endings for name in names if name.endswith(ending)}
     nodes = tuple(node["privValAddr"] for node in document.get("chainNodes") or ())
     left_out = _left_out(document, "keyDir signMode thresholdMode chainNodes")
     left_out += _left_out(shared or {}, "threshold cosigners")
     if len(chains) > 1:
-        left_out.append("chainNodes, which do not name the chain of each node")
+        left_out.append("chainNodes, which does not say which chain each node belongs to")
     return [
         ForeignChain(
             "Horcrux",
@@ -271,17 +272,17 @@ def _horcrux(path: Path, document: Document) -> list[ForeignChain]:
 
 
 def _glob(folder: Path, pattern: str) -> list[Path]:
-    """Return nothing for a directory that this user may not enter: a readable copy may lie elsewhere."""
+    """Like `Path.glob`, but treat an inaccessible directory as empty, since there may be a copy elsewhere."""
     return list(folder.glob(pattern)) if os.access(folder, os.X_OK) else []
 
 
 def _horcrux_2(path: Path, _document: Document) -> NoReturn:
-    """Horcrux before version 3 has other files. Its own program converts them."""
-    raise OperatorError(f"{path}: is of Horcrux 2. Convert the home with Horcrux 3 first: horcrux config migrate")
+    """Reject a Horcrux 2 configuration, which must first be converted by Horcrux itself."""
+    raise OperatorError(f"{path} is a Horcrux 2 configuration; convert it with Horcrux 3 first: horcrux config migrate")
 
 
 def _node(path: Path, document: Document) -> list[ForeignChain]:
-    """The `config/config.toml` of a CometBFT node."""
+    """Read a CometBFT node's `config/config.toml`."""
     home = path.parent.parent if path.parent.name == "config" else path.parent
     genesis, chain_id = home / document.get("genesis_file", "config/genesis.json"), None
     with suppress(OperatorError, OSError, ValueError, LookupError, TypeError):
@@ -293,21 +294,26 @@ def _node(path: Path, document: Document) -> list[ForeignChain]:
             "a CometBFT node",
             path,
             chain_id,
-            # A node with a remote signer also has a key file, which signs nothing.
+            # A node with a remote signer also has a key file, but it is only a dummy.
             locate(home, [] if document["priv_validator_laddr"] else [key], state),
-            why_no_key="priv_validator_laddr shows that another program signs for this node. Name its home",
+            why_no_key=(
+                "this node uses a remote signer (priv_validator_laddr is set); import that signer's home instead"
+            ),
         )
     ]
 
 
 def _node_035(path: Path, document: Document) -> list[ForeignChain]:
-    """The configuration of Tendermint 0.35 and 0.36, which has a table for the validator, and hyphens."""
+    """Read a Tendermint 0.35 or 0.36 configuration, which has hyphenated keys and a validator table."""
     of_validator = {f"priv-validator-{name}": value for name, value in document["priv-validator"].items()}
     return _node(path, {name.replace("-", "_"): value for name, value in (document | of_validator).items()})
 
 
 def _cometkms(path: Path, document: Document) -> list[ForeignChain]:
-    """One home of the Go CometKMS. Only former leaders have a state, and it may be old, so all homes are needed."""
+    """Read one Go CometKMS home.
+
+    Only replicas that have been the leader have a state, and it may be stale, so every home is needed.
+    """
     priv, settings = path.parent / "priv", dict[str, str]()
     for name, parse in _KEPT_SETTINGS.items():
         with suppress(ValueError):
@@ -317,7 +323,7 @@ def _cometkms(path: Path, document: Document) -> list[ForeignChain]:
         ForeignChain(
             "the Go CometKMS",
             path,
-            # Empty if it was a flag.
+            # This is empty if the chain ID was passed as a flag.
             document.get("chain_id") or None,
             Files((priv / "priv_validator_key.json",), (priv / "priv_validator_state.json",)),
             homes_needed=len(_items(document.get("peer", ""))) or _USUAL_REPLICAS,
@@ -346,4 +352,4 @@ READERS: Final[dict[str, Callable[[Path, Document], list[ForeignChain]]]] = {
     "raft_addr": _cometkms,
     "validator_addr": _cometkms,
 }
-"""By a top-level field that only this signer's configuration has."""
+"""Maps a top-level field that is unique to one signer's configuration to the reader for it."""

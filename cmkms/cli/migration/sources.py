@@ -1,4 +1,4 @@
-"""Finds the signer of a file or folder by its content."""
+"""Detect which signer a file or directory belongs to from its contents."""
 
 from __future__ import annotations
 
@@ -24,20 +24,20 @@ from cmkms.config.home_detection import CONFIG_FILES, Kind, classify_folder, has
 from cmkms.core.errors import OperatorError
 
 MAX_FILE_BYTES: Final = 256 * 1024
-"""Configurations, keys and states have a few KiB."""
+"""Size limit for configuration, key and state files, which are normally a few KiB."""
 
 _BARE_KEY: Final = re.compile(r"[A-Za-z0-9+/]{43,128}={0,2}")
 _EXPECTED: Final = (
-    "expected tmkms.toml, the home of Horcrux, cosmos/kms, the Go CometKMS or a CometBFT node, or a key file"
+    "expected a tmkms.toml, a key file, or the home of Horcrux, cosmos/kms, the Go CometKMS or a CometBFT node"
 )
 
 _MAX_YAML_NODES: Final = 100_000
-"""With aliases expanded. A few lines of nested aliases can stand for billions of values."""
+"""Limit on a YAML document's size after alias expansion, which prevents a "billion laughs" attack."""
 
 
 @contextmanager
 def explain_denied() -> Generator[None]:
-    """Report what to do if this user may not read another signer's files."""
+    """Turn a permission error on another signer's files into advice for the operator."""
     try:
         yield
     except (OperatorError, PermissionError) as error:
@@ -45,54 +45,56 @@ def explain_denied() -> Generator[None]:
         if not isinstance(denied, PermissionError):
             raise
         raise OperatorError(
-            f"{denied.filename}: user {os.geteuid()} may not read it. Make a copy that this user can read, with the "
-            f"configuration, the key and the state in one directory, and name the copy"
+            f"cannot read {denied.filename} as user {os.geteuid()}: permission denied. Copy the configuration, key "
+            "and state into one directory that this user can read, and pass that instead"
         ) from None
 
 
 @explain_denied()
 def find_chains(paths: Iterable[Path]) -> list[ForeignChain]:
-    """Find all chains in these files and folders. A folder can contain several homes. Raises OperatorError."""
+    """Return all chains found in these files and directories. A directory may contain several homes."""
     found: dict[tuple[Path, str | None], ForeignChain] = {}
     for path in paths:
         if path.is_dir() or path.suffix == ".toml":
             _refuse_own(path)
         chains = _in_folder(path) if path.is_dir() else _from_config(path) or _single_file(path)
         if not chains:
-            raise OperatorError(f"{path}: has no complete file of a signer; {_EXPECTED}")
+            raise OperatorError(f"{path} does not contain a complete signer file; {_EXPECTED}")
         found |= {(chain.home.resolve(), chain.id): chain for chain in chains}
     return list(found.values())
 
 
 def _refuse_own(path: Path) -> None:
-    """Raise OperatorError for a home of cmkms, or a folder with such homes."""
+    """Raise OperatorError if the path is a cmkms home or a directory of such homes."""
     found = classify_folder(path)
     for folder in (found, *(classify_folder(path / name) for name in found.homes)):
         if folder.kind is Kind.REPLICA:
             where = quote(str(folder.path))
             then = (
-                f"`cmkms state export --home {where}` writes its last signed height"
+                f"To export its last signed height, run `cmkms state export --home {where}`"
                 if has_begun(Home(folder.path))
-                else f"It has signed nothing yet. `cmkms start --home {where}` uses it"
+                else f"It has not signed anything yet; to use it, run `cmkms start --home {where}`"
             )
-            raise OperatorError(f"{folder.description}, not of another signer. {then}")
+            raise OperatorError(f"{folder.description}, not another signer's. {then}")
         if folder.kind in {Kind.RELAY, Kind.KEY_SERVER}:
             raise OperatorError(f"{folder.description}, which has no consensus key; {_EXPECTED}")
 
 
 def _in_folder(folder: Path) -> list[ForeignChain]:
-    # The configuration of this folder, or those of the homes in it.
+    # Look for a configuration in this directory first, and then in its subdirectories.
     for homes in ([folder], sorted(entry for entry in folder.iterdir() if entry.is_dir())):
         files = [path for home in homes for pattern in CONFIG_FILES for path in sorted(home.glob(pattern))]
         if found := [chain for path in files if path.is_file() for chain in _from_config(path)]:
             return found
-    # A node's own key for P2P lies beside the validator's.
+    # A node keeps its P2P key next to the validator key.
     others = [path for path in sorted(folder.glob("*.json")) if path.name != "node_key.json"]
     if found := [chain for path in others for chain in _from_config(path)]:
         return found
     loose = [chain for path in others for chain in _single_file(path)]
     if len(keys := [chain.home.name for chain in loose if chain.is_key_file]) > 1:
-        raise OperatorError(f"{folder}: has several keys and no configuration: {', '.join(keys)}. Name the file")
+        raise OperatorError(
+            f"{folder} contains several keys and no configuration: {', '.join(keys)}. Specify the key file"
+        )
     return loose
 
 
@@ -100,21 +102,21 @@ def _from_config(path: Path) -> list[ForeignChain]:
     text = read_text(path)
     document = parse_document(text)
     if document is None:
-        # Without this check, the import would continue with the other files.
+        # Otherwise a malformed configuration would be ignored and the import would use the remaining files.
         _refuse_mistakes(path, text)
         document = {}
     reader = next((reader for field, reader in READERS.items() if field in document), None)
     if reader is None:
         return []
     try:
-        # The readers do not check types.
+        # The readers do not validate types themselves.
         return [_checked(chain) for chain in reader(path, document)]
     except PermissionError:
         raise
     except (LookupError, TypeError, ValueError, AttributeError, OverflowError, OSError) as error:
-        # No value is shown, because it may be a password.
-        missing = f"{error} is missing" if isinstance(error, KeyError) else "a value has another form than expected"
-        raise OperatorError(f"{path}: {missing}. Is the file complete?") from None
+        # Do not show the value, which may be a password.
+        missing = f"{error} is missing" if isinstance(error, KeyError) else "a value has an unexpected type"
+        raise OperatorError(f"{path}: {missing}; check that the file is complete") from None
 
 
 def _checked(chain: ForeignChain) -> ForeignChain:
@@ -126,32 +128,32 @@ def _refuse_mistakes(path: Path, text: str) -> None:
         if path.suffix == ".toml":
             parse_toml(text)
         elif path.suffix in {".yaml", ".yml"}:
-            # A file with several documents is valid, though no signer has one.
+            # Multi-document files are valid YAML, even though no signer uses them.
             for root in yaml.compose_all(text, Loader=yaml.BaseLoader):
                 _check_size(root)
     except (DeepKeyError, _TooManyAliasesError) as error:
         raise OperatorError(f"{path}: {error}") from None
     except (ValueError, RecursionError, yaml.YAMLError) as error:
-        # The parser's own text may quote a password.
+        # The parser's message may quote a password.
         raise OperatorError(
-            f"{path}: {_line_of(error)} is not valid. Correct it, or copy the file again from the signer that uses it"
+            f"{path}: {_line_of(error)} is not valid; correct it, or copy the file from the signer again"
         ) from None
 
 
 def _line_of(error: Exception) -> str:
-    """Return the line of a parser's error; `the file` if it names none."""
+    """Return the line number from a parser error, or "the file" if it has none."""
     if isinstance(error, yaml.MarkedYAMLError) and error.problem_mark is not None:
         return f"line {error.problem_mark.line + 1}"
-    # The error of tomllib has this as an attribute only since Python 3.14.
+    # tomllib exposes the line as an attribute only from Python 3.14.
     found = re.search(r"\(at line (\d+), column \d+\)$", str(error))
     return f"line {found[1]}" if found else "the file"
 
 
 def _single_file(path: Path) -> list[ForeignChain]:
-    """Recognise a single key or state file. Other JSON counts as a damaged state, which its reader refuses."""
+    """Recognize a standalone key or state file. Any other JSON is treated as a corrupt state and rejected later."""
     content = read_text(path).strip()
     if '"priv_key"' in content or '"privateShard"' in content or _BARE_KEY.fullmatch(content):
-        # Before Tendermint 0.28 key and state were one file.
+        # Before Tendermint 0.28, the key and the state shared one file.
         states = (path,) if '"last_height"' in content else ()
         return [ForeignChain("a key", path, files=Files((path,), states))]
     is_config = not READERS.keys().isdisjoint(parse_document(content) or ())
@@ -161,17 +163,17 @@ def _single_file(path: Path) -> list[ForeignChain]:
 
 
 def read_text(path: Path) -> str:
-    """Read a small text file, in any encoding of Windows' editors. Raises OperatorError."""
+    """Read a small text file in any encoding that Windows editors produce."""
     try:
         return read_text_file(path, MAX_FILE_BYTES)
     except FileNotFoundError:
         raise OperatorError(f"{path}: no such file") from None
     except ValueError:
-        raise OperatorError(f"{path}: is not UTF-8 text, so it is not a file of a signer") from None
+        raise OperatorError(f"{path} is not UTF-8 text, so it cannot be a signer's file") from None
 
 
 def parse_document(text: str) -> Document | None:
-    """Parse a JSON object, a TOML file or a YAML mapping; None for anything else."""
+    """Parse a JSON object, TOML document or YAML mapping, or return None for anything else."""
     for parse in (json.loads, parse_toml, _parse_yaml):
         try:
             loaded = parse(text)
@@ -182,13 +184,13 @@ def parse_document(text: str) -> Document | None:
 
 
 class _TooManyAliasesError(ValueError):
-    """A YAML document is huge once its aliases are expanded."""
+    """A YAML document is too large once its aliases are expanded."""
 
 
 def _parse_yaml(text: str) -> Any:
-    # BaseLoader reads everything as text, because a chain id can look like a number.
+    # BaseLoader keeps every scalar as a string, which matters because a chain ID can look like a number.
     _check_size(yaml.compose(text, Loader=yaml.BaseLoader))
-    return yaml.load(text, Loader=yaml.BaseLoader)  # noqa: S506 - it constructs no objects
+    return yaml.load(text, Loader=yaml.BaseLoader)  # noqa: S506 - BaseLoader constructs no objects
 
 
 def _check_size(root: yaml.Node | None) -> None:
@@ -203,4 +205,4 @@ def _check_size(root: yaml.Node | None) -> None:
             return
         if len(pending) > _MAX_YAML_NODES:
             break
-    raise _TooManyAliasesError(f"has more than {_MAX_YAML_NODES:,} values once its aliases are expanded: remove them")
+    raise _TooManyAliasesError(f"the file expands to more than {_MAX_YAML_NODES:,} values; remove its YAML aliases")

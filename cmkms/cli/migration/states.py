@@ -1,4 +1,4 @@
-"""Reads the last signed height of a key from the files of another signer."""
+"""Read a key's last sign state from another signer's files."""
 
 from __future__ import annotations
 
@@ -23,13 +23,14 @@ from cmkms.core.votes.names import KeyId
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, SignState, parse_state
 from cmkms.keys.types import signed_by
 
-_OTHERWISE: Final = "without the newest state, use --above now"
+_OTHERWISE: Final = "if you do not have the latest state, use --above now"
 
 
 class LastSignature(Struct, frozen=True):
-    """The highest state that was found, and its file.
+    """The highest state that was found, and the file it came from.
 
-    `is_proven`: a signature in the file, or the key beside it, proves which key signed.
+    Attributes:
+        is_proven: Whether a signature in the file, or the key next to it, proves which key it belongs to.
     """
 
     state: SignState
@@ -39,42 +40,44 @@ class LastSignature(Struct, frozen=True):
 
 @explain_denied()
 def read_last_signature(paths: Sequence[Path], key_id: KeyId, pub_key: bytes) -> LastSignature:
-    """Return the last signature of `pub_key` on a chain by another signer, which must be stopped.
+    """Return the last signature that another, stopped signer made with `pub_key` on a chain.
 
-    `paths`: state files, or anything that `cmkms import` reads. The key itself can be missing.
+    `paths` may be state files or anything that `cmkms import` reads; the private key is not required. The returned HRS
+    is `NEVER` if every file is at height 0, which proves nothing.
 
-    `hrs` is NEVER if all files have height 0, which shows nothing. Raises OperatorError if there is no state, if a
-    state is damaged or of another key, or if the signer keeps its state in more homes than were named.
+    Raises:
+        OperatorError: If there is no state, if a state is corrupt or belongs to another key, or if the signer keeps its
+            state in more homes than were given.
     """
     named = ", ".join(map(str, paths))
     homes_of_chain = [narrow_to(chain, pub_key) for chain in find_chains(paths) if chain.id in {None, key_id}]
     if not homes_of_chain:
-        raise OperatorError(f"{named}: has no chain {key_id!r}")
+        raise OperatorError(f"chain {key_id!r} was not found in {named}")
     if candidates := ambiguous_states(homes_of_chain):
-        raise OperatorError(f"{describe_ambiguity(candidates)}, or, {_OTHERWISE}")
+        raise OperatorError(f"{describe_ambiguity(candidates)}; {_OTHERWISE}")
     with_state = [chain for chain in homes_of_chain if chain.files.states]
     if not with_state:
-        raise OperatorError(f"{named}: is a key, not a state. Name the state file, or, {_OTHERWISE}")
+        raise OperatorError(f"{named} is a key, not a state; specify the state file or, {_OTHERWISE}")
     found = [chain for chain in with_state if not all(map(is_missing, chain.files.states))]
     if not found:
         raise OperatorError(
-            f"{with_state[0].files.states[0]}: no such file, so the last signed height is not known. For a new key, "
+            f"{with_state[0].files.states[0]} does not exist, so the last signed height is unknown. For a new key, "
             f"use --never-signed; {_OTHERWISE}"
         )
     homes = Counter(chain.signer for chain in found)
     short = next((chain for chain in found if chain.homes_needed > homes[chain.signer]), None)
     if short is not None:
         raise OperatorError(
-            f"{short.home}: only some homes of {short.signer} have the last signed height. Name {short.homes_needed} "
-            f"homes with their states; {_OTHERWISE}"
+            f"{short.home}: not every home of {short.signer} records the last signed height. Specify "
+            f"{short.homes_needed} homes that include their states; {_OTHERWISE}"
         )
     keys = {path: public_key_of(path, chain.key_type) for chain in found for path in chain.files.keys}
     for path, key in keys.items():
         if key not in {None, pub_key}:
             theirs, ours = (b64encode(public or b"").decode() for public in (key, pub_key))
             raise OperatorError(
-                f"{path}: is another key (public key {theirs}) than the key here ({ours}), so the state "
-                f"beside it does not count. Give the state of the key here; {_OTHERWISE}"
+                f"{path} is a different key (public key {theirs}) from this cluster's ({ours}), so the state next to "
+                f"it does not apply. Specify the state for this cluster's key; {_OTHERWISE}"
             )
     state, where = last_signature_of(found, key_id, partial(signed_by, pub_key))
     has_keys = all(chain.files.keys for chain in found) and None not in keys.values()
@@ -82,30 +85,32 @@ def read_last_signature(paths: Sequence[Path], key_id: KeyId, pub_key: bytes) ->
 
 
 def ambiguous_states(found: Sequence[ForeignChain]) -> list[Path]:
-    """Return the differing files that may each be the state, unless the operator has named one."""
+    """Return the conflicting candidates for the state file, unless the operator has named one."""
     if any(chain.is_state_file for chain in found):
         return []
     return [path for chain in found for path in chain.files.rival_states]
 
 
 def describe_ambiguity(candidates: Sequence[Path]) -> str:
-    return f"{' and '.join(map(str, candidates))} differ, and either may be the signer's state. Name the right file"
+    return (
+        f"{' and '.join(map(str, candidates))} differ, and either could be the signer's state. Specify the correct file"
+    )
 
 
 @explain_denied()
 def last_signature_of(
     found: list[ForeignChain], key_id: KeyId, verify: Callable[[bytes, bytes], bool]
 ) -> tuple[SignState, str]:
-    """Return the highest state in these homes, and its file. Raises OperatorError if a state is damaged."""
+    """Return the highest state in these homes and its file, raising OperatorError if any state is corrupt."""
     files = [path for chain in found for path in chain.files.states]
     states = {path: _read(path, key_id, verify) for path in files if not is_missing(path)}
     if not states:
         return SignState(NEVER), "there is no state file"
     path, last = max(states.items(), key=lambda item: (item[1].hrs, item[1].sign_bytes is not None))
     if last.hrs == NEVER:
-        return last, f"{path} has height 0, so it does not show what was signed"
+        return last, f"{path} is at height 0, so it does not show what has been signed"
     if len({state.sign_bytes for state in states.values() if state.hrs == last.hrs and state.sign_bytes}) > 1:
-        # The states have different signatures for one vote, so cmkms signs nothing there.
+        # The states disagree about what was signed at this HRS, so block it.
         last = SignState(last.hrs)
     return last, str(path)
 
@@ -114,9 +119,9 @@ def _read(path: Path, key_id: KeyId, verify: Callable[[bytes, bytes], bool]) -> 
     content = read_bounded(path, MAX_STATE_FILE_BYTES)
     document = parse_document(read_text(path)) or {}
     if "last_height" in document:
-        # This old form has sign-bytes that no node asks for any more, so only height, round and step count.
+        # No node requests this legacy format's sign-bytes any more, so use only the height, round and step.
         content = json.dumps({name: document.get(f"last_{name}") for name in ("height", "round", "step")}).encode()
     if not path.name.endswith(SHARE_STATE):
         return parse_state(content, str(path), key_id, verify)
-    # The partial signature verifies with no key, but a whole signature may have been made from it.
+    # A partial signature cannot be verified, but it may have contributed to a complete one.
     return SignState(parse_state(content, str(path), key_id, lambda _bytes, _signature: True).hrs)

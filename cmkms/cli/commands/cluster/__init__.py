@@ -1,1 +1,1 @@
-"""`cmkms cluster`: commands for the whole cluster."""
+"""The `cmkms cluster` commands: creation, activation, membership changes and leadership transfer."""

@@ -1,8 +1,8 @@
-"""Approves a membership change for every key of a chain, and waits until it is in force.
+"""Approve a membership change for every key of a chain, and wait for it to take effect.
 
-Each key has its own roster. If a pending key missed a change, its transaction would hand the validator to the old
-members. All keys are approved as early as possible, because a key in shares also waits for the operators of the other
-machines, and a new machine receives the other keys only after it has joined the one in use.
+Each key has its own roster. If a pending key missed a change, completing the rotation would hand the validator back to
+the old members. All keys are approved as early as possible, because a shared key also needs approval on the other
+hosts, and a new host receives the other keys only after it has joined the roster of the key in use.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ from cmkms.replica.control.requests import (
 )
 
 _FOLLOW_SECONDS: Final = 2.0
-"""How long to wait for the last members after the change is in force. Each needs one heartbeat."""
+"""How long to wait for lagging members once a change has taken effect. Each needs one heartbeat to catch up."""
 _RETRIES: Final = 2
-"""How often a change is approved again on top of another operator's change."""
+"""How many times to approve a change again after another operator's change has superseded it."""
 _CONTINUE: Final = (
-    "What you typed is saved, and your approval counts for a day. Run the command again to continue. The log shows why "
-    "a replica is not reached (`peer unreachable`)"
+    "Your change has been saved, and your approval is valid for one day. Run the command again to resume. If a "
+    "replica cannot be reached, look for `peer unreachable` in the log"
 )
 
 
@@ -47,17 +47,17 @@ def approve(
     seconds: float,
     confirmed: PlanReply | None = None,
 ) -> None:
-    """Approve a change on this replica, and wait until all keys that sign or may come to sign have it.
+    """Approve a change on the local replica, and wait until it applies to every current or pending key.
 
     Args:
         chains: A client for each chain.
-        request: Returns the change for a key, or None to leave the key alone.
-        seconds: How long to wait.
-        confirmed: The plan for one key that the operator has seen. That key gets exactly this change or none.
+        request: Returns the change for a key, or None to skip the key.
+        seconds: Timeout.
+        confirmed: A plan that the operator has reviewed. Its key gets exactly this change or none at all.
 
     Raises:
-        OperatorError: The confirmed plan is no longer possible.
-        UnavailableError: The time is up. The message says what the change waits for.
+        OperatorError: If the confirmed plan is no longer possible.
+        UnavailableError: On timeout. The message explains what the change is waiting for.
     """
     unfinished = [_ChainChange(chain, request, confirmed) for chain in chains]
 
@@ -77,7 +77,7 @@ def approve(
 
 
 class _ChainChange:
-    """The change of all keys of one chain, including keys that become active while it is under way."""
+    """Tracks a change across all keys of one chain, including keys that are activated while it is in progress."""
 
     def __init__(
         self, replica: ReplicaClient, request: Callable[[ServedKey], Plan | None], confirmed: PlanReply | None
@@ -88,7 +88,7 @@ class _ChainChange:
         self._changes: dict[KeyId, _KeyChange] = {}
 
     def advance(self) -> None:
-        """Advance every key, and print the result. Raises NotYetError until all keys that matter have the change."""
+        """Advance every key and print the result, or raise NotYetError if a required key is still pending."""
         keys = [key for key in self._replica.served_keys() if key.is_active]
         done: list[_Outcome] = []
         waits: list[NotYetError] = []
@@ -114,14 +114,14 @@ class _ChainChange:
 
 
 class _Outcome(NamedTuple):
-    """The membership of a key once its change has taken effect, and whether the change altered anything."""
+    """A key's membership after the change, and whether the change altered anything."""
 
     progress: Progress
     has_effect: bool
 
 
 class _KeyChange:
-    """The change of one key, from its plan until it is in force."""
+    """Tracks one key's change from planning until it takes effect."""
 
     def __init__(self, replica: ReplicaClient, request: Plan, confirmed: PlanReply | None) -> None:
         self._replica = replica
@@ -134,44 +134,47 @@ class _KeyChange:
 
     @property
     def is_lowering(self) -> bool:
-        """Whether a watermark reset was approved. Even a replaced key must finish it, or it would count as in use."""
+        """Whether a watermark reset was approved.
+
+        Even a superseded key must complete the reset, or it would appear to be the key in use.
+        """
         return self._approved is not None and self._approved.lowers_to is not None
 
     def advance(self) -> _Outcome:
-        """Take the next step.
+        """Approve the change if necessary, and check its progress.
 
         Raises:
-            NotYetError: The change has not taken effect yet.
-            WaitAbortedError: The members voted for something else.
+            NotYetError: If the change has not taken effect yet.
+            WaitAbortedError: If the members chose a different roster.
         """
         plan = self._approved = self._approved or self._approve()
         try:
             progress = self._replica.call(GetProgress())
         except OperatorError as error:
-            raise NotYetError(error) from None  # The key was retired a moment ago.
+            raise NotYetError(error) from None  # The key has just been retired.
         if plan.has_effect:
             self._require_in_effect(plan, progress)
         return _Outcome(progress, plan.has_effect)
 
     def _require_in_effect(self, plan: PlanReply, progress: Progress) -> None:
         if progress.generation == plan.generation:
-            raise NotYetError(progress.waiting_for or "the members vote")
+            raise NotYetError(progress.waiting_for or "the members are voting")
         if ({*progress.members}, progress.quorum_size) != ({*plan.members}, plan.quorum_size):
             if not self._retries:
                 raise WaitAbortedError(
-                    f"nothing was changed: {', '.join(progress.members)} sign, {progress.quorum_size} together. A "
-                    f"new member may have been offline. Run the command again"
+                    f"nothing was changed: the members are {', '.join(progress.members)}, with a quorum of "
+                    f"{progress.quorum_size}. A new member may have been offline; run the command again"
                 )
             self._approved, self._retries = None, self._retries - 1
-            raise NotYetError("another change came first")
+            raise NotYetError("another change took effect first")
         self._follow_until = self._follow_until or time.monotonic() + _FOLLOW_SECONDS
         if progress.lagging and time.monotonic() < self._follow_until:
-            raise NotYetError(f"in force; not ready yet: {', '.join(progress.lagging)}")
+            raise NotYetError(f"the change has taken effect; still waiting for {', '.join(progress.lagging)}")
 
     def _approve(self) -> PlanReply:
         try:
             plan = self._confirmed or self._replica.call(replace(self._request, allow_no_effect=True))
-            # With key shares, even a finished change is written to the list of this machine.
+            # With key shares, even a completed change must be recorded in this host's approved list.
             if plan.has_effect or self._replica.call(GetProgress()).in_shares:
                 self._replica.call(Change.approving(self._request, plan.generation))
         except OperatorError as error:
@@ -182,23 +185,23 @@ class _KeyChange:
             raise NotYetError("; ".join(reasons)) from None
         if plan.has_effect and plan.approvals > 1 and not self._confirmed:
             members = ", ".join(plan.former_members)
-            typer.echo(f"{self._replica.chain:<12} needs this command on {plan.approvals} of {members}")
+            typer.echo(f"{self._replica.chain:<12} run this command on {plan.approvals} of {members}")
         return plan
 
 
 def _report(chain_id: ChainId, outcome: _Outcome) -> None:
-    """Print the result of a change that is in force."""
+    """Print the outcome of a completed change."""
     done = outcome.progress
-    signed = f"done: chain {chain_id} is signed for by {', '.join(done.members)}"
+    signed = f"done: the members for chain {chain_id} are {', '.join(done.members)}"
     if not outcome.has_effect:
-        void = ". Earlier approvals on this replica are void" if done.in_shares else ""
-        typer.echo(f"{signed}, as before; {done.quorum_size} sign together{void}")
+        void = ". Earlier approvals on this replica have been revoked" if done.in_shares else ""
+        typer.echo(f"{signed}, as before (quorum {done.quorum_size}){void}")
         return
-    typer.echo(f"{signed}; member list {done.generation}")
+    typer.echo(f"{signed} (membership version {done.generation})")
     for member in done.lagging:
-        typer.echo(f"{member} has not followed yet: {printable(done.guards.get(member, 'not connected'))}")
+        typer.echo(f"{member} has not applied the change yet: {printable(done.guards.get(member, 'not connected'))}")
     if done.in_shares and done.quorum_size == len(done.members):
         typer.echo(
-            "If one machine is lost now, the key is lost. So each machine keeps its old share until you add a "
-            "replica, or run `cmkms shares delete-old` there"
+            "Losing any one host would now lose the key, so each host keeps its old share until you add a replica or "
+            "run `cmkms shares delete-old` there"
         )

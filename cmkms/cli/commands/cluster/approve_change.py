@@ -1,6 +1,6 @@
-"""`cmkms cluster change` and `lower`: change the members of a chain, or lower their guards.
+"""`cmkms cluster change` and `reset-watermark`: low-level membership changes and watermark resets.
 
-A command only approves a change. The replicas make it by themselves after enough operators approved it.
+These commands only record an approval. The replicas carry out the change once enough operators have approved it.
 """
 
 from __future__ import annotations
@@ -29,20 +29,22 @@ from cmkms.replica.control.requests import (
 def change(
     chain: OnlyChain = None,
     member: Annotated[
-        list[str] | None, flag("--member ID", "A replica to keep or add. Repeat. Default: members and peers.")
+        list[str] | None,
+        flag("--member ID", "Replica to keep or add. Repeatable. Default: all current members and peers."),
     ] = None,
     home: HomeDir = None,
     yes: Yes = False,
     shares: Annotated[
-        bool, flag("--shares", "Split the key into shares, so that no machine has the whole key (docs/KEYS.md).")
+        bool, flag("--shares", "Split the key into shares so that no host holds the whole key (docs/KEYS.md).")
     ] = False,
-    plan_only: Annotated[bool, flag("--plan", "Only show what would be done.")] = False,
+    plan_only: Annotated[bool, flag("--plan", "Show the plan without applying it.")] = False,
     seconds: Timeout = 60,
 ) -> None:
-    """Change which replicas sign, after you wrote the new `peer` lists yourself.
+    """Apply a membership change after editing the `peer` lists by hand.
 
-    `cmkms cluster add` and `remove` do both. Run this on a replica that signs, while all run. The nodes stay connected,
-    and wait for a moment. If you interrupt the command, the change continues.
+    `cmkms cluster add` and `cmkms cluster remove` do both steps for you. Run this on an active member while all
+    replicas are running. The nodes stay connected, and signing pauses briefly. The change continues even if you
+    interrupt the command.
     """
     if shares:
         split_keys(home, chain, seconds, yes=yes, plan_only=plan_only)
@@ -54,17 +56,17 @@ def change(
     def request(key: ServedKey) -> Plan:
         if key.id == in_use.id:
             return Plan(members=member)
-        # The other keys follow the one in use. Shares still go only to identities that were approved here.
+        # Other keys follow the key in use, but shares still go only to identities approved on this host.
         return Plan(members=plan.members, identities=None if key.in_shares else plan.identities)
 
     def lags(key: ServedKey) -> bool:
         try:
             return replica.for_key(key).call(replace(request(key), allow_no_effect=True)).has_effect
         except OperatorError:
-            return True  # A new member has yet to receive this key.
+            return True  # A new member has not received this key yet.
 
     if not plan.has_effect and not any(lags(key) for key in others if key.is_current):
-        plan = replica.for_key(in_use).call(Plan(members=member))  # This explains why there is nothing to do.
+        plan = replica.for_key(in_use).call(Plan(members=member))  # Raises with an explanation of why nothing changes.
     show_plan(plan)
     if plan_only:
         return
@@ -72,47 +74,50 @@ def change(
     approve([ReplicaClient(home, in_use.id)], request, seconds, confirmed=plan)
 
 
-def lower(
-    height: Annotated[int, flag("--to HEIGHT", "Sign again above this height; 0: from the beginning.", min=0)],
+def reset_watermark(
+    height: Annotated[
+        int, flag("--to HEIGHT", "Resume signing above this height; 0 starts from the beginning.", min=0)
+    ],
     chain: OnlyChain = None,
     home: HomeDir = None,
     yes: Yes = False,
     confirm: ChainAgain = None,
     seconds: Timeout = 300,
 ) -> None:
-    """Sign again from a lower height, on a test network that was reset with its old chain id.
+    """Reset the watermark after a testnet restarts with the same chain ID.
 
-    On a chain that continues, this makes the key sign twice, which costs the stake. Run the same command on every
-    replica, while all run. After the last one, all guards start again together.
+    Never use this on a chain that has not been reset: the validator would double-sign and be slashed.
+
+    Run the same command on every replica while all of them are running. The guards are reset together after the last
+    approval.
     """
     replica = ReplicaClient(home, chain)
     plan = replica.call(Plan(lower_to=height))
     replica.chain = name = chain_named(plan.key_id)
     typer.echo(
-        f"chain        {name}, signed up to {plan.watermark}\n"
-        f"becomes      signed up to {plan.lowers_to}: the guards forget everything above it\n"
-        f"needs        this command on each of {', '.join(plan.members)}"
+        f"chain        {name}, signed up to {plan.watermark}\nreset to     {plan.lowers_to}; the guards will forget "
+        f"everything above it\nrequires     this command on each of {', '.join(plan.members)}"
     )
-    what = f"let this guard forget what it signed above height {height}"
+    what = f"make this guard forget what it signed above height {height}"
     confirm_by_chain_id(plan.key_id, confirm, what, yes=yes)
     if replica.call(Plan(lower_to=height)).watermark != plan.watermark:
         raise OperatorError(
-            f"chain {name} continues: the key has signed more since you were asked. Nothing was changed. If the chain "
-            f"was really reset, stop its old nodes, and run this again"
+            f"chain {name} is still running: the key signed more votes while you were confirming. Nothing was "
+            "changed. If the chain really was reset, stop its old nodes and try again"
         )
     approve([replica], lambda key: Plan(lower_to=height) if key.height > height else None, seconds, confirmed=plan)
 
 
 def show_plan(plan: PlanReply) -> None:
     typer.echo(f"chain        {chain_named(plan.key_id)}, signed up to {plan.watermark}")
-    typer.echo(f"members      {', '.join(plan.former_members)} (member list {plan.generation})")
-    typer.echo(f"becomes      {', '.join(plan.members)}; {plan.quorum_size} sign together")
+    typer.echo(f"members      {', '.join(plan.former_members)} (membership version {plan.generation})")
+    typer.echo(f"change to    {', '.join(plan.members)} (quorum {plan.quorum_size})")
     for members, text in (
-        (plan.new, "gets a new guard, which starts above everything that was signed"),
-        (plan.away, "is offline or has a disabled guard. It stays a member, and joins later"),
-        (plan.dropped, "signs no more. Stop it when this is done"),
+        (plan.new, "gets a new guard, which starts above everything signed so far"),
+        (plan.away, "is offline or has a disabled guard; it remains a member and will catch up later"),
+        (plan.dropped, "will no longer sign; stop it once the change is complete"),
     ):
         for member in members:
             typer.echo(f"  {member}   {text}")
     if plan.approvals > 1:
-        typer.echo(f"needs        this command on {plan.approvals} of {', '.join(plan.former_members)}")
+        typer.echo(f"requires     this command on {plan.approvals} of {', '.join(plan.former_members)}")

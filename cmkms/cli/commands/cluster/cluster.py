@@ -1,4 +1,4 @@
-"""`cmkms cluster`: commands for the whole cluster."""
+"""The `cmkms cluster` command group, and its `init`, `wait` and `handover` commands."""
 
 from __future__ import annotations
 
@@ -14,13 +14,14 @@ from typing import Annotated, Final
 import typer
 from msgspec.structs import replace
 
+from cmkms.cli.commands.cluster.activate import activate
 from cmkms.cli.commands.cluster.add_replace_remove import add, remove, renew_guard
-from cmkms.cli.commands.cluster.approve_change import change, lower
-from cmkms.cli.commands.cluster.begin import begin
+from cmkms.cli.commands.cluster.approve_change import change, reset_watermark
 from cmkms.cli.commands.cluster.history import history
-from cmkms.cli.commands.guard import birth
+from cmkms.cli.commands.guard import retry_activation
 from cmkms.cli.commands.key import KeyTypeName, make_key
 from cmkms.cli.commands.status import ChainName, can_sign_sentence, print_can_sign
+from cmkms.cli.help import SectionedGroup
 from cmkms.cli.home_set import (
     FROM_STATE,
     HomeChain,
@@ -58,69 +59,75 @@ from cmkms.replica.home.key_life import stored_key_in_use
 from cmkms.signing.shares.shamir import usual_threshold
 
 _HANDOVER_SECONDS: Final = 10.0
-"""It takes a round trip, or an election where that fails."""
+"""Timeout for a leadership transfer, which takes one round trip, or an election if that fails."""
 
-app = typer.Typer()
+app = typer.Typer(cls=SectionedGroup)
 
 
 @takes_settings(without=("home", "id", "peer"))
 def init(
     flags: Flags,
-    node: Annotated[list[str], flag("--node ID=HOST:PORT", "A replica, and its address for the others. Repeat.")],
-    out: Annotated[Path, flag("--out DIR", "Directory for the new homes.")],
-    key: Annotated[Path | None, flag("--key FILE", "The consensus key: a priv_validator_key.json.")] = None,
-    new_key: Annotated[bool, flag("--generate-key", "Make a new key, for a new validator.")] = False,
+    replicas: Annotated[
+        list[str], flag("--replica ID=HOST:PORT", "ID and peer address of a replica. Repeat for each replica.")
+    ],
+    out: Annotated[Path, flag("--out DIR", "Directory in which to create the homes.")],
+    key: Annotated[Path | None, flag("--key FILE", "Consensus key, as a priv_validator_key.json file.")] = None,
+    new_key: Annotated[bool, flag("--generate-key", "Generate a key for a new validator.")] = False,
     key_type: KeyTypeName = ED25519.name,
-    state: Annotated[Path | None, flag("--state FILE", "The last signed height: priv_validator_state.json.")] = None,
+    state: Annotated[Path | None, flag("--state FILE", "Last sign state, as a priv_validator_state.json file.")] = None,
     *,
     shares: Annotated[
-        bool, flag("--shares", "Use key shares, so that no machine has the whole key (docs/KEYS.md).")
+        bool, flag("--shares", "Use key shares so that no host holds the whole key (docs/KEYS.md).")
     ] = False,
     threshold: Annotated[
-        int | None, flag("--threshold N", "How many replicas must sign together (default: two thirds).")
+        int | None, flag("--threshold N", "Number of shares needed to sign. Default: two thirds of the replicas.")
     ] = None,
     recovery: Annotated[
-        str | None, flag("--recovery PUBKEY", "Also encrypt each share for this key: see `cmkms shares recovery-key`.")
+        str | None, flag("--recovery PUBKEY", "Also encrypt each share to this key; see `cmkms shares recovery-key`.")
     ] = None,
 ) -> None:
-    """Make the homes of all replicas of a cluster. Copy each home to its machine.
+    """Generate a home directory for each replica of a new cluster.
 
-    All replicas get the same settings. Nothing is overwritten. The replicas sign after `cmkms cluster begin`; if they
-    make their own key shares, they sign at once.
+    Copy each home to its host afterwards. All replicas get the same settings, and existing files are never overwritten.
+    The replicas do not sign until you run `cmkms cluster activate`, unless they generate a new key as shares, in which
+    case they start signing immediately.
     """
     harden_process()
-    nodes = parse_nodes(node)
+    nodes = parse_nodes(replicas)
     if len(nodes) == 1:
-        raise ConfigError(
-            "--node: names one replica, expected several. `cmkms init` makes the home of a single replica"
-        )
-    # With the peer list, `raft_addr` can be any address, because the others use the list.
+        raise ConfigError("--replica: a cluster needs more than one replica; use `cmkms init` for a standalone replica")
+    # Given a peer list, `raft_addr` can be any address, because peers connect to the one in the list.
     check_flags(replace(flags, id=nodes[0].id, peer=tuple(map(str, nodes))))
     whole = _whole_key(key, key_type, new_key=new_key)
     threshold = _threshold(len(nodes), threshold, flags, shares=shares)
     if threshold and new_key:
-        raise OperatorError("--generate-key: with --shares the replicas make the key themselves, and no machine has it")
+        raise OperatorError(
+            "--generate-key cannot be combined with --shares: the replicas generate the key jointly, so that no host "
+            "ever holds it"
+        )
     if recovery is not None:
         parse_given("--recovery", recovery, parse_recovery_key)
         if not threshold:
-            raise OperatorError("--recovery: is for key shares. Add --shares")
+            raise OperatorError("--recovery requires --shares")
     content, last = (None, "") if state is None else _read_state(state, flags.chain_id, None if new_key else whole)
     flags = fit_ttl(flags, nodes)
     chains = (HomeChain(flags.chain_id or "", flags.validator_addr, whole),)
     homes = HomeSet(out.absolute(), nodes, flags, chains, content, threshold, recovery_key=recovery or "")
     members = make_homes(homes)
-    typer.echo(f"Made {len(members)} homes in {homes.out}, with this peer list:")
+    typer.echo(f"Created {len(members)} home directories in {homes.out}, with this peer list:")
     for member in members:
         typer.echo(f"  {member}")
     if whole is not None:
         what = "a share of the" if threshold else "the new" if new_key else "the"
-        typer.echo(f"Each has {what} key of validator {whole.address}.")
+        typer.echo(f"Each contains {what} key for validator {whole.address}.")
     if threshold:
-        typer.echo(f"The key is split: {threshold} of {len(members)} replicas sign together.")
+        typer.echo(f"The key is split into shares: {threshold} of {len(members)} replicas are needed to sign.")
         typer.echo(_if_homes_are_lost(len(members) - threshold, key, recovery))
     if last:
-        typer.echo(f"Each has the last signed height, {last} (height/round/step). `cmkms cluster begin` uses it.")
-    with suppress(ConfigError):  # A setting is missing. The next steps name it.
+        typer.echo(
+            f"Each contains the last sign state, {last} (height/round/step), which `cmkms cluster activate` will use."
+        )
+    with suppress(ConfigError):  # A missing setting is reported in the next steps.
         for warning in load_config(Flags(home=str(homes.path(nodes[0]))), {}).warnings:
             typer.echo(f"Warning: {warning}", err=True)
     _print_next_steps(homes, new_key=new_key)
@@ -128,43 +135,47 @@ def init(
 
 def _if_homes_are_lost(spare: int, key: Path | None, recovery: str | None) -> str:
     if recovery:
-        return "One home and the recovery key are enough to rebuild the key."
+        return "The key can be rebuilt from any one home and the recovery key."
     if key is not None:
-        return f"If more than {spare} of the homes are lost, only {key} has the key: keep it offline."
+        return (
+            f"If more than {spare} of the homes are lost, {key} will be the only copy of the key, so keep it offline."
+        )
     return (
-        f"If more than {spare} of the homes are lost, the key is lost, because no backup has the shares. "
-        f"A recovery key prevents that: `cmkms shares recovery-key`."
+        f"If more than {spare} of the homes are lost, the key is lost too, because backups do not include the shares. "
+        "To prevent this, create a recovery key with `cmkms shares recovery-key`."
     )
 
 
 def _whole_key(key: Path | None, key_type: str, *, new_key: bool) -> WholeKey | None:
     if key is not None and new_key:
-        raise OperatorError("--key and --generate-key: expected one of them, or none")
+        raise OperatorError("--key and --generate-key are mutually exclusive")
     if key_type != ED25519.name and not new_key:
-        raise OperatorError(f"--type {key_type}: is for --generate-key only. The file of --key has its own type")
+        raise OperatorError(
+            f"--type {key_type} requires --generate-key; a file passed with --key specifies its own type"
+        )
     return make_key(key_type) if new_key else None if key is None else load_key_file(key)
 
 
 def _threshold(count: int, given: int | None, flags: Flags, *, shares: bool) -> int:
-    """Return how many replicas sign together; 0 if each has the whole key."""
+    """Return the signing threshold, or 0 if every replica holds the whole key."""
     if not shares:
         if given is not None:
-            raise OperatorError("--threshold: is for key shares. Add --shares")
+            raise OperatorError("--threshold requires --shares")
         return 0
     if flags.chain_id is None:
-        raise OperatorError("--shares: needs the chain of the key. Add --chain-id")
+        raise OperatorError("--shares requires --chain-id")
     wanted = usual_threshold(count) if given is None else given
     if not count // 2 < wanted <= count:
         raise OperatorError(
-            f"--threshold {wanted}: expected {majority(count)} to {count}, because a majority must sign together"
+            f"--threshold {wanted}: expected {majority(count)} to {count}, because signing must require a majority"
         )
     return wanted
 
 
 def _read_state(path: Path, chain_id: str | None, key: WholeKey | None) -> tuple[bytes, str]:
-    """Read a state file, and check its chain and key. Return its content and the last signed height."""
+    """Read a state file, verify its chain and key, and return its contents and last signed HRS."""
     if key is None or chain_id is None:
-        raise OperatorError("--state: needs the key and the chain, to check the file. Add --key and --chain-id")
+        raise OperatorError("--state requires --key and --chain-id, which are needed to verify the file")
     try:
         content = read_bounded(path, MAX_STATE_FILE_BYTES)
     except FileNotFoundError:
@@ -175,41 +186,45 @@ def _read_state(path: Path, chain_id: str | None, key: WholeKey | None) -> tuple
 def _print_next_steps(homes: HomeSet, *, new_key: bool) -> None:
     replicas_make_key = homes.threshold > 0 and homes.key is None
     missing = [name for name in ("chain_id", "validator_addr") if not getattr(homes.flags, name)]
-    before = [f"Write {' and '.join(missing)} into the config.toml of every home."] if missing else []
+    before = [f"Set {' and '.join(missing)} in the config.toml of every home."] if missing else []
     if new_key:
         shown = f"cmkms key show --home {shlex.quote(str(homes.path(homes.nodes[0])))}"
-        before.append(f"Register the new key on the chain, in its genesis file or as a new validator:\n{shown}")
+        before.append(f"Register the new key on the chain, in the genesis file or as a new validator:\n{shown}")
     elif homes.key is None and not replicas_make_key:
         before.append(
-            "Copy the same priv_validator_key.json (mode 0600) into priv/ of every home, because they have no key yet."
+            "The homes have no key yet. Copy the same priv_validator_key.json (mode 0600) into priv/ in each of them."
         )
     chain = shlex.quote(homes.flags.chain_id) if homes.flags.chain_id else "CHAIN"
 
-    def begin(home: str) -> str:
+    def activation_step(home: str) -> str:
         if replicas_make_key:
-            made = "The replicas make the key when all are connected, and sign at once. Register the key on the chain:"
+            made = (
+                "Once all replicas are connected, they generate the key and start signing. Register the key on "
+                "the chain:"
+            )
             return f"{made}\n{command_for_home(home, 'key show')}"
         if new_key:
-            once = "Confirm on one replica that the key is new. Signing then starts:"
-            return f"{once}\n{command_for_home(home, f'cluster begin {chain} --never-signed')}"
-        command = command_for_home(home, f"cluster begin {chain}")
+            once = "To start signing, confirm on one replica that the key is new:"
+            return f"{once}\n{command_for_home(home, f'cluster activate {chain} --never-signed')}"
+        command = command_for_home(home, f"cluster activate {chain}")
         return begin_step(command if homes.flags.rpc else f"{command} {FROM_STATE}")
 
-    print_next(homes, before, begin)
+    print_next(homes, before, activation_step)
 
 
 def wait(
     chain: ChainName = None,
     seconds: Timeout = 60,
     every: Annotated[
-        bool, flag("--all", "Also wait until every replica is connected and ready, and a node is served.")
+        bool, flag("--all", "Also wait until every replica is connected and ready, and a node is connected.")
     ] = False,
     home: HomeDir = None,
     http_addr: StatusAddr = None,
 ) -> None:
-    """Wait until the cluster can sign. For scripts, such as rolling restarts.
+    """Wait until the cluster can sign.
 
-    It asks the replica of this home. Exit code 0: it can sign. 1: it cannot, and the message shows why.
+    This is intended for scripts such as rolling restarts, and queries the local replica. Exits with 0 once the cluster
+    can sign, or prints the reason and exits with 1 on timeout.
     """
 
     def able_to_sign() -> NodeStatus:
@@ -226,10 +241,13 @@ def wait(
 
 
 def handover(
-    to: Annotated[str | None, argument("[ID]", "The new leader. Default: the best replica.")] = None,
+    to: Annotated[str | None, argument("[ID]", "ID of the new leader. Default: the best-placed replica.")] = None,
     home: HomeDir = None,
 ) -> None:
-    """Make another replica the leader. Run this on any replica."""
+    """Transfer leadership to another replica.
+
+    You can run this on any replica.
+    """
     before = ask_status(home).leader_id
     ReplicaClient(home).call(HandOver(to=to))
     asked_at = time.monotonic()
@@ -238,12 +256,12 @@ def handover(
         nonlocal asked_at
         status = ask_status(home)
         if status.leader_id == before and time.monotonic() > asked_at + _HANDOVER_SECONDS / 5:
-            asked_at = time.monotonic()  # A request is lost if it meets an election.
+            asked_at = time.monotonic()  # A request that coincides with an election is lost.
             with suppress(OperatorError, UnavailableError):
                 ReplicaClient(home).call(HandOver(to=to))
         is_done = status.leader_id == to if to else status.leader_id not in {"", before}
         if not is_done:
-            raise NotYetError("there is no new leader yet")
+            raise NotYetError("no new leader has been elected yet")
         return status
 
     status = wait_for(_HANDOVER_SECONDS, with_new_leader)
@@ -251,11 +269,11 @@ def handover(
 
 
 def _newer_states(home: str | None, status: NodeStatus) -> list[str]:
-    """Return which state files in this home are newer than the guards. The guards would sign those heights again."""
+    """Describe any state files in this home that are ahead of the guards, which could then double-sign."""
     try:
         config = load_config(Flags(home=home), os.environ)
     except (ConfigError, OSError):
-        # The settings may be flags of `cmkms start`, or the home may be on another machine or belong to another user.
+        # The settings may be flags to `cmkms start`, or the home may be on another host or owned by another user.
         return []
     newer: list[str] = []
     for chain in status.chains:
@@ -266,14 +284,25 @@ def _newer_states(home: str | None, status: NodeStatus) -> list[str]:
         try:
             state = state_at(path, key.id, partial(signed_by, b64decode(chain.pub_key.value)))
         except OperatorError as error:
-            newer.append(f"{error}. Start no node before")
+            newer.append(f"{error}. Do not start a node yet")
             continue
         if state is not None and state.hrs > HRS(guard.height, guard.round, Step(guard.step)):
-            why = f"the guard of {chain.chain_id} does not know {state.hrs.words} yet"
-            newer.append(f"{path}: {why}. Start no node before")
+            why = f"the guard for {chain.chain_id} has not been raised to {state.hrs.words}"
+            newer.append(f"{path}: {why}. Do not start a node yet")
     return newer
 
 
-for _command in (init, begin, add, renew_guard, remove, handover, wait, birth, change, history, lower):
+for _command in (
+    init,
+    activate,
+    add,
+    renew_guard,
+    remove,
+    handover,
+    wait,
+    retry_activation,
+    change,
+    history,
+    reset_watermark,
+):
     app.command()(_command)
-app.command("replace")(renew_guard)

@@ -1,4 +1,4 @@
-"""`cmkms cluster history`: which replicas signed for a chain, since when, who approved it, and its proofs."""
+"""`cmkms cluster history`: show a chain's membership history and verify its proofs."""
 
 from __future__ import annotations
 
@@ -33,23 +33,23 @@ def history(
         list[str] | None,
         flag(
             "--verify ID=KEY",
-            "Check the proofs, starting with the identity keys of the oldest members. Repeat for each of them, or "
-            "give the lines that `cmkms identity show` prints.",
+            "Verify the proofs, starting from the identity keys of the earliest members. Repeat for each of "
+            "them. Lines printed by `cmkms identity show` are also accepted.",
         ),
     ] = None,
     output: Output = OutputFormat.TEXT,
 ) -> None:
-    """Show which replicas signed for a chain, since when, and who approved it.
+    """Show a chain's membership changes and who approved them.
 
-    The replica may be running or stopped. With --verify, exit code 2 means that a proof is wrong. `cmkms history` shows
-    what else happened. Each key has its own history, and this is that of the key in use.
+    The replica may be running or stopped. Each key has its own history, and this shows the one for the key in use. With
+    --verify, exits with 2 if a proof is invalid. For other events, see `cmkms history`.
     """
     identities = dict(parse_given("--verify", line, _parse_key) for text in verify or () for line in text.split())
     files = load_keys(home, chain)[0].files
     rosters = roster_history(read_rosters(files), _current_roster(files))
     if not rosters:
         raise OperatorError(
-            f"chain {files.key_id} has no member list in this home. Activate it with `cmkms cluster begin`"
+            f"this home has no membership history for chain {files.key_id}; activate it with `cmkms cluster activate`"
         )
     checked = check_history(rosters, identities) if verify else ((roster, None) for roster in rosters)
     found = [(roster, str(error or "") if verify else None) for roster, error in checked]
@@ -64,7 +64,7 @@ def history(
 
 
 def _current_roster(files: GuardFiles) -> Roster | None:
-    """Return the roster that the home expects, with the threshold of key shares."""
+    """Return the roster that this home expects, with the key share threshold as its quorum if there is one."""
     marker = read_expected_guard(files.marker_file)
     if marker is None:
         return None
@@ -81,24 +81,24 @@ def _parse_key(text: str) -> tuple[str, bytes]:
     except ValueError:
         key = b""
     if len(key) != _KEY_BYTES:
-        raise ValueError("expected ID=KEY with the 64 hex digits that `cmkms identity show` prints after the #")
+        raise ValueError(
+            "expected ID=KEY, where KEY is the 64 hex digits that `cmkms identity show` prints after the #"
+        )
     return parse_replica_id(name), hashlib.sha256(key).digest()
 
 
 def _show(entry: KeptRoster, why: str | None) -> None:
     roster = entry.roster
     members = ", ".join(member.id for member in roster.members)
-    together = (
-        f"; {roster.needed} of {len(roster.members)} sign together" if len(roster.members) > 1 else " signs alone"
-    )
+    together = f" (quorum {roster.needed} of {len(roster.members)})" if len(roster.members) > 1 else " (standalone)"
     since = "" if entry.since is None else f"since {to_second(rfc3339(entry.since))} UTC, "
-    typer.echo(f"\nmember list {roster.number}  {printable(members)}{together}")
+    typer.echo(f"\nversion {roster.number}  {printable(members)}{together}")
     typer.echo(f"  {printable(since + entry.origin)}")
     if roster.lowered and roster.begins is not None:
-        typer.echo(f"  the guards were lowered to {roster.begins.hrs}")
+        typer.echo(f"  the watermark was reset to {roster.begins.hrs}")
     if why is not None:
-        proof = "the members have the keys that you gave" if entry.elected is None else "the proof is right"
-        typer.secho(f"  WRONG: {printable(why)}" if why else f"  ok: {proof}", fg="red" if why else "green")
+        proof = "the members match the keys you provided" if entry.elected is None else "the proof is valid"
+        typer.secho(f"  INVALID: {printable(why)}" if why else f"  ok: {proof}", fg="red" if why else "green")
 
 
 def _fields(entry: KeptRoster, why: str | None) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""`cmkms cluster change --shares`: splits the whole keys of a chain into key shares while they sign."""
+"""`cmkms cluster change --shares`: convert a chain's whole keys into key shares on a running cluster."""
 
 from __future__ import annotations
 
@@ -31,49 +31,53 @@ from cmkms.replica.control.requests import (
 )
 
 _RESTART_SECONDS: Final = 10.0
-"""How long a replica may be missing because the same command is restarting it."""
+"""How long a replica may be offline while the same command, run on its host, restarts it."""
 
 
 def split_keys(home: str | None, chain: str | None, seconds: float, *, yes: bool, plan_only: bool) -> None:
-    """Split the key in use and every whole key that may follow it, and print what the operator has to delete."""
+    """Split the key in use and any whole key that may succeed it, then list the copies to delete."""
     replica = ReplicaClient(home, chain)
     in_use, *others = replica.served_keys()
     chain = in_use.chain_id
     whole = [key for key in (in_use, *(key for key in others if key.is_current)) if not key.in_shares]
     if not whole:
         if _needs_threshold(replica) and not plan_only:
-            confirm(f"The split of chain {chain} was interrupted. Finish it?", yes=yes)
+            confirm(f"A previous key split for chain {chain} was interrupted. Finish it?", yes=yes)
             _adopt_threshold(ReplicaClient(home, chain), seconds)
             return
-        raise OperatorError(f"the key of chain {chain} has shares already: `cmkms shares show`")
+        raise OperatorError(f"the key for chain {chain} is already split into shares; see `cmkms shares show`")
     before = [replica.for_key(key).call(GetShares()) for key in whole]
     if any(info.is_external for info in before):
         raise OperatorError(
-            f"the key of chain {chain} is in a store or device that has given this replica no copy to split. "
-            f"`cmkms key rotate {quote(chain)} --shares` generates a new key in shares"
+            f"the key for chain {chain} cannot be split because it is held in a store or device that does not export "
+            f"it. To generate a new key as shares, run `cmkms key rotate {quote(chain)} --shares`"
         )
     for key in whole:
         replica.require_approved(key)
     what = "the key" if len(whole) == 1 else f"the {len(whole)} keys"
     holders, threshold = before[0].holders, before[0].next_threshold
-    typer.echo(f"{', '.join(holders)} get a share each of {what} of chain {chain}; {threshold} sign together.")
-    typer.echo("Run the same command on each of them. Each then continues with its share.")
+    typer.echo(
+        f"{', '.join(holders)} will each get a share of {what} for chain {chain}, with a threshold of {threshold}."
+    )
+    typer.echo("Run the same command on each of them to switch it over to its share.")
     if plan_only:
         return
     confirm("Continue?", yes=yes)
-    status = wait_for(min(seconds, _RESTART_SECONDS), partial(_status_with_all_online, home), "Every replica must run")
+    status = wait_for(
+        min(seconds, _RESTART_SECONDS), partial(_status_with_all_online, home), "All replicas must be running"
+    )
     if any(info.needs_reopening for info in before):
         replica.call(Reopen())
-    # One key after the other, because the restart that follows a split would interrupt the next one.
+    # Split one key at a time, because the restart that follows a split would interrupt the next one.
     *_, done = [_split(replica.for_key(key), seconds) for key in whole]
     _adopt_threshold(ReplicaClient(home, chain), seconds)
-    typer.echo(f"done: {done.threshold} of {len(done.holders)} replicas sign together")
+    typer.echo(f"done: {done.threshold} of {len(done.holders)} replicas are needed to sign")
     elsewhere = {b64decode(other.pub_key.value).hex() for other in status.chains if other.chain_id != chain}
     if any(info.pub_key in elsewhere for info in before):
-        typer.echo("Another chain signs with the same key. Keep the whole key until that chain uses shares too.")
-        typer.echo("`cmkms key check` lists the copies that no chain needs.")
+        typer.echo("Another chain uses the same key. Keep the whole key until that chain has switched to shares too.")
+        typer.echo("`cmkms key check` lists the copies that are no longer needed.")
         return
-    typer.echo(f"Keep one whole copy of {what} offline. Then remove all others from every machine and its backups:")
+    typer.echo(f"Keep one copy of {what} offline, and delete all others from every host and backup:")
     for step in _removal_steps(home, [key.id for key in whole]):
         typer.echo(printable(f"  {step}"))
 
@@ -86,7 +90,7 @@ def _status_with_all_online(home: str | None) -> NodeStatus:
 
 
 def _split(key: ReplicaClient, seconds: float) -> SharesReply:
-    """Order the split of one key, again after each restart of the replica, and return the state of its shares."""
+    """Request the split of one key, repeating the request if the replica restarts, and return the result."""
     refusal: OperatorError | None = None
 
     def order() -> SharesReply:
@@ -96,24 +100,25 @@ def _split(key: ReplicaClient, seconds: float) -> SharesReply:
             try:
                 key.call(SplitKey())
             except OperatorError as error:
-                refusal = error  # The order stands, and the session starts as soon as it can.
+                refusal = error  # The request remains pending, and the split starts as soon as it can.
         if not info.epoch:
-            raise NotYetError(info.waiting_for or refusal or "new shares are being made")
+            raise NotYetError(info.waiting_for or refusal or "the new shares are being generated")
         return info
 
-    return wait_for(seconds, order, "`cmkms shares show` shows the progress")
+    return wait_for(seconds, order, "Check the progress with `cmkms shares show`")
 
 
 def _needs_threshold(replica: ReplicaClient) -> bool:
-    """Return whether the guards of a key still go by a majority, although its shares have a higher threshold."""
+    """Return whether any key's guards still use a majority quorum that is below its share threshold."""
     keys = (replica.for_key(key) for key in replica.served_keys() if key.is_current and key.in_shares)
     return any(key.call(GetProgress()).quorum_size < key.call(GetShares()).threshold for key in keys)
 
 
 def _adopt_threshold(replica: ReplicaClient, seconds: float) -> None:
-    """Raise the quorum of the guards to the threshold of the new shares.
+    """Raise the guards' quorum to the threshold of the new shares.
 
-    A first roster does that by itself, but one that a membership change elected has its quorum signed into it.
+    This is automatic for an initial roster, but a roster that resulted from a membership change has its quorum fixed by
+    the members' signatures.
     """
 
     def require_loaded() -> None:
@@ -129,6 +134,6 @@ def _adopt_threshold(replica: ReplicaClient, seconds: float) -> None:
 def _removal_steps(home: str | None, key_ids: Collection[str]) -> list[str]:
     try:
         places = [key.key for key in load_running_config(Flags(home=home), os.environ).chains if key.id in key_ids]
-    except ConfigError:  # The settings are flags of `cmkms start`.
+    except ConfigError:  # The settings were passed as flags to `cmkms start`.
         return ["shred -u priv_validator_key.json"]
     return [f"shred -u {quote(str(place.path))}" if place.path else f"delete {place.place}" for place in places]

@@ -1,10 +1,12 @@
-"""Where signing starts with a key, by what is known of the key. `begin.py` asks the operator and activates the cluster.
+"""Choose the initial watermark for an activation from the available evidence.
 
-1. States, heights that nodes ask for and blocks of the chain can only raise the starting point.
-2. A state is proven by its signature, or by the key beside it. Anything else is proven by a node that waits for its
-   next vote at this moment. A clock proves nothing.
-3. What is not proven, or contradicted, is a doubt. The operator sees it, and accepts it by typing the chain id.
-4. If a node's RPC answers, the operator needs no option.
+`activate.py` prompts the operator and performs the activation. The rules are:
+
+1. State files, heights requested by nodes and blocks on the chain can only raise the starting point.
+2. A state is verified by its signature or by the key file next to it. Anything else is verified by a node that is
+   currently waiting for its next vote. Timestamps prove nothing.
+3. Unverified or contradicted evidence produces a warning, which the operator accepts by typing the chain ID.
+4. If an RPC endpoint responds, no options are needed.
 """
 
 from __future__ import annotations
@@ -27,31 +29,33 @@ from cmkms.replica.control.replies import KeyHistory
 
 NOW: Final = "now"
 MARGIN: Final = 20
-"""Heights that `--above now` leaves unsigned. Another signer cannot be further ahead of the node that asks."""
+"""Number of heights that `--above now` skips, in case another signer is ahead of the requesting node."""
 FRESH_SECONDS: Final = 8.0
-"""The margin covers what another signer can sign in this time, at 0.4 s a block."""
+"""Maximum age of a request that `MARGIN` covers, assuming 0.4 s blocks."""
 UNATTENDED_MARGIN: Final = 50
 UNATTENDED_SECONDS: Final = 20.0
-"""The same for `--yes`, where nobody confirms when the old signer was stopped. The defaults of the Cosmos SDK allow a
-validator to miss 50 blocks in a row (x/slashing/types/params.go)."""
+"""The equivalent limits for `--yes`, where nobody confirms when the previous signer was stopped.
+
+By default, the Cosmos SDK allows a validator to miss 50 consecutive blocks (x/slashing/types/params.go).
+"""
 _MANY_HEIGHTS: Final = 1000
-"""If --above HEIGHT skips more, it probably has a digit too many: nothing would be signed for months."""
+"""If `--above HEIGHT` skips more heights than this, it is probably a typo that would stop signing for months."""
 
 
 class Doubt(Enum):
-    """Why a starting point may be wrong."""
+    """A reason to warn the operator that the starting point may be wrong."""
 
-    TOO_LOW = "the chain is ahead of what the key is known to have signed"
-    TOO_HIGH = "many heights would stay unsigned"
-    UNPROVEN = "nothing proves what the key signed last"
-    BEHIND = "the node does not know the end of the chain"
-    OLD = "the node asked long ago"
-    IN_USE = "another signer has the node"
+    TOO_LOW = "the chain is ahead of the key's last known signature"
+    TOO_HIGH = "a large number of heights would be skipped"
+    UNPROVEN = "the key's last signature cannot be verified"
+    BEHIND = "the node is behind the chain"
+    OLD = "the node's request is stale"
+    IN_USE = "the node is connected to another signer"
     NEEDED = "the chain needs this validator"
 
 
 class StartingPoint(Struct, frozen=True):
-    """The initial watermark, above which the key signs, and the doubts, each with a sentence."""
+    """An initial watermark, above which the key may sign, and any warnings with their explanations."""
 
     initial: InitialWatermark
     doubts: dict[Doubt, str]
@@ -69,9 +73,10 @@ def find(
     never_signed: bool = False,
     unattended: bool = False,
 ) -> StartingPoint:
-    """Find the starting point, by the options of `cmkms cluster begin`. Raises OperatorError.
+    """Determine the starting point from the options of `cmkms cluster activate`.
 
-    `unattended`: nobody confirms that the old signer was stopped before the node asked.
+    `unattended` means that nobody can confirm that the previous signer was stopped before the node's request. Raises
+    OperatorError if there is no usable evidence.
     """
     is_late = unattended and history.request_age > FRESH_SECONDS
     unproven: str | None = None
@@ -89,31 +94,34 @@ def find(
         initial = max((*history.states.values(), given), key=lambda state: state.hrs)
         if initial == UNKNOWN:
             raise OperatorError(
-                f"no replica can ask a node what the key of {history.key_id} has signed: "
-                f"{_describe_missing_rpc(history)}. Alternatively, give --from PATH with the old signer's state, "
-                f"--above now, or, for a new key, --never-signed"
+                f"cannot look up what the key for {history.key_id} has signed: {_describe_missing_rpc(history)}. "
+                "Alternatively, use --from PATH with the previous signer's state, --above now, or --never-signed for "
+                "a new key"
             )
         is_by_chain = last is None and history.rpc_responds
         is_proven = initial.sign_bytes is not None or (last is not None and last.is_proven and initial == given)
         is_proven = is_proven or is_by_chain
-        unproven = None if is_proven else f"the state without a signature, {initial.hrs.words},"
+        unproven = None if is_proven else f"the unsigned state at {initial.hrs.words}"
     doubts = dict(_doubts(history, initial.hrs.height, above, unproven))
     if is_late and history.request_age <= UNATTENDED_SECONDS:
         doubts.pop(Doubt.OLD, None)
     if never_signed and history.requested_height > 1:
-        # An operator who accepts that doubt confirms that the key is new there, so no height is skipped.
+        # By accepting the warning, the operator confirms that the key is new, so no height needs to be skipped.
         initial = starting_at(history.requested_height)
     return StartingPoint(initial, doubts)
 
 
 def _describe_missing_rpc(history: KeyHistory) -> str:
     if not history.has_rpc:
-        return "write a node's RPC into `rpc` of every config.toml"
-    return "; ".join(history.rpc_problems) or "no node in `rpc` has answered yet; try again in a few seconds"
+        return "set `rpc` to a node's RPC endpoint in every config.toml"
+    return "; ".join(history.rpc_problems) or "no endpoint in `rpc` has responded yet; try again in a few seconds"
 
 
 def _by_chain(history: KeyHistory) -> InitialWatermark:
-    """Return the newest block, if the RPC of a node reports it. The guards ask that node before they sign."""
+    """Return a watermark at the latest block, if an RPC endpoint reports one.
+
+    The guards query that endpoint again before they sign.
+    """
     reached = max(history.latest_block, history.requested_height - 1)
     if not history.rpc_responds or (history.rpc_lag and not reached):
         return UNKNOWN
@@ -121,7 +129,7 @@ def _by_chain(history: KeyHistory) -> InitialWatermark:
 
 
 def starting_at(height: int) -> InitialWatermark:
-    """Return the watermark of a key that signs this height and skips none."""
+    """Return a watermark that allows signing from the start of `height`."""
     return InitialWatermark(WatermarkKind.STATE, HRS(height, 0, Step.NONE))
 
 
@@ -129,27 +137,32 @@ def _doubts(history: KeyHistory, height: int, above: str | None, unproven: str |
     doubts: list[tuple[Doubt, str]] = []
     if history.requested_height > height + 1:
         why = (
-            f"The node is {history.requested_height - height - 1} heights further. If any signer has signed there "
-            f"with this key, starting here would sign twice. --above now is safe"
+            f"The node is {history.requested_height - height - 1} heights ahead. If this key has signed any of them, "
+            "starting here could double-sign. --above now is safe"
         )
         doubts.append((Doubt.TOO_LOW, why))
     reached = min(filter(None, (history.requested_height, history.latest_block)), default=0)
     if unproven and reached and (unsigned := height + 1 - reached) > _MANY_HEIGHTS:
-        why = f"The chain is at height {reached}: {unsigned} blocks would stay unsigned"
-        doubts.append((Doubt.TOO_HIGH, f"{why}. --above now leaves only {MARGIN} unsigned"))
+        why = f"The chain is at height {reached}, so the validator would miss {unsigned} blocks"
+        doubts.append((Doubt.TOO_HIGH, f"{why}. --above now misses only {MARGIN}"))
     if unproven and not history.is_requesting:
         why = (
-            f"Nothing proves that {unproven} is what this key signed last, or higher. Start the node: its next request "
-            f"proves it"
+            f"Cannot verify that {unproven} is at or above this key's last signature. Start the node so that its next "
+            "request can confirm it"
         )
         doubts.append((Doubt.UNPROVEN, why))
     if above == NOW and history.rpc_lag:
-        doubts.append((Doubt.BEHIND, f"{history.rpc_lag}. A node that is behind asks for heights that may be signed"))
+        doubts.append(
+            (
+                Doubt.BEHIND,
+                (f"{history.rpc_lag}. A node that is behind may request heights that have already been signed"),
+            )
+        )
     if above == NOW and history.request_age > FRESH_SECONDS:
         why = (
-            f"The node asked for height {history.requested_height} {history.request_age:.0f} s ago, and has waited "
-            f"since. A signer that was stopped later may have signed more, for another node. Then restart the node, "
-            f"and run this again"
+            f"The node requested height {history.requested_height} {history.request_age:.0f} s ago and has been "
+            "waiting since. If another signer was still running after that, it may have signed later heights for a "
+            "different node; in that case, restart the node and try again"
         )
         doubts.append((Doubt.OLD, why))
     if problem := other_signer(history):
@@ -158,21 +171,21 @@ def _doubts(history: KeyHistory, height: int, above: str | None, unproven: str |
 
 
 def other_signer(history: KeyHistory) -> Problem | None:
-    """Return the problem if a node appears to use another signer."""
+    """Return a problem if a node appears to be connected to another signer."""
     return NodeUsesOtherSigner(history.foreign_node) if history.foreign_node else None
 
 
 def missing_request(history: KeyHistory) -> Problem:
-    """Return why no node has sent the request that would show the height of the chain."""
+    """Explain why no node has sent a request that reveals the chain's height."""
     if history.node_count and history.chain_node_count:
         return NodeRequestsNothing(MARGIN)
     return NodesUnreachable(tuple(map(Verbatim, history.node_problems))) if history.node_problems else NodeNotStarted()
 
 
 def parse_above(text: str, reached: int, margin: int = MARGIN) -> HRS:
-    """Parse the value of --above. `reached`: the height of the chain. Raises OperatorError."""
+    """Parse the value of `--above`, given the chain's current height `reached`."""
     if text != NOW and not (text.isascii() and text.isdigit()):
-        raise OperatorError(f"--above {text!r}: expected a height, or `now`")
+        raise OperatorError(f"--above {text!r}: expected a height or `now`")
     height = reached + margin if text == NOW else int(text)
     if not 0 < height <= MAX_HEIGHT:
         raise OperatorError(f"--above {height}: expected a height from 1 to {MAX_HEIGHT}")
@@ -180,7 +193,7 @@ def parse_above(text: str, reached: int, margin: int = MARGIN) -> HRS:
 
 
 def last_signature(history: KeyHistory, source: Sequence[str]) -> LastSignature:
-    """Read the highest state at these paths. Raises OperatorError."""
+    """Return the highest sign state found at the given paths."""
     return read_last_signature([Path(path) for path in source], history.key_id, bytes.fromhex(history.pub_key))
 
 
@@ -188,8 +201,8 @@ def _read_source(history: KeyHistory, source: Sequence[str]) -> LastSignature:
     last = last_signature(history, source)
     if last.state.hrs == NEVER:
         raise OperatorError(
-            f"{source[0]}: it has height 0, so it does not show what was signed. A node with a remote signer "
-            f"writes such a file, and so does a replica that never led. Give the state of the signer that signed last, "
-            f"or --above now"
+            f"{source[0]} is at height 0, so it does not show what has been signed. Nodes that use a remote signer "
+            "write such files, as do replicas that have never been the leader. Pass the state of the signer that "
+            "signed last, or use --above now"
         )
     return last

@@ -1,1 +1,1 @@
-"""`cmkms kms-server` and `cmkms kms-client`: secrets of applications."""
+"""`cmkms kms-server` and `cmkms kms-client`: the commands of the application secrets service."""

@@ -1,4 +1,7 @@
-"""`cmkms kms-client`: commands for applications with secrets, and for their developers. Needs `cmkms[secrets]`."""
+"""`cmkms kms-client`: commands for applications that use secrets, and for their developers.
+
+Requires the `cmkms[secrets]` extra.
+"""
 
 from __future__ import annotations
 
@@ -36,40 +39,43 @@ from cmkms.secrets.toml_tables import read_table
 kms_client = typer.Typer()
 
 _PROGRAM: Final = {"ignore_unknown_options": True, "allow_interspersed_args": False}
-"""Options after the program's name belong to the program."""
+"""Click settings that pass every option after the program's name through to the program."""
 _START_SECONDS: Final = 120.0
-"""An application that gives up would be restarted, and ask again, so waiting is better."""
+"""How long to wait for the key servers at startup. Giving up sooner would only cause a restart loop."""
 _NOT_FOUND: Final = 127
 _NOT_EXECUTABLE: Final = 126
-"""The exit codes of shells."""
+"""The exit codes that shells use for these two failures."""
 
-_Pubkey = Annotated[str, flag("--pubkey HEX", "The master public key, if you know it.")]
-_AppId = Annotated[str, flag("--app-id ID", "The application.")]
-_OutputFile = Annotated[Path | None, flag("--output, -o FILE", "Default: standard output.")]
+_Pubkey = Annotated[str, flag("--pubkey HEX", "Expected master public key, if known.")]
+_AppId = Annotated[str, flag("--app-id ID", "Application ID.")]
+_OutputFile = Annotated[Path | None, flag("--output, -o FILE", "Output file. Default: standard output.")]
 _DeveloperKey = Annotated[Path, flag("--key-file FILE", "The developer's private key (PEM, Ed25519).")]
 
 
 class _Application(KeyServers, kw_only=True):
-    """An application on this machine, and its proof."""
+    """The options that identify and authenticate the application on this host."""
 
     app_id: _AppId
     image_digest: Annotated[
-        str, setting("--image-digest DIGEST", "Digest of this image. Secrets of another image are refused.")
+        str,
+        setting("--image-digest DIGEST", "Digest of this image. Secrets released for a different image are rejected."),
     ] = ""
     key_file: Annotated[
-        Path | None, setting("--key-file FILE", "A private key that the release names (PEM, Ed25519).")
+        Path | None, setting("--key-file FILE", "Private key that the release authorizes (PEM, Ed25519).")
     ] = None
-    audience: Annotated[str, setting("--audience TEXT", "Audience of the token in Google's Confidential Space.")] = ""
+    audience: Annotated[
+        str, setting("--audience TEXT", "Audience of the Google Confidential Space attestation token.")
+    ] = ""
     pubkey: _Pubkey = ""
 
     def proving_client(self) -> KMSClient:
-        """Return a client that proves to the key servers which application runs here."""
+        """Return a client that authenticates to the key servers as this application."""
         key = _read_key(self.key_file) if self.key_file else None
         attest = confidential_space(self.audience) if self.audience else None
         return self.client(pubkey=self.pubkey, key=key, attest=attest)
 
     def environment(self, client: KMSClient) -> dict[str, str]:
-        """Return the environment of the application's program. Raises CmkmsError."""
+        """Fetch the application's secrets and return the environment to run it with."""
         secrets = client.retrieve_secrets(self.app_id, self.image_digest)
         own = {name: value for name, value in os.environ.items() if not name.startswith("KMS_")}
         return own | {**secrets.public_env} | read_environment(secrets.env)
@@ -79,11 +85,12 @@ class _Application(KeyServers, kw_only=True):
 @takes(_Application)
 def run_(
     application: _Application,
-    program: Annotated[list[str], argument("PROGRAM [ARG]...", "Program to start.")],
+    program: Annotated[list[str], argument("PROGRAM [ARG]...", "Program to run, with its arguments.")],
 ) -> None:
-    """Start a program with its secrets as environment variables: lines NAME=VALUE, or a JSON object.
+    """Run a program with its secrets as environment variables.
 
-    The program replaces this process, so it gets signals, and its exit code counts. It gets no variable KMS_....
+    The secrets must be NAME=VALUE lines or a JSON object. The program replaces this process, so it receives signals
+    directly and determines the exit code. KMS_* variables are removed from its environment.
     """
     client = application.proving_client()
     client.patience = _START_SECONDS
@@ -100,9 +107,12 @@ def run_(
 def watch(
     application: _Application,
     program: Annotated[list[str], argument("PROGRAM [ARG]...", "Program to run after each change.")],
-    seconds: Annotated[int, flag("--every SECONDS", "How often to ask.", min=5)] = 60,
+    seconds: Annotated[int, flag("--every SECONDS", "Polling interval.", min=5)] = 60,
 ) -> None:
-    """Run a program with the new secrets after each change. It can reload or restart your application."""
+    """Run a program whenever the secrets change.
+
+    The program receives the new secrets as environment variables, and can reload or restart your application.
+    """
     client, last = application.proving_client(), None
     while True:
         try:
@@ -111,7 +121,7 @@ def watch(
             typer.echo(f"cmkms: {printable(str(error))}", err=True)
         else:
             if last not in (None, new):
-                subprocess.run(program, env=new, check=False)  # noqa: S603 - the operator's own
+                subprocess.run(program, env=new, check=False)  # noqa: S603 - the operator supplies the command
             last = new
         time.sleep(seconds)
 
@@ -119,7 +129,10 @@ def watch(
 @kms_client.command()
 @takes(KeyServers)
 def get_pubkey(servers: KeyServers) -> None:
-    """Print the master public key, if enough key servers report the same."""
+    """Print the master public key.
+
+    A threshold of key servers must agree on it.
+    """
     typer.echo(servers.client().get_pubkey().hex())
 
 
@@ -128,11 +141,14 @@ def get_pubkey(servers: KeyServers) -> None:
 def encrypt_(
     servers: KeyServers,
     app_id: _AppId,
-    data: Annotated[str | None, flag("--data TEXT", "Default: standard input.")] = None,
+    data: Annotated[str | None, flag("--data TEXT", "Data to encrypt. Default: standard input.")] = None,
     pubkey: _Pubkey = "",
     output: _OutputFile = None,
 ) -> None:
-    """Encrypt data for an application, such as `encrypted_env` of its release."""
+    """Encrypt data for an application.
+
+    The output can be used as `encrypted_env` in a release.
+    """
     client = servers.client(pubkey=pubkey)
     secret = sys.stdin.buffer.read() if data is None else os.fsencode(data)
     _write(output, client.encrypt(app_id, secret).encode() + b"\n")
@@ -140,11 +156,14 @@ def encrypt_(
 
 @kms_client.command()
 def sign_releases(
-    releases: Annotated[Path, argument("FILE", "TOML with a table [[release]] for each release.")],
+    releases: Annotated[Path, argument("FILE", "TOML file with a [[release]] table for each release.")],
     key_file: _DeveloperKey,
     output: _OutputFile = None,
 ) -> None:
-    """Sign releases as the developer of their application. The public key must be in [developers]."""
+    """Sign releases with the developer's key.
+
+    The matching public key must be listed under [developers].
+    """
     _write(output, signed_releases(releases, _read_key(key_file)).encode())
 
 
@@ -152,23 +171,28 @@ def sign_releases(
 @takes(KeyServers)
 def release(
     servers: KeyServers,
-    releases: Annotated[Path, argument("FILE", "TOML with a table [[release]] for each image.")],
+    releases: Annotated[Path, argument("FILE", "TOML file with a [[release]] table for each image.")],
     key_file: _DeveloperKey,
-    env: Annotated[Path | None, flag("--env FILE", "Unencrypted secrets for all these releases.")] = None,
+    env: Annotated[Path | None, flag("--env FILE", "Plaintext secrets to encrypt for all of these releases.")] = None,
 ) -> None:
-    """Replace all releases of an application, as its developer. The operators have to do nothing."""
+    """Publish an application's releases, replacing the previous ones.
+
+    The developer runs this; the key server operators do not need to do anything.
+    """
     client = servers.client()
     text = read_text_file(releases, MAX_PUBLICATION_BYTES)
     if env is not None:
         content, apps = read_bounded(env, MAX_PUBLICATION_BYTES), read_table(releases, ReleaseFile).release
         text = with_values(text, "encrypted_env", [client.encrypt(release.app_id, content) for release in apps])
-    typer.echo(f"{client.publish(text, _read_key(key_file))} key servers have these releases, and forward them")
+    typer.echo(
+        f"{client.publish(text, _read_key(key_file))} key servers have accepted these releases and will forward them"
+    )
 
 
 @kms_client.command()
 @takes(KeyServers)
 def history(servers: KeyServers, app_id: _AppId) -> None:
-    """Print the changes of an application's releases by `release`: time, developer, and what changed."""
+    """Show when an application's releases were published, by whom, and what changed."""
     for change in servers.client().get_history(app_id):
         by = to_base64(bytes.fromhex(change.by))
         typer.echo(printable(f"{rfc3339(change.number)} by {by}: {'; '.join(change.what) or 'nothing'}"))
@@ -177,14 +201,17 @@ def history(servers: KeyServers, app_id: _AppId) -> None:
 @kms_client.command()
 def hand_over(
     app_id: _AppId,
-    key_file: Annotated[Path, flag("--key-file FILE", "The developer's present private key (PEM, Ed25519).")],
-    to: Annotated[str, flag("--to KEY", "The new public key, in base64.")],
+    key_file: Annotated[Path, flag("--key-file FILE", "The current developer's private key (PEM, Ed25519).")],
+    to: Annotated[str, flag("--to KEY", "The new developer's public key, in base64.")],
 ) -> None:
-    """Give an application to another developer's key. Prints the lines for the file of the key servers."""
+    """Transfer an application to another developer's key.
+
+    Prints the lines to add to the key servers' shared configuration file.
+    """
     try:
         successor = bytes(VerifyKey(from_base64(to)))
     except (ValueError, CryptoError):
-        raise OperatorError(f"--to {to}: expected an Ed25519 public key, 32 bytes in base64") from None
+        raise OperatorError(f"--to {to}: expected a 32-byte Ed25519 public key in base64") from None
     name, signature = json.dumps(app_id), signed_hand_over(app_id, _read_key(key_file), successor)
     typer.echo(f'[developers]\n{name} = "{to_base64(successor)}"\n')
     typer.echo(f'[handed_over]\n{name} = "{signature}"')
@@ -195,14 +222,19 @@ def hand_over(
 def decrypt_(
     servers: KeyServers,
     app_id: _AppId,
-    encrypted_data: Annotated[str | None, flag("--encrypted-data BASE64", "Default: standard input.")] = None,
+    encrypted_data: Annotated[
+        str | None, flag("--encrypted-data BASE64", "Data to decrypt. Default: standard input.")
+    ] = None,
     key_file: Annotated[
-        Path | None, flag("--key-file FILE", "A private key that the release names (PEM, Ed25519).")
+        Path | None, flag("--key-file FILE", "Private key that the release authorizes (PEM, Ed25519).")
     ] = None,
     pubkey: _Pubkey = "",
     output: _OutputFile = None,
 ) -> None:
-    """Decrypt data of an application. You need a key that its release names, or run inside the application."""
+    """Decrypt an application's data.
+
+    Either pass a key that the release authorizes, or run this inside the application.
+    """
     key = _read_key(key_file) if key_file else None
     client = servers.client(pubkey=pubkey, key=key)
     app_key = client.get_app_key(app_id) if key else client.retrieve_secrets(app_id).app_private_key
@@ -216,7 +248,10 @@ def _read_key(path: Path) -> bytes:
     except (ValueError, TypeError):
         key = None
     if not isinstance(key, Ed25519PrivateKey):
-        raise SecretFileError(f"{path}: expected what `openssl genpkey -algorithm ed25519` writes")
+        raise SecretFileError(
+            f"{path}: expected an Ed25519 private key in PEM format, as generated by `openssl genpkey -algorithm "
+            "ed25519`"
+        )
     return key.private_bytes_raw()
 
 

@@ -1,4 +1,4 @@
-"""Options that `cmkms kms-server` and `cmkms kms-client` share. They need `cmkms[secrets]`."""
+"""Options shared by `cmkms kms-server` and `cmkms kms-client`."""
 
 from __future__ import annotations
 
@@ -14,42 +14,43 @@ from cmkms.secrets import KMSClient
 from cmkms.secrets.registry import contract_address
 
 _PATIENCE_SECONDS: Final = 10.0
-"""Shorter than for applications, because a person waits."""
+"""Timeout for interactive commands, which is shorter than the one for applications."""
 
 
 def setting(form: str, meaning: str, **more: Any) -> Any:
-    """Return a `flag` that is also a variable: `KMS_RPC_URL` for `--rpc-url`."""
+    """Return an option that can also be set in the environment, such as `KMS_RPC_URL` for `--rpc-url`."""
     name = form.split(maxsplit=1)[0].removeprefix("--").replace("-", "_")
     return flag(form, meaning, envvar=f"KMS_{name.upper()}", **more)
 
 
-CaFile = Annotated[Path | None, setting("--ca-file FILE", "Your own certificate authority for https, in PEM.")]
+CaFile = Annotated[Path | None, setting("--ca-file FILE", "Custom CA certificate for HTTPS, in PEM format.")]
 
 
 class KeyServers(Struct, kw_only=True):
-    """The key servers of a command."""
+    """The options that tell a command how to find the key servers."""
 
     url: Annotated[
-        list[str] | None, flag("--url URL", "A key server. Repeat for each. Default: those of --config.")
+        list[str] | None, flag("--url URL", "Key server URL. Repeatable. Default: the servers in --config.")
     ] = None
     config: Annotated[
-        Path | None, setting("--config FILE", "File with key servers and releases, the same everywhere.")
+        Path | None, setting("--config FILE", "Shared configuration file that lists the key servers and releases.")
     ] = None
     rpc_url: Annotated[
         str,
         setting(
             "--rpc-url URL",
-            "JSON-RPC of the chain with the registry. Of several addresses (with commas), a majority must agree.",
+            "JSON-RPC endpoint of the registry's chain. If you list several, separated by commas, a majority "
+            "must agree.",
         ),
     ] = ""
-    registry: Annotated[str, setting("--registry ADDRESS", "The contract that lists the key servers.")] = ""
+    registry: Annotated[str, setting("--registry ADDRESS", "Address of the contract that lists the key servers.")] = ""
     ca_file: CaFile = None
 
     @property
     def contract(self) -> tuple[str, str] | None:
-        """The RPC address and the contract that lists the key servers, if any. Raises ConfigError."""
+        """The RPC endpoint and the registry contract's address, or None if no registry is used."""
         if bool(self.rpc_url) != bool(self.registry):
-            raise ConfigError("--rpc-url and --registry: expected both, the address of the chain and its contract")
+            raise ConfigError("--rpc-url and --registry must be used together")
         return (self.rpc_url, contract_address(self.registry)) if self.registry else None
 
     def client(

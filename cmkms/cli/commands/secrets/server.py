@@ -1,4 +1,7 @@
-"""`cmkms kms-server`: runs and checks a key server for application secrets. Needs `cmkms[secrets]`."""
+"""`cmkms kms-server`: run, check and recover a key server for application secrets.
+
+Requires the `cmkms[secrets]` extra.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,7 @@ _INSTALLED_FILE: Final = Path("/etc/kms-server/kms.toml")
 
 
 class _Server(TyperGroup):
-    """Serves if no other command is given, because all options can be environment variables."""
+    """A command group that runs the server when given no arguments, since all options can come from the environment."""
 
     def __init__(self, **attributes: Any) -> None:
         super().__init__(**attributes | {"no_args_is_help": False})
@@ -53,27 +56,30 @@ kms_server = typer.Typer(cls=_Server)
 _Passphrase = Annotated[
     str,
     setting(
-        "--passphrase SOURCE", "Where to read the passphrase of the shares: file:PATH, fd:N, credential:NAME or prompt."
+        "--passphrase SOURCE", "Source of the passphrase for the shares: file:PATH, fd:N, credential:NAME or prompt."
     ),
 ]
 _Home = Annotated[
-    Path | None, setting("--home DIR", "Directory of the key server. Default: ~/.cmkms-kms/CHAIN/node-N.")
+    Path | None, setting("--home DIR", "The key server's home directory. Default: ~/.cmkms-kms/CHAIN/node-N.")
 ]
-_NodeId = Annotated[int, setting("--node-id N", "Number of this key server.", min=1)]
-_ChainId = Annotated[int | None, setting("--chain-id ID", "1 (default), 11155111 (Sepolia), or 31337 for a trial.")]
+_NodeId = Annotated[int, setting("--node-id N", "This key server's number.", min=1)]
+_ChainId = Annotated[
+    int | None,
+    setting("--chain-id ID", "1 (Ethereum mainnet, the default), 11155111 (Sepolia) or 31337 (local testing)."),
+]
 
 
 def _port(text: object) -> int:
-    """Parse a port. Kubernetes sets KMS_PORT=tcp://... for a Service named kms, which is ignored."""
+    """Parse a port, ignoring the `KMS_PORT=tcp://...` that Kubernetes sets for a Service named kms."""
     if str(text).startswith("tcp://"):
         return 0
     if not re.fullmatch(r"[0-9]{1,5}", str(text)) or int(str(text)) > _LAST_PORT:
-        raise typer.BadParameter(f"{text}: expected a port, 1 to {_LAST_PORT}")
+        raise typer.BadParameter(f"{text}: expected a port from 1 to {_LAST_PORT}")
     return int(str(text))
 
 
 class _Location(Struct, kw_only=True):
-    """Where the files of a key server are."""
+    """The options that locate a key server's home directory."""
 
     node_id: _NodeId = 1
     chain_id: _ChainId = None
@@ -87,7 +93,7 @@ def _options(given: _Location | _ServeOptions, **more: Any) -> Options:
 
 
 class _ServeOptions(KeyServers, kw_only=True):
-    """The flags for `Options`."""
+    """The command-line counterpart of `Options`."""
 
     chain_id: _ChainId = None
     node_id: _NodeId = 1
@@ -96,43 +102,50 @@ class _ServeOptions(KeyServers, kw_only=True):
         int,
         setting(
             "--port PORT",
-            "HTTP port. Default: 8000, and on chain 31337 8000 + --node-id.",
+            "HTTP port. Default: 8000, or 8000 + --node-id on chain 31337.",
             parser=_port,
             show_default=False,
         ),
     ] = 0
-    private_key: Annotated[str, setting("--p2p-private-key KEY", "Ed25519, base64. Default: a new key in --home.")] = ""
-    public_key: Annotated[str, setting("--p2p-public-key KEY", "Its public key. Optional.")] = ""
+    private_key: Annotated[
+        str,
+        setting("--p2p-private-key KEY", "Ed25519 identity key, in base64. Default: generated and saved in --home."),
+    ] = ""
+    public_key: Annotated[str, setting("--p2p-public-key KEY", "The matching public key. Optional.")] = ""
     make_at: Annotated[
         str,
         setting(
-            "--dkg-at TIME", "Unix time to make a missing master key; 0: at once. Default: the next full interval."
+            "--dkg-at TIME",
+            "Unix time at which to run the DKG if there is no master key; 0 means now. Default: the next "
+            "interval boundary.",
         ),
     ] = ""
     threshold_override: Annotated[
         int,
         setting(
             "--threshold-override N",
-            "How many key servers open a key, from the next renewal on. Default: two thirds.",
+            "Number of key servers needed to derive a key, effective from the next resharing. Default: two thirds.",
             min=0,
         ),
     ] = 0
     passphrase: _Passphrase = ""
     home: _Home = None
-    verbose: Annotated[bool, setting("--verbose", "Log more.")] = False
+    verbose: Annotated[bool, setting("--verbose", "Enable verbose logging.")] = False
 
 
 @kms_server.callback(invoke_without_command=True)
 @takes(_ServeOptions, without=("url",))
 def serve(given: _ServeOptions, context: typer.Context) -> None:
-    """Run a key server. It has a share of the master key, and gives applications parts of their keys."""
+    """Run a key server, which holds a share of the master key and issues partial keys to applications."""
     if context.invoked_subcommand:
         return
     if given.chain_id is None and given.config is None:
-        raise ConfigError("--chain-id (KMS_CHAIN_ID): which chain? 1 mainnet, 11155111 Sepolia, 31337 for trying out")
+        raise ConfigError(
+            "--chain-id (KMS_CHAIN_ID) is required: 1 for mainnet, 11155111 for Sepolia or 31337 for local testing"
+        )
     contract, make_at = given.contract, given.make_at
     if make_at and not re.fullmatch(r"[0-9]{1,10}", make_at):
-        raise ConfigError(f"--dkg-at {make_at}: expected Unix seconds, as `date +%s` prints them, or 0")
+        raise ConfigError(f"--dkg-at {make_at}: expected a Unix timestamp, as printed by `date +%s`, or 0")
     more = {name: value for name, value in asdict(given).items() if name not in {"url", *_Location.__struct_fields__}}
     more |= {"make_at": int(make_at) if make_at else None, "registry": contract[1] if contract else ""}
     raise typer.Exit(run(_options(given, **more), create_app))
@@ -140,14 +153,15 @@ def serve(given: _ServeOptions, context: typer.Context) -> None:
 
 @kms_server.command()
 def dev(
-    env_file: Annotated[Path, argument("[FILE]", "The secrets: lines NAME=VALUE.")] = Path(".env"),
-    app_id: Annotated[str, flag("--app-id ID", "The application.")] = "app",
+    env_file: Annotated[Path, argument("[FILE]", "File of secrets, as NAME=VALUE lines.")] = Path(".env"),
+    app_id: Annotated[str, flag("--app-id ID", "Application ID.")] = "app",
     port: Annotated[int, flag("--port PORT", "Port to listen on.", min=1, max=_LAST_PORT)] = 8001,
     home: _Home = None,
 ) -> None:
-    """Serve the secrets of an application on its developer's machine, with a key for this purpose only.
+    """Serve an application's secrets locally for development.
 
-    The log shows how to start the program. Changes of the file with the secrets are loaded at once.
+    The server uses a development-only master key, and logs the command that starts your program. Changes to the secrets
+    file take effect immediately.
     """
     raise typer.Exit(serve_here(home or Path.home() / ".cmkms-kms" / "dev", app_id, env_file, port))
 
@@ -155,7 +169,10 @@ def dev(
 @kms_server.command()
 @takes(KeyServers, without=("url",))
 def status(servers: KeyServers, output: Output = OutputFormat.TEXT) -> None:
-    """Show the share of each key server. Exits with 1 if too few have one."""
+    """Show the state of each key server's share.
+
+    Exits with 1 if fewer than a threshold of servers have a share.
+    """
     statuses = servers.client().get_status()
     if output is OutputFormat.JSON:
         print_json(to_builtins(statuses))
@@ -171,9 +188,9 @@ def _summary(server: ServerStatus | str) -> str:
         return server
     why = "".join(f"; {text}" for text in (server.loss or server.why, server.trouble) if text)
     if not server.epoch:
-        return f"key server {server.operator}: has no share{why}"
+        return f"key server {server.operator}: no share{why}"
     age = duration(max(0, time.time() - server.since))
-    needed = f"{server.threshold} of {len(server.holders)} open a key"
+    needed = f"threshold {server.threshold} of {len(server.holders)}"
     others = "".join(
         f"; {other} {'is offline' if state == ShareState.OFFLINE else state}"
         for other, state in server.holders.items()
@@ -186,9 +203,12 @@ def _summary(server: ServerStatus | str) -> str:
 @takes(_Location)
 def entry(
     given: _Location,
-    url: Annotated[str, flag("--url URL", "Address for the other key servers and the applications.")],
+    url: Annotated[str, flag("--url URL", "URL at which other key servers and applications reach this server.")],
 ) -> None:
-    """Print the entry of this key server for the file of all key servers. Makes its key if it has none."""
+    """Print this server's entry for the shared configuration file.
+
+    Generates the server's identity key if it does not exist yet.
+    """
     try:
         address = http_address(url)
     except ValueError as error:
@@ -200,9 +220,12 @@ def entry(
 @takes(KeyServers, without=("url",))
 def wait(
     servers: KeyServers,
-    timeout: Annotated[int, flag("--timeout SECONDS", "Give up after this many seconds.", min=0)] = 900,
+    timeout: Annotated[int, flag("--timeout SECONDS", "Timeout in seconds.", min=0)] = 900,
 ) -> None:
-    """Wait until all key servers have a share, so that you can restart one of them. Exits with 1 after the timeout."""
+    """Wait until every key server has a share.
+
+    Use this before restarting a server. Exits with 1 on timeout.
+    """
     client, end = servers.client(), time.monotonic() + timeout
     while missing := [
         state for state in client.get_status().values() if not isinstance(state, ServerStatus) or not state.epoch
@@ -214,17 +237,22 @@ def wait(
     typer.echo("All key servers have a share.")
 
 
-_File = Annotated[Path, setting("--config FILE", "The file to check.")]
+_File = Annotated[Path, setting("--config FILE", "The shared configuration file.")]
 
 
 @kms_server.command()
 def check(
     config: _File,
     chain_id: _ChainId = None,
-    against: Annotated[Path, flag("--against FILE", "The present file, to show the changes.")] = _INSTALLED_FILE,
+    against: Annotated[
+        Path, flag("--against FILE", "Current configuration file to compare against.")
+    ] = _INSTALLED_FILE,
     output: Output = OutputFormat.TEXT,
 ) -> None:
-    """Check a configuration file before you copy it to the key servers. Exits with 2 if they would refuse it."""
+    """Validate a configuration file before deploying it.
+
+    Exits with 2 if the key servers would reject it.
+    """
     chain = chain_id or _USUAL_CHAIN
 
     def diagnose() -> Iterator[Finding]:
@@ -240,24 +268,27 @@ def check(
 @takes(_Location)
 def accept_developer(
     given: _Location,
-    app_id: Annotated[str, argument("APP", "The application with a new developer's key.")],
+    app_id: Annotated[str, argument("APP", "Application whose developer key has changed.")],
     config: _File,
 ) -> None:
-    """Accept a new key for an application's developer, though the old key has not signed it.
+    """Accept a new developer key that the old key has not signed.
 
-    It counts on this machine only. As many operators must run it as key servers are needed for a secret.
+    The approval applies to this host only, so a threshold of operators must each run this command.
     """
     options = _options(given)
     key, home = read_service(config, options.chain_id).developers.get(app_id, b""), Home(options.home)
     if is_missing(home.key_servers_file):
-        raise OperatorError(f"{home.path}: is not the home of a key server. Add --home")
+        raise OperatorError(f"{home.path} is not a key server's home directory; specify it with --home")
     Developers(home.developers_file).accept(app_id, key)
-    typer.echo(f"{app_id}: {to_base64(key) or 'nobody'} signs its releases from now on")
+    typer.echo(f"{app_id}: releases are now signed by {to_base64(key) or 'nobody'}")
 
 
 @kms_server.command()
 def doctor(config: _File, chain_id: _ChainId = 1, ca_file: CaFile = None, output: Output = OutputFormat.TEXT) -> None:
-    """Check the file, the token issuer and all key servers, and show what to do. Exits with 1 if one is wrong."""
+    """Diagnose the configuration, the token issuer and every key server.
+
+    Suggests a fix for each problem, and exits with 1 if there are errors.
+    """
 
     def diagnose() -> Iterator[Finding]:
         service = read_service(config, chain_id or _USUAL_CHAIN)
@@ -271,14 +302,14 @@ def doctor(config: _File, chain_id: _ChainId = 1, ca_file: CaFile = None, output
 
 @kms_server.command()
 def recover(
-    left: Annotated[Path, argument("HOME", "The home of one remaining key server. Stop it first.")],
-    node_id: Annotated[int, flag("--node-id N", "Number of that key server.")],
-    recovery: Annotated[Path, flag("--recovery FILE", "The recovery key, which you keep offline.")],
-    out: Annotated[Path, flag("--out DIR", "Directory for the homes of the other key servers.")],
+    left: Annotated[Path, argument("HOME", "Home directory of a surviving key server, which must be stopped.")],
+    node_id: Annotated[int, flag("--node-id N", "That key server's number.")],
+    recovery: Annotated[Path, flag("--recovery FILE", "The offline recovery key.")],
+    out: Annotated[Path, flag("--out DIR", "Directory in which to create the other key servers' homes.")],
     passphrase: _Passphrase = "",
 ) -> None:
-    """Rebuild the homes of lost key servers from the home of another one."""
+    """Rebuild lost key servers from a surviving one and the recovery key."""
     for operator, home in recover_shares(left, str(node_id), passphrase, recovery, out).items():
         public = to_base64(load_identity(Home(home).identity_file).public_key)
-        typer.echo(f"{home}: copy it to key server {operator} as its --home, and delete it here")
-        typer.echo(f'In the file of all key servers, its entry needs: public_key = "{public}"')
+        typer.echo(f"{home}: copy this to key server {operator} as its --home, then delete it here")
+        typer.echo(f'In the shared configuration file, set this in its entry: public_key = "{public}"')

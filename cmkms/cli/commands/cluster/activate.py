@@ -1,6 +1,7 @@
-"""`cmkms cluster begin`: activates a cluster above the last height that its key signed.
+"""`cmkms cluster activate`: start signing above the last height that the key has signed (the cutover).
 
-Only the operator of a key activates it. State files and nodes can raise the height at which signing starts.
+Activation always requires an operator. State files and nodes can only raise the height at which signing starts. On a
+chain that is already active, the command can reclaim an exported key, raise the guards or unblock a skipped height.
 """
 
 from __future__ import annotations
@@ -63,18 +64,19 @@ from cmkms.replica.control.requests import (
 )
 
 _ABSENT_HINT: Final = (
-    "start it. If it does not serve the chain, run `cmkms chain add` there. To activate the cluster without it, add "
-    "--without ID, and --above now or --from its state. If the others sign already, run `cmkms cluster add LINE` there"
+    "start it, or run `cmkms chain add` there if it does not serve this chain. To activate without it, add --without "
+    "ID together with --above now or --from STATE. If the other replicas are already active, run `cmkms cluster add "
+    "LINE` there"
 )
 _NODE_RPC_PORT: Final = 26657
-"""CometBFT's default."""
+"""CometBFT's default RPC port."""
 _NODE_RPC_SECONDS: Final = 1.0
 ASKING_SECONDS: Final = 10.0
-"""A node that has a signer sends it a request within this time: it waits 5 s for an answer, and then asks again."""
+"""Upper bound on the time between a node's requests. A node waits 5 s for a response and then retries."""
 
 
 class _Options(Struct, frozen=True):
-    """What the operator typed."""
+    """The command-line options of `cmkms cluster activate`."""
 
     source: list[str]
     above: str | None
@@ -90,42 +92,49 @@ class _Options(Struct, frozen=True):
         return self.yes and self.confirm is None
 
 
-def begin(
-    chain: Annotated[str | None, argument("[CHAIN]", "Chain id. Default: every chain that is not active.")] = None,
+def activate(
+    chain: Annotated[str | None, argument("[CHAIN]", "Chain ID. Default: every inactive chain.")] = None,
     source: Annotated[
-        list[str] | None, flag("--from PATH", "The old signer's state file or home. Repeat for several.")
+        list[str] | None, flag("--from PATH", "The previous signer's state file or home directory. Repeatable.")
     ] = None,
     above: Annotated[
-        str | None, flag("--above HEIGHT", "Sign only above this height. `now`: above the height of the node.")
+        str | None, flag("--above HEIGHT", "Sign only above this height. Use `now` for the node's current height.")
     ] = None,
     never_signed: Annotated[
-        bool, flag("--never-signed", "The key is new, and has never signed anything, anywhere.")
+        bool, flag("--never-signed", "Declare that the key is new and has never signed anywhere.")
     ] = False,
     without: Annotated[
-        list[str] | None, flag("--without ID", "Start without this replica. It joins later, by `cluster change`.")
+        list[str] | None,
+        flag("--without ID", "Activate without this replica, which can join later with `cmkms cluster change`."),
     ] = None,
     chain_waits: Annotated[
-        bool, flag("--chain-waits", "The chain needs this validator: sign the height that the node asks for.")
+        bool,
+        flag("--chain-waits", "The chain is halted without this validator: sign the height that the node requests."),
     ] = False,
     home: HomeDir = None,
-    yes: Annotated[bool, flag("--yes", "Skip the question: every old signer is stopped permanently.")] = False,
+    yes: Annotated[
+        bool, flag("--yes", "Confirm without prompting that every other signer is permanently stopped.")
+    ] = False,
     confirm: Annotated[
-        str | None, flag("--confirm CHAIN", "Repeat the chain id to start in spite of a warning.")
+        str | None, flag("--confirm CHAIN", "Proceed despite a warning, by repeating the chain ID.")
     ] = None,
     seconds: Timeout = 60,
 ) -> None:
-    """Activate a new cluster. Run it once, on any replica, while all run and every old signer is stopped.
+    """Activate a new cluster so that it starts signing.
 
-    The replicas ask the nodes in the setting `rpc` what the key has signed, so no other option is needed. On an active
-    cluster it changes nothing, unless --from has a later signature: then another signer has used the key in between,
-    and the cluster continues above that.
+    Run this once, on any replica, when all replicas are running and every previous signer has been stopped. If `rpc` is
+    configured, the replicas look up what the key has signed and no options are needed.
 
-    Without `rpc`, enter the last height that the key signed by --from, --above or --never-signed. The first height is
-    then skipped, because the old signer may have signed it. If the chain halts without your validator, that height is
-    signed after you typed the chain id. If the command cannot see that at the node, add --chain-waits. --above now
-    leaves about 20 blocks unsigned.
+    Without `rpc`, specify the last signed height with --from, --above or --never-signed. The first height is then
+    skipped, because the previous signer may have signed it. If the chain is halted without your validator, that height
+    is signed once you confirm by typing the chain ID; add --chain-waits if the command cannot detect this from the
+    node. --above now misses about 20 blocks.
 
-    Several chains are activated together, after one question. Name a chain to activate it in spite of a warning.
+    On an active cluster this command changes nothing, unless --from contains a later signature from another signer, in
+    which case the cluster continues above it.
+
+    Several chains can be activated together with one confirmation. To activate a chain despite a warning, name it
+    explicitly.
     """
     above = above and above.strip().lower()
     given = _Options(source or [], above, never_signed, without or [], chain_waits, home, yes, confirm)
@@ -133,8 +142,8 @@ def begin(
     replica = ReplicaClient(home, chain)
     chains = wait_for(seconds, lambda: PendingChains(replica, seconds, ASKING_SECONDS))
     if chains.active and len(chains.addresses) > 1:
-        since = "If another signer has used the key of one since, name that chain"
-        typer.echo(f"{chains.active} of {len(chains.addresses)} chains are active already. {since}")
+        since = "If another signer has used one of their keys since, name that chain explicitly"
+        typer.echo(f"{chains.active} of {len(chains.addresses)} chains are already active. {since}")
     if not chains.is_single:
         _check_for_many(given, chains.ready)
     chains.wait(partial(_require_replicas, without=given.without))
@@ -144,7 +153,7 @@ def begin(
             _resume_active_chain(ReplicaClient(home, history.key_id), history, given, seconds)
             return
     if given.above != NOW:
-        chains.each(partial(_starting_point, given))  # A wrong file is reported before anybody waits for a node.
+        chains.each(partial(_starting_point, given))  # Report a bad state file before waiting for a node.
     require_request = partial(_require_request, given, time.monotonic() + ASKING_SECONDS)
     chains.wait(require_request)
     points = chains.each(partial(_starting_point, given))
@@ -167,45 +176,45 @@ def begin(
 
 
 def _check(given: _Options) -> None:
-    """Refuse options that do not fit together, before anybody waits."""
+    """Reject conflicting options before any waiting starts."""
     if sum((bool(given.source), given.above is not None, given.never_signed)) > 1:
-        raise OperatorError("--from, --above and --never-signed: expected one of them, or none")
+        raise OperatorError("--from, --above and --never-signed are mutually exclusive")
     if given.above is not None:
         parse_above(given.above, 0)
     elif given.without and not given.source:
         raise OperatorError(
-            f"--without {given.without[0]}: that replica may know of a later signature than the others. Add --from "
-            f"with its state, or --above"
+            f"--without {given.without[0]}: that replica may know of a later signature than the others; pass its "
+            "state with --from, or use --above"
         )
 
 
 def _check_for_many(given: _Options, names: list[KeyId]) -> None:
-    """Refuse options that fit one chain only. Raises OperatorError."""
+    """Raise OperatorError if an option that applies to a single chain is used with several."""
     loose = given.source and any(chain.id is None for chain in find_chains(map(Path, given.source)))
     options = {
-        "--from": "this file does not name its chain" if loose else "",
-        f"--above {given.above}": "" if given.above in {None, NOW} else "each chain has another height",
-        "--chain-waits": "each chain needs its id" if given.chain_waits else "",
-        "--confirm": "each chain needs its id" if given.confirm else "",
+        "--from": "this file does not identify its chain" if loose else "",
+        f"--above {given.above}": "" if given.above in {None, NOW} else "each chain is at a different height",
+        "--chain-waits": "each chain must be confirmed separately" if given.chain_waits else "",
+        "--confirm": "each chain must be confirmed separately" if given.confirm else "",
     }
     for option, why in options.items():
         if why:
-            raise OperatorError(f"{option}: {why}. Name one chain: {', '.join(names)}")
+            raise OperatorError(f"{option}: {why}. Specify one chain: {', '.join(names)}")
 
 
-# ------------------------------------------------------------------------------------------- what the command waits for
+# ------------------------------------------------------------------------------------------- preconditions
 
 
 def _require_replicas(history: KeyHistory, without: list[str]) -> None:
-    """Raise NotYetError while replicas are missing, or guards refuse to start."""
+    """Raise NotYetError while any replica is missing or any guard cannot be activated."""
     if history.is_active:
         return
     if history.peer_list_error:
         raise OperatorError(history.peer_list_error)
     if unknown := sorted(set(without) - set(history.members)):
-        raise OperatorError(f"--without {unknown[0]}: no such replica; there are {', '.join(history.members)}")
+        raise OperatorError(f"--without {unknown[0]}: no such replica; the replicas are {', '.join(history.members)}")
     if present := [member for member in without if member not in history.absent]:
-        raise OperatorError(f"--without {present[0]}: that replica is online. Leave the option out")
+        raise OperatorError(f"--without {present[0]}: that replica is online; omit this option")
     absent = [f"{one} is {why}" for one, why in history.absent.items() if one not in without]
     hint = [_ABSENT_HINT] if absent else []
     if reasons := absent + hint + [f"{member}: {why}" for member, why in history.guard_errors.items()]:
@@ -213,7 +222,7 @@ def _require_replicas(history: KeyHistory, without: list[str]) -> None:
 
 
 def _require_request(given: _Options, deadline: float, history: KeyHistory) -> None:
-    """Raise NotYetError while a node is expected to show the height of the chain with a request."""
+    """Raise NotYetError while we still expect a node's request to reveal the chain's height."""
     if (
         given.above == NOW
         and given.is_unattended
@@ -221,12 +230,12 @@ def _require_request(given: _Options, deadline: float, history: KeyHistory) -> N
         and history.request_age > UNATTENDED_SECONDS
     ):
         raise NotYetError(
-            f"the node has waited for over {UNATTENDED_SECONDS:.0f} s, and another signer may have signed more. "
-            f"Restart the node now, and this command continues. If every other signer was stopped before, add "
-            f"--confirm {quote(history.chain_id)}"
+            f"the node has been waiting for over {UNATTENDED_SECONDS:.0f} s, so another signer may have signed later "
+            f"heights. Restart the node to let this command continue, or add --confirm {quote(history.chain_id)} if "
+            "every other signer was already stopped by then"
         )
     is_late, is_there = time.monotonic() >= deadline, history.node_count or history.foreign_node
-    # Replicas report once a second which nodes they serve, so `elsewhere` may be older than the request.
+    # Replicas report the nodes they serve once a second, so `foreign_node` may be older than the request.
     if history.is_requesting and (is_late or not history.foreign_node):
         return
     needs_it = given.chain_waits or given.above == NOW
@@ -235,18 +244,21 @@ def _require_request(given: _Options, deadline: float, history: KeyHistory) -> N
 
 
 def _may_halt(given: _Options, history: KeyHistory) -> bool:
-    """Whether the chain needs this validator, and no sentry shows its next height. Then the node's request decides."""
+    """Return whether the chain needs this validator and no sentry can show its next height.
+
+    In that case, the starting height has to come from the node's request.
+    """
     chain = None if given.never_signed else _chain_config(given.home, history.key_id)
     return chain is not None and _is_needed(chain, history) and not _sentries_are_there(chain, history)
 
 
-# ------------------------------------------------------------------------------------------------- where signing starts
+# ------------------------------------------------------------------------------------------------- starting height
 
 
 def _starting_point(given: _Options, history: KeyHistory) -> StartingPoint:
-    """Find where signing starts, with a doubt if the chain waits for a height that would be skipped.
+    """Determine where signing starts, adding a warning if the chain is waiting at a height we would skip.
 
-    Raises OperatorError if the chain would halt.
+    Raises OperatorError if activation would halt the chain.
     """
     point = find(history, given.source, given.above, never_signed=given.never_signed, unattended=given.is_unattended)
     hrs, asked = point.initial.hrs, history.requested_height
@@ -256,25 +268,28 @@ def _starting_point(given: _Options, history: KeyHistory) -> StartingPoint:
     chain = _chain_config(given.home, history.key_id)
     if chain is None or not _is_needed(chain, history):
         return point
-    halts = f"The chain makes no block without this validator, and waits for it at height {asked}"
+    halts = f"The chain cannot make progress without this validator and is waiting for it at height {asked}"
     if asked > hrs.height:
         if _sentries_are_there(chain, history):
-            return point  # They show the guards that nothing was signed there.
-        why = f"{halts}, so signing starts there. If another signer has signed there, the validator double-signs"
+            return point  # The sentries let the guards verify that nothing was signed at this height.
+        why = (
+            f"{halts}, so signing will start there. If another signer has signed at that height, the validator "
+            "will double-sign"
+        )
         others = {doubt: text for doubt, text in point.doubts.items() if doubt is not Doubt.TOO_LOW}
         return replace(point, doubts={**others, Doubt.NEEDED: why})
     if hrs.round == MAX_ROUND:
         raise OperatorError(
-            f"{halts}, so it would halt. If no signer has signed anything there, give --above {asked - 1}"
+            f"{halts}, so it would halt. If nothing has been signed at that height, use --above {asked - 1}"
         )
     raise OperatorError(
-        f"{halts}, where the old signer has signed already, and only that signer can repeat it. Stop the replicas, "
-        f"start the old signer until the next block, stop it, and run this again"
+        f"{halts}. The previous signer has already signed at that height, and only it can repeat that signature. Stop "
+        "the replicas, run the previous signer until the next block, stop it, and try again"
     )
 
 
 def _chain_config(home: str | None, key_id: KeyId) -> ChainConfig | None:
-    """Return the settings of a chain; None if they came from flags of `cmkms start`."""
+    """Return a chain's settings, or None if they were passed as flags to `cmkms start`."""
     with suppress(ConfigError):
         chains = load_running_config(Flags(home=home), os.environ).chains
         return next((chain for chain in chains if chain.id == key_id), None)
@@ -282,7 +297,7 @@ def _chain_config(home: str | None, key_id: KeyId) -> ChainConfig | None:
 
 
 def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool:
-    """Ask the RPC of a node whether the other validators have too little power for a block."""
+    """Query a node's RPC endpoint for whether the chain would halt without this validator's voting power."""
     hosts = dict.fromkeys(addr.host or "localhost" for addr in chain.validator_addrs)
     usual = [f"http://{f'[{host}]' if ':' in host else host}:{_NODE_RPC_PORT}" for host in hosts]
     for node in map(NodeRpc, chain.rpc or usual):
@@ -294,7 +309,10 @@ def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool:
 
 
 def _sentries_are_there(chain: ChainConfig, history: KeyHistory) -> bool:
-    """Whether `rpc` has sentries, and all show the votes of the requested height. The validator's own node is none."""
+    """Return whether `rpc` lists sentries and all of them report the votes at the requested height.
+
+    The validator's own node does not count as a sentry.
+    """
     address = address_of(bytes.fromhex(history.pub_key))
     height = max(history.requested_height, history.latest_block + 1)
     answers = [[*Witness(NodeRpc(url), history.key_id, address).show(height)] for url in chain.rpc]
@@ -302,11 +320,11 @@ def _sentries_are_there(chain: ChainConfig, history: KeyHistory) -> bool:
     return bool(sentries) and all(len(observed) > 1 and observed[-1].newest == height - 1 for observed in sentries)
 
 
-# -------------------------------------------------------------------------------------------- what the operator decides
+# -------------------------------------------------------------------------------------------- operator confirmation
 
 
 def _warn_about_rpc(histories: Iterable[KeyHistory]) -> None:
-    """Name the nodes in `rpc` that fail, because the first vote may wait for them."""
+    """Warn about failing RPC endpoints, because the first vote may have to wait for them."""
     problems = ((history.chain_id, f"rpc: {problem}") for history in histories for problem in history.rpc_problems)
     for line in summarise_troubles(problems):
         typer.echo(printable(f"warning: {line}"), err=True)
@@ -316,39 +334,39 @@ def _show(history: KeyHistory, point: StartingPoint, without: list[str]) -> None
     typer.echo(f"chain      {history.key_id}")
     for member in history.members:
         state = history.states.get(member)
-        knows = "no state in its home" if state is None else f"knows of {state.hrs.words}"
-        typer.echo(f"{member:10} {'left out' if member in without else knows}")
+        knows = "no state file" if state is None else f"last known: {state.hrs.words}"
+        typer.echo(f"{member:10} {'excluded' if member in without else knows}")
     height = history.requested_height
-    typer.echo(f"node       {f'asks for height {height}' if height else 'has not asked yet'}")
+    typer.echo(f"node       {f'requesting height {height}' if height else 'no request yet'}")
     hrs = point.initial.hrs
-    typer.echo(f"begins     {f'after {hrs.words}' if hrs.height else 'as a key that has never signed'}")
+    typer.echo(f"starts     {f'after {hrs.words}' if hrs.height else 'as a new key that has never signed'}")
 
 
 def _show_all(chains: PendingChains, points: Mapping[KeyId, StartingPoint]) -> None:
-    """Print a row for each chain, those that are left out first, and below them why."""
+    """Print a table of the chains, starting with those that are skipped, followed by the reasons."""
     rows = [
         (
             chain,
             short_address(chains.addresses[chain]),
             _last_known(chains.histories.get(chain), points.get(chain)),
-            "left out" if chain in chains.troubles else _first_height(points[chain]),
+            "skipped" if chain in chains.troubles else _first_height(points[chain]),
         )
         for chain in [*chains.troubles, *chains.ready]
     ]
     if rows:
-        typer.echo("\n".join(aligned(("chain", "validator", "last known", "signs from"), rows)))
+        typer.echo("\n".join(aligned(("chain", "validator", "last known", "starts at"), rows)))
     for line in summarise_troubles(chains.troubles.items()):
         typer.echo(printable(line), err=True)
 
 
 def _last_known(history: KeyHistory | None, point: StartingPoint | None) -> str:
-    """Return what a state file or the chain shows of the last signature, whichever counts."""
+    """Describe the last signature, from a state file or from the chain, whichever sets the starting point."""
     if point is not None and (hrs := point.initial.hrs).step is not Step.NONE and hrs.round != MAX_ROUND:
         return hrs.words
     if history is None or not (history.requested_height or history.latest_block):
         return "no request yet" if history else ""
     return (
-        f"height {history.requested_height} asked"
+        f"height {history.requested_height} requested"
         if history.is_requesting
         else f"block {max(history.latest_block, history.requested_height - 1)}"
     )
@@ -364,33 +382,33 @@ def _confirm_doubts(key_id: KeyId, point: StartingPoint, given: _Options) -> Non
         return
     why = ". ".join(point.doubts[doubt] for doubt in doubts)
     if given.is_unattended:
-        raise OperatorError(f"{why}. To begin all the same, give --confirm {quote(chain_of(key_id))}, too")
+        raise OperatorError(f"{why}. To activate anyway, add --confirm {quote(chain_of(key_id))}")
     typer.echo(printable(why), err=True)
-    confirm_by_chain_id(key_id, given.confirm, "begin all the same")
+    confirm_by_chain_id(key_id, given.confirm, "activate anyway")
 
 
 def _leave_out_doubtful(chains: PendingChains, points: Mapping[KeyId, StartingPoint], given: _Options) -> None:
     for key_id, point in points.items():
         if doubts := ", ".join(doubt.value for doubt in _open_doubts(point, given)):
-            command = f"`cmkms cluster begin {quote(chain_of(key_id))}`"
-            chains.troubles[key_id] = f"{doubts}. {command} shows more, and begins it"
+            command = f"`cmkms cluster activate {quote(chain_of(key_id))}`"
+            chains.troubles[key_id] = f"{doubts}. Run {command} to see the details and activate it"
 
 
 def _open_doubts(point: StartingPoint, given: _Options) -> list[Doubt]:
-    """Return the doubts that the question to the operator does not settle (`_confirm_stopped`)."""
+    """Return the warnings that the prompt in `_confirm_stopped` does not cover."""
     return [doubt for doubt in point.doubts if given.yes or doubt is not Doubt.OLD]
 
 
 def _confirm_stopped(chains: PendingChains, points: Mapping[KeyId, StartingPoint], given: _Options) -> None:
-    """Return only if the operator confirms that no other signer uses any of the keys."""
+    """Have the operator confirm that no other signer uses any of the keys, and exit otherwise."""
     old, when = [chain for chain in chains.ready if Doubt.OLD in points[chain].doubts], ""
     if old and not given.yes:
-        # If all signers were stopped before the oldest request, they were stopped before the others, too.
+        # Signers that were stopped before the oldest request were also stopped before all the later ones.
         oldest = max(old, key=lambda chain: chains.histories[chain].request_age)
         typer.echo(f"{oldest}: {points[oldest].doubts[Doubt.OLD]}", err=True)
-        when = " before that"
-    keys = "this key" if chains.is_single else "one of these keys"
-    ask_operator(f"Was every signer that has used {keys} stopped{when}, and will none start again?", yes=given.yes)
+        when = " before that request"
+    keys = "this key" if chains.is_single else "these keys"
+    ask_operator(f"Have you permanently stopped every other signer for {keys}{when}?", yes=given.yes)
 
 
 def _activate(
@@ -400,24 +418,26 @@ def _activate(
     given: _Options,
     require_request: Callable[[KeyHistory], None],
 ) -> None:
-    """Activate each chain, above what was signed since the operator was asked, and wait until all are active."""
+    """Activate each chain above anything signed since the prompt, and wait until all are active."""
     raised: dict[str, str] = {}
 
-    def activate(history: KeyHistory) -> None:
+    def request_activation(history: KeyHistory) -> None:
         require_request(history)
         chain, point = history.key_id, _starting_point(given, history)
         before = shown[chain]
         if new := [doubt.value for doubt in point.doubts if doubt not in before.doubts and doubt is not Doubt.OLD]:
-            raise OperatorError(f"{', '.join(new)}, since you answered. Run the command again")
+            raise OperatorError(f"the situation changed after you confirmed: {', '.join(new)}. Run the command again")
         if point.initial != before.initial:
-            raised[chain] = f"more was signed since you answered. Signing starts after {point.initial.hrs.words}"
+            raised[chain] = (
+                f"more votes were signed after you confirmed; signing starts after {point.initial.hrs.words}"
+            )
         initial = starting_at(history.requested_height) if Doubt.NEEDED in point.doubts else point.initial
         if given.chain_waits:
             initial = _requested_height(history, point, given.confirm)
         members = [member for member in history.members if member not in given.without]
         replica.call(Activate(chain=chain, initial=initial, members=members))
 
-    chains.wait(activate)
+    chains.wait(request_activation)
     for line in summarise_troubles(raised.items(), total=len(chains.histories)):
         typer.echo(printable(line))
     chains.wait(_require_active)
@@ -432,19 +452,19 @@ def _require_active(history: KeyHistory) -> None:
 
 
 def _requested_height(history: KeyHistory, point: StartingPoint, confirm: str | None) -> InitialWatermark:
-    """Return the start of the height that the node asks for, if the operator confirms that nobody has signed there."""
+    """Return a watermark that allows the requested height, once the operator confirms it has not been signed."""
     if not history.is_requesting or history.requested_height <= point.height:
-        raise OperatorError(f"--chain-waits: no node waits for a height above {point.height}. Start the node first")
-    what = f"sign height {history.requested_height}: no other signer has signed anything there"
+        raise OperatorError(f"--chain-waits: no node is requesting a height above {point.height}; start the node first")
+    what = f"confirm that no other signer has signed at height {history.requested_height}"
     confirm_by_chain_id(history.key_id, confirm, what)
     return starting_at(history.requested_height)
 
 
-# ------------------------------------------------------------------------------------------- a chain that is active
+# --------------------------------------------------------------------------------------- chains that are already active
 
 
 def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Options, seconds: float) -> None:
-    """Raise the guards if another signer has used the key since, and sign a skipped height if nobody has signed it."""
+    """Raise the guards if another signer has used the key, or unblock a height that was skipped."""
     if history.is_exported:
         history = _reclaim_key(replica, history, seconds, given.confirm)
     state = None
@@ -453,45 +473,51 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
     chain, last, above = history.chain_id, history.highest_vote, given.above
     if above is not None and above != NOW and parse_above(above, 0) > last:
         raise OperatorError(
-            f"chain {chain} is active already, after {last.words}, and --above does not raise that. If another signer "
-            f"has used the key since, give its state with --from"
+            f"chain {chain} is already active, at {last.words}, and --above has no effect on an active chain. If "
+            "another signer has used the key since, pass its state with --from"
         )
     if state is None or state.hrs <= last:
         if history.skipped_height and above is None:
             _warn_about_rpc([history])
-            typer.echo(f"chain {chain} is active already. Continue only if the chain waits for this key", err=True)
+            typer.echo(
+                f"chain {chain} is already active. Continue only if the chain is waiting for this validator", err=True
+            )
             open_skipped(replica, history.key_id, history.skipped_height, given.confirm)
         else:
-            typer.echo(f"chain {chain} is active already, after {last.words}: nothing was changed")
+            typer.echo(f"chain {chain} is already active, at {last.words}; nothing was changed")
         return
-    since = f"these replicas have signed {last.words}, and another signer has signed {state.hrs.words}"
+    since = f"this cluster last signed {last.words}, but another signer has signed {state.hrs.words}"
     if state.signature is None:
         raise OperatorError(
-            f"{since}. No signature in the file proves that. Start no node yet: on every replica, one after the "
-            f"other, stop it, run `cmkms state import {quote(chain)} {quote(given.source[0])}`, and start it again"
+            f"{since}. The file contains no signature to prove this. Do not start a node yet. On each replica in "
+            f"turn, stop it, run `cmkms state import {quote(chain)} {quote(given.source[0])}`, and start it again"
         )
     if history.requested_height > state.hrs.height + 1:
         raise OperatorError(
-            f"{since}. But the chain has a signature of this key at height {history.requested_height - 1}, so "
-            f"this state is too old. Start no node yet: copy the state again, now that the other signer is stopped"
+            f"{since}. This state is out of date, because the chain has a signature from this key at height "
+            f"{history.requested_height - 1}. Do not start a node yet; copy the state again now that the other signer "
+            "has stopped"
         )
     typer.echo(since)
-    # The replica finds the file, raises its guard, and informs the others.
+    # The replica picks up the file, raises its guard and notifies its peers.
     file, signed = Path(history.state_file), state.hrs
     write_durably(file, render_state(state))
 
     def imported() -> KeyHistory:
         now = _ask_history(replica, history.key_id, exact=True)
         if file.exists() or now.highest_vote < signed:
-            raise NotYetError(now.waiting_for or "not all guards know of it")
+            raise NotYetError(now.waiting_for or "some guards have not been raised yet")
         return now
 
-    history = wait_for(seconds, imported, "Start no node before")
-    typer.echo(f"done: {', '.join(history.signers)} continue from there")
+    history = wait_for(seconds, imported, "Do not start a node until this succeeds")
+    typer.echo(f"done: {', '.join(history.signers)} will continue from there")
 
 
 def _read_state(replica: ReplicaClient, in_use: KeyHistory, source: list[str]) -> tuple[KeyHistory, SignState]:
-    """Read the other signer's state, and find the key that signed it: that signer may have completed a rotation."""
+    """Read the other signer's state and identify the key that signed it.
+
+    That may not be the key in use here, because the other signer may have completed a rotation.
+    """
     try:
         return in_use, last_signature(in_use, source).state
     except OperatorError:
@@ -503,46 +529,52 @@ def _read_state(replica: ReplicaClient, in_use: KeyHistory, source: list[str]) -
 
 
 def _reclaim_key(replica: ReplicaClient, history: KeyHistory, seconds: float, confirm: str | None) -> KeyHistory:
-    """Sign again after the state was exported, or after this replica saw others that sign with the key."""
-    typer.echo("this key has gone to another signer, or other replicas sign with it", err=True)
+    """Resume signing after the state was exported or a conflicting signer was detected."""
+    typer.echo("this key was exported to another signer, or another cluster has been signing with it", err=True)
     confirm_by_chain_id(
-        history.key_id, confirm, "sign here again: each other signer is stopped, and will never start again"
+        history.key_id, confirm, "resume signing here, confirming that every other signer is permanently stopped"
     )
     needs_second_replica = replica.call(ReclaimKey()).needs_second_replica
 
     def reclaimed() -> KeyHistory:
         now = _ask_history(replica, history.key_id)
         if now.is_exported:
-            raise NotYetError(ON_A_SECOND_REPLICA if needs_second_replica else "some replicas do not know it yet")
+            raise NotYetError(
+                ON_A_SECOND_REPLICA if needs_second_replica else ("some replicas have not been notified yet")
+            )
         return now
 
     history = wait_for(seconds, reclaimed)
-    typer.echo(f"{', '.join(history.signers)} sign again, but not the first height that the node asks for")
+    typer.echo(f"{', '.join(history.signers)} will resume signing, skipping the first height that the node requests")
     return history
 
 
-# ----------------------------------------------------------------------------------------------- the chains to activate
+# ------------------------------------------------------------------------------------------- chains awaiting activation
 
 
 _Found = TypeVar("_Found")
 
 
 def _ask_history(replica: ReplicaClient, chain: str, *, exact: bool = False) -> KeyHistory:
-    """Ask about the key in use on a chain or, if `exact`, about the key with this id."""
+    """Query the history of a chain's key in use or, if `exact`, of the key with this ID."""
     return replica.call(GetKeyHistory(chain=chain, is_exact=exact))
 
 
 class PendingChains:
-    """The chain that was named, or all that are not active. One in trouble delays no other.
+    """The chains to activate: either the named chain or all inactive ones.
 
-    `histories`: what the replica knows of each; `troubles`: why some are left out; `active`: how many need no
-    activation. The trouble of a single chain is raised instead.
+    A problem with one chain does not delay the others. If there is only one chain, its problem is raised instead.
+
+    Attributes:
+        histories: What the replica knows about each chain.
+        troubles: Why each skipped chain was skipped.
+        active: The number of chains that are already active.
     """
 
     def __init__(self, replica: ReplicaClient, seconds: float, patience: float) -> None:
-        """Each wait takes `seconds` at most. After `patience` seconds, chains that are ready wait for no other.
+        """Query the replica for its chains, raising UnavailableError if it is not running.
 
-        Raises UnavailableError while the replica does not run.
+        Each wait lasts at most `seconds`. After `patience` seconds, chains that are ready stop waiting for the others.
         """
         self._replica, self._seconds, self._patience = replica, seconds, patience
         named = None if replica.chain is None else (ChainSummary(replica.chain),)
@@ -555,12 +587,13 @@ class PendingChains:
             try:
                 history = _ask_history(self._replica, chain.chain_id)
             except OperatorError as error:
-                # The replica does not serve it, such as for a mistake in its settings. The status shows why.
+                # The replica does not serve this chain, perhaps due to a configuration error. Its status has the
+                # reason.
                 key_id = key_named(chain.chain_id)
                 self._leave_out(key_id, OperatorError(chain.waiting_for or str(error)))
                 self.addresses[key_id] = chain.address
             else:
-                # The replica answers with the name of the key, which may have a suffix that the status omits.
+                # The replica responds with the key ID, which may have a suffix that the status omits.
                 self.histories[history.key_id], self.addresses[history.key_id] = history, chain.address
         self.active = sum(history.is_active for history in self.histories.values())
         if not self.is_single:
@@ -572,7 +605,7 @@ class PendingChains:
         return [chain for chain in self.histories if chain not in self.troubles]
 
     def each(self, do: Callable[[KeyHistory], _Found]) -> dict[KeyId, _Found]:
-        """Do this for every chain that is ready. A chain for which it is refused is left out."""
+        """Call `do` for every ready chain, skipping any for which it raises OperatorError."""
         found: dict[KeyId, _Found] = {}
         for chain in self.ready:
             try:
@@ -582,7 +615,7 @@ class PendingChains:
         return found
 
     def wait(self, require: Callable[[KeyHistory], None]) -> None:
-        """Poll each chain until `require` stops raising NotYetError. A chain that takes too long is left out."""
+        """Poll each chain until `require` stops raising NotYetError, skipping any that time out."""
         deadline, waiting = time.monotonic() + self._patience, self.ready
         reasons: dict[KeyId, str] = {}
 
@@ -599,7 +632,7 @@ class PendingChains:
                     self._leave_out(chain, error)
                 waiting.remove(chain)
                 reasons.pop(chain, None)
-            # Chains that are ready wait only so long for the others.
+            # Limit how long the ready chains wait for the others.
             if waiting and not (is_late and len(waiting) < len(self.ready)):
                 raise NotYetError(most_common(reasons))
 
