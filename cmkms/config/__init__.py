@@ -1,5 +1,5 @@
-"""The configuration of a replica: flags, environment variables, config.toml, and the layout of its home.
+"""A replica's configuration: flags, environment variables, config.toml and the layout of the home directory.
 
-`settings` has the table of all settings. An unknown key or a malformed value is always an error, and all errors are
-reported together.
+`settings` defines every setting. Unknown keys and malformed values are always errors, and all errors are reported
+together.
 """

@@ -1,4 +1,4 @@
-"""Parse TOML in memory that is proportional to the file."""
+"""TOML parsing with memory use proportional to the size of the input."""
 
 from __future__ import annotations
 
@@ -7,7 +7,10 @@ import tomllib
 from typing import Any, Final
 
 MAX_KEY_PARTS: Final = 32
-"""tomllib needs memory quadratic in the parts of a dotted key: 1.4 GB for a key of 60 kB. Real keys have up to four."""
+"""Limit on the parts of a dotted key, for which tomllib needs quadratic memory (1.4 GB for a 60 kB key).
+
+Real keys have at most four parts.
+"""
 
 _PART: Final = r"""(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')"""
 _DEEP_KEY: Final = re.compile(rf"(?:\.[ \t]*+{_PART}[ \t]*+){{{MAX_KEY_PARTS}}}")
@@ -18,8 +21,8 @@ class DeepKeyError(ValueError):
 
 
 def parse_toml(text: str) -> dict[str, Any]:
-    """Raises ValueError, or RecursionError for deeply nested values."""
+    """Parse a TOML document, raising ValueError if it is invalid or RecursionError if it is nested too deeply."""
     if found := _DEEP_KEY.search(text):
         line = text.count("\n", 0, found.start()) + 1
-        raise DeepKeyError(f"line {line} has a name of more than {MAX_KEY_PARTS} dotted parts: remove that line")
-    return tomllib.loads(text)  # noqa: TID251 - the only call
+        raise DeepKeyError(f"line {line} has a key with more than {MAX_KEY_PARTS} dotted parts; remove that line")
+    return tomllib.loads(text)  # noqa: TID251 - the one permitted call

@@ -1,4 +1,4 @@
-"""Find chains that cannot be served together, because they share an id, a state file or a node, or are too many."""
+"""Detect chains that conflict because they share an ID, state file or node, or exceed the key limit."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from cmkms.core.errors import ConfigError
 from cmkms.core.votes.names import ChainId, KeyId
 
 _KEY_LIMIT: Final = (
-    f"the replicas of a cluster can exchange at most {MAX_CLUSTER_KEYS} keys, including rotated keys. "
-    f"Run `cmkms chain remove CHAIN`, and serve the remaining chains from a second cluster"
+    f"a cluster supports at most {MAX_CLUSTER_KEYS} keys, including rotated keys. Run `cmkms chain remove CHAIN`, and "
+    "serve the remaining chains from a second cluster"
 )
 
 
@@ -32,7 +32,7 @@ def chain_conflicts(config: NodeConfig) -> list[str]:
 
 
 def without_faulty(config: NodeConfig, faulty: dict[KeyId, str]) -> NodeConfig:
-    """Remove chains that conflict with an earlier chain, and add the reasons to `faulty`."""
+    """Drop each chain that conflicts with an earlier one, recording the reason in `faulty`."""
     kept: dict[KeyId, ChainConfig] = {}
     owners = _Owners(config.http_addr)
     for chain in config.chains:
@@ -47,15 +47,15 @@ def without_faulty(config: NodeConfig, faulty: dict[KeyId, str]) -> NodeConfig:
 
 
 def check_key_limit(config: NodeConfig) -> None:
-    """Raise ConfigError if a cluster has more keys than its replicas can exchange."""
+    """Raise ConfigError if a cluster has more keys than the peer protocol can carry."""
     if len(config.peers) > 1 and len(config.chains) > MAX_CLUSTER_KEYS:
         raise ConfigError(f"{len(config.chains)} consensus keys are configured, but {_KEY_LIMIT}")
 
 
 def within_key_limit(config: NodeConfig, served: Collection[KeyId] = ()) -> NodeConfig:
-    """Move the keys that exceed the limit of a cluster to `faulty`, so that the others keep signing.
+    """Move any keys beyond the cluster's limit to `faulty`, so that the others keep signing.
 
-    The keys in `served` are open already and count first, whether or not `config` has them.
+    The keys in `served` are already open and take priority, whether or not they are in `config`.
     """
     if len(config.peers) <= 1:
         return config
@@ -67,11 +67,11 @@ def within_key_limit(config: NodeConfig, served: Collection[KeyId] = ()) -> Node
 
 
 def _duplicate(key_id: KeyId) -> str:
-    return f"two [[{CHAIN_TABLE}]] tables have the chain {toml_string(key_id)}; expected one for each chain"
+    return f"chain {toml_string(key_id)} has two [[{CHAIN_TABLE}]] tables; expected one per chain"
 
 
 class _Owners:
-    """The first user of each chain id, state file and node, so that checking one more key takes constant time."""
+    """An index of the first user of each chain ID, state file and node, for constant-time conflict checks."""
 
     def __init__(self, http_addr: HostPort) -> None:
         self._http_addr = http_addr
@@ -86,13 +86,13 @@ class _Owners:
             self._nodes.setdefault(_node(addr), chain.chain_id)
 
     def conflicts(self, chain: ChainConfig) -> list[str]:
-        """Return the conflicts of a key with those added so far, and within its own settings."""
+        """Return a key's conflicts with the keys added so far and within its own settings."""
         found: list[str] = []
         name, chain_id = toml_string(chain.id), toml_string(chain.chain_id)
         first = self._first_keys.get(chain.chain_id, chain)
         if {*first.validator_addrs} != {*chain.validator_addrs}:
             message = (
-                f"{toml_string(first.id)} and {name} read as two keys of chain {chain_id}, but have different nodes"
+                f"{toml_string(first.id)} and {name} look like two keys for chain {chain_id}, but have different nodes"
             )
             found.append(f"{message}; if they are separate chains, run a separate replica for each")
         if (other := self._state_files.get(_state_file(chain), chain.id)) != chain.id:
@@ -103,10 +103,10 @@ class _Owners:
             node = _node(addr)
             if (owner := self._nodes.get(node, chain.chain_id)) != chain.chain_id:
                 message = f"chains {toml_string(owner)} and {chain_id} share the validator {addr}"
-                found.append(f"{message}; a node signs for one chain")
+                found.append(f"{message}; a node serves only one chain")
             elif node in nodes:
-                # A node serves one connection, so a second one would wait forever.
-                found.append(f"validator_addr names {addr} twice; expected each node once")
+                # A node accepts only one signer connection, so a second one would wait forever.
+                found.append(f"validator_addr lists {addr} twice; expected each node once")
             elif addr.scheme is not Scheme.UNIX and self._http_addr.is_certainly_at(HostPort(addr.host, addr.port)):
                 found.append(f"validator_addr {addr} is this replica's own http_addr; expected the node's address")
             nodes.add(node)
@@ -114,7 +114,7 @@ class _Owners:
 
 
 def _state_file(chain: ChainConfig) -> str:
-    return os.path.realpath(chain.state_file)  # Two paths can lead to the same file.
+    return os.path.realpath(chain.state_file)  # Different paths can refer to the same file.
 
 
 def _node(addr: ValidatorAddress) -> str:

@@ -1,4 +1,4 @@
-"""Checks whether a file exists, and decodes text in the encodings of Windows' editors."""
+"""File helpers: existence checks, change detection, and decoding of text saved by Windows editors."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cmkms.core.files import read_bounded
 
 
 def is_missing(path: Path) -> bool:
-    """Return whether nothing has this name. Other errors, such as a denied access, are left to the reader."""
+    """Return whether the path does not exist. Other errors, such as denied access, surface when it is read."""
     try:
         path.lstat()
     except OSError as error:
@@ -19,7 +19,7 @@ def is_missing(path: Path) -> bool:
 
 
 def file_state(path: Path) -> tuple[int, ...]:
-    """Return values that change when the file is written or replaced; an empty tuple if there is no file."""
+    """Return a value that changes whenever the file is written or replaced, or an empty tuple if it is missing."""
     try:
         found = path.stat()
     except OSError:
@@ -28,12 +28,12 @@ def file_state(path: Path) -> tuple[int, ...]:
 
 
 def read_text_file(path: Path, max_bytes: int) -> str:
-    """Read a text file without secrets. Raises as `read_bounded`, and UnicodeDecodeError."""
+    """Read a non-secret text file, raising the same errors as `read_bounded`, or UnicodeDecodeError."""
     return normalise_utf8(read_bounded(path, max_bytes)).decode()
 
 
 def normalise_utf8(content: bytes) -> bytes:
-    """Convert a text with a byte order mark, as Windows saves it, to plain UTF-8. Other content is unchanged."""
+    """Convert text with a byte order mark to plain UTF-8, leaving any other content unchanged."""
     encodings = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
     for mark, encoding in encodings.items():
         if content.startswith(mark):

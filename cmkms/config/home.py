@@ -1,7 +1,7 @@
-"""The home directory of a replica: its layout, how secrets in it are read, and its lock.
+"""The replica's home directory: its layout, permission checks for secret files, and the lock.
 
-It never follows a link to a secret, and never reads a secret that another user could read or replace. Safety depends on
-the lock of each guard. The lock here also covers a home without an active guard.
+Secrets are never read through a symlink, or from a file that another user could read or replace. Safety relies on each
+guard's own lock; the home lock additionally covers a home that has no active guard.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ from cmkms.core.files import (
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 
 _CURRENT_FILES: Final = "..data"
-"""The link to the current files in a Kubernetes volume."""
+"""The symlink to the current version of the files in a Kubernetes volume."""
 
 _ACL_USER: Final = 0x02
 _ACL_GROUPS: Final = frozenset({0x04, 0x08})
-"""ACL_GROUP_OBJ and ACL_GROUP (Linux' include/uapi/linux/posix_acl.h)."""
+"""ACL_GROUP_OBJ and ACL_GROUP, from include/uapi/linux/posix_acl.h in Linux."""
 
 
 class _HomePath:
-    """A path that is the same in every home."""
+    """A descriptor for a fixed path relative to the home directory."""
 
     def __init__(self, relative: str) -> None:
         self._relative = relative
@@ -54,49 +54,49 @@ class _HomePath:
 
 
 class Home(Struct, frozen=True):
-    """The paths in a replica's home. They may not exist."""
+    """The paths within a replica's home directory, which do not necessarily exist."""
 
     path: Path
 
     config_file = _HomePath("config.toml")
     data_dir = _HomePath("data")
-    """Files that cmkms writes while it runs. Never restore them from a backup or a snapshot."""
+    """Runtime state, which must never be restored from a backup or snapshot."""
     priv_dir = _HomePath("priv")
-    """Keys, the state file for the activation, and the markers of activated guards."""
+    """Keys, the state file used for activation, and the guards' activation markers."""
     identity_file = _HomePath("priv/identity_key.json")
-    """The replica's own key for connections (not the consensus key)."""
+    """The replica's identity key, which authenticates its connections. This is not the consensus key."""
     default_key_file = _HomePath("priv/priv_validator_key.json")
-    """The default consensus key file, in CometBFT's form."""
+    """The default consensus key file, in CometBFT's format."""
     default_state_file = _HomePath("priv/priv_validator_state.json")
-    """The default state file for the activation, in CometBFT's form."""
-    # The "@" keeps these apart from the folders of chains (`_file_name`), because a chain can have the id "lock".
+    """The default state file for activation, in CometBFT's format."""
+    # The "@" prevents collisions with chain directories (see `_file_name`), since a chain could be named "lock".
     lock_file = _HomePath("data/@lock")
-    """Locked by the process that uses this home."""
+    """The file locked by the process that is using this home."""
     control_socket = _HomePath("data/@control")
     history_file = _HomePath("data/@history")
-    """The history of the cluster. May be deleted at any time."""
+    """The cluster's event history. It is safe to delete at any time."""
     contacts_file = _HomePath("data/@contacts")
-    """The addresses of the members, as they announced them. May be deleted at any time."""
+    """The addresses that members have announced. It is safe to delete at any time."""
     contacts_backup_file = _HomePath("priv/born/@contacts")
-    """A copy of `contacts_file` that backups include, since the peer list may name none of the current members."""
+    """A copy of `contacts_file` that is included in backups, in case the peer list names no current member."""
     public_keys_file = _HomePath("data/@keys")
-    """The public half of each key that was read from a store. May be deleted at any time."""
+    """A cache of the public keys that were read from key stores. It is safe to delete at any time."""
     key_servers_file = _HomePath("data/operators.json")
-    """All key servers that were ever listed. No replica has this file."""
+    """Every key server that has ever been listed. Only a key server's home has this file."""
     developers_file = _HomePath("data/developers.json")
-    """The developers' keys that a key server accepts."""
+    """The developer keys that a key server accepts."""
     releases_file = _HomePath("data/releases.json")
-    """Releases that developers sent to a key server."""
+    """The releases that developers have published to a key server."""
     rotated_keys_file = _HomePath("priv/keys.json")
-    """The keys that replaced others (`rotation.py`)."""
+    """The keys created by rotations (see `rotation.py`)."""
     saved_peers_file = _HomePath("priv/members.json")
-    """The peer list, if a command of the operator has changed it."""
+    """The peer list, if an operator command has changed it."""
 
     def chain_dir(self, key_id: KeyId) -> Path:
         return self.data_dir / _file_name(key_id)
 
     def chain_key_file(self, key_id: KeyId) -> Path:
-        """The default key file of one of several chains. Each has its own folder."""
+        """Return a chain's default key file when there are several chains, each with its own directory."""
         return self.priv_dir / _file_name(key_id) / self.default_key_file.name
 
     def chain_state_file(self, key_id: KeyId) -> Path:
@@ -106,46 +106,53 @@ class Home(Struct, frozen=True):
         return self.chain_dir(key_id) / "guard"
 
     def released_file(self, key_id: KeyId) -> Path:
-        """The last signature that was released for one chain, with its sign-bytes."""
+        """Return the file that holds the last signature issued for a key, with its sign-bytes."""
         return self.chain_dir(key_id) / "last_released.json"
 
     def fuse_file(self, key_id: KeyId) -> Path:
-        """Exists if the guard of one chain is disabled, and has the reason."""
+        """Return the file that marks a key's guard as disabled and records why."""
         return self.chain_dir(key_id) / "fuse.json"
 
     def activation_marker(self, key_id: KeyId) -> Path:
-        """Names the guard that was activated for this chain. Without it, a lost guard would look like a first start."""
+        """Return the file that identifies a key's activated guard.
+
+        Without it, a lost guard would be indistinguishable from a first start.
+        """
         return self.priv_dir / "born" / f"{_file_name(key_id)}.json"
 
     def shares_marker(self, key_id: KeyId) -> Path:
-        """Exists if this chain uses key shares, and has the public key."""
+        """Return the file that marks a key as shared and holds its public key."""
         return self.priv_dir / "born" / f"{_file_name(key_id)}.shares"
 
     def noise_key_file(self, key_id: KeyId) -> Path:
-        """The identity of all replicas for nodes at `noise://`, in the form of CometBFT's `node_key.json`."""
+        """Return the cluster-wide identity key for `noise://` nodes, in the format of CometBFT's `node_key.json`."""
         return self.priv_dir / "born" / f"{_file_name(chain_of(key_id))}.noise"
 
     def known_peer_file(self, member: str) -> Path:
-        """The fingerprint that another replica had at its first connection. Without it, any is accepted."""
-        # The suffix is needed, because a replica can have the id "..".
+        """Return the file that pins a peer's fingerprint on first use.
+
+        If it is missing, any fingerprint is accepted.
+        """
+        # The suffix is required because ".." is a valid replica ID.
         return self.priv_dir / "peers" / f"{member}.pin"
 
 
 def _file_name(id_: KeyId | ChainId) -> str:
-    """Encode a chain id as one path component. A chain can have the id `..` or `a/b`."""
+    """Encode a chain ID as a single path component, since IDs such as `..` and `a/b` are valid."""
     name = quote(id_, safe="")
     return f"%{name}" if name in {".", ".."} else name
 
 
 def read_secret(path: Path, max_bytes: int) -> bytes:
-    """Read a secret, after checking that no other user could read or replace its file.
+    """Read a secret after verifying that no other user can read or replace it.
 
-    The checks use the open descriptor, so they apply to the file that is read. It must be a regular file and no link,
-    belong to this process' user or root, and be closed to group and others. Its folder must belong to one of these
-    users, and nobody else may replace files in it. `_exposed_bits` and `_secret_version` accept what Kubernetes
-    does.
+    The checks use the open descriptor, so they apply to the file that is actually read. It must be a regular file
+    rather than a symlink, be owned by the current user or root, and be inaccessible to group and others. Its directory
+    must have one of the same owners, and nobody else may be able to replace files in it. `_exposed_bits` and
+    `_secret_version` make exceptions for Kubernetes volumes.
 
-    Raises SecretFileError with the command that corrects it.
+    Raises:
+        SecretFileError: If a check fails. The message includes the command that fixes it.
     """
     try:
         with ExitStack() as opened:
@@ -157,7 +164,7 @@ def read_secret(path: Path, max_bytes: int) -> bytes:
                 _check_directory(path.parent / version, folder)
             descriptor = os.open(path.name, OPEN_FOR_READING | os.O_NOFOLLOW, dir_fd=folder)
             opened.callback(os.close, descriptor)
-            # With `subPath`, Kubernetes mounts the file alone.
+            # With `subPath`, Kubernetes mounts the file itself rather than its directory.
             is_mounted = os.fstat(descriptor).st_dev != os.fstat(folder).st_dev
             _check_secret(path, descriptor, folder, max_bytes, is_volume=is_mounted or version is not None)
             return read_at_most(descriptor, path, max_bytes)
@@ -166,7 +173,7 @@ def read_secret(path: Path, max_bytes: int) -> bytes:
 
 
 def is_private(path: Path) -> bool:
-    """Return whether no other user can read or write this file. Raises OSError."""
+    """Return whether no other user can read or write this file."""
     return not _exposed_bits(path.stat(), path.parent.stat(), path, 0o077)
 
 
@@ -178,10 +185,10 @@ def _open_folder(path: Path, opened: ExitStack, within: int | None = None) -> in
 
 
 def _secret_version(name: str, folder: int) -> str | None:
-    """Return the folder that has this file in a Kubernetes volume of a Secret; None for any other file.
+    """Return the directory that holds this file in a Kubernetes Secret volume, or None for any other file.
 
-    The kubelet writes the links NAME -> ..data/NAME and ..data -> ..TIME, and replaces the second when the Secret
-    changes. All must belong to root, so that no other user could have made them.
+    The kubelet creates the symlinks NAME -> ..data/NAME and ..data -> ..TIME, and replaces the second when the Secret
+    changes. We require root to own all of them, so that no other user could have created them.
     """
     links = (name, _CURRENT_FILES)
     try:
@@ -196,14 +203,14 @@ def _secret_version(name: str, folder: int) -> str | None:
 def _exposed_bits(
     status: os.stat_result, folder: os.stat_result, path: Path | str, bits: int, *, is_volume: bool = False
 ) -> int:
-    """Return which of the permission `bits` give access to another user.
+    """Return those of the permission `bits` that grant access to another user.
 
-    With an access list, the group's bits are only the maximum for all entries, so the entries count. systemd makes such
-    files for credentials (its src/core/exec-credential.c, write_credential).
+    If the file has an ACL, its group bits are only a mask, so the ACL entries decide. systemd creates credentials this
+    way (write_credential in its src/core/exec-credential.c).
 
-    With `fsGroup`, the kubelet opens a volume to a group, and sets setgid on each folder. `is_volume`: the volume of a
-    Secret was recognised by its links. That is safe if only this process' user is in the group. A container cannot see
-    the users of its host.
+    With `fsGroup`, the kubelet grants a group access to the volume and sets setgid on its directories. That is safe
+    only if the current user is the group's sole member, as far as a container can tell; it cannot see its host's users.
+    `is_volume` means that the file has already been recognized as part of a Secret volume.
     """
     open_to = status.st_mode & bits
     if not open_to & 0o070:
@@ -221,9 +228,9 @@ def _exposed_bits(
 
 
 def _access_list(path: Path | str) -> list[tuple[int, int, int]]:
-    """Return the access list of a file as tags, permissions and ids; empty if there is none."""
+    """Return a file's ACL as (tag, permissions, ID) entries, or an empty list if it has none."""
     try:
-        # A version of four bytes, then eight bytes for each entry (Linux' include/uapi/linux/posix_acl_xattr.h).
+        # A four-byte version is followed by eight bytes per entry (include/uapi/linux/posix_acl_xattr.h).
         content = os.getxattr(path, "system.posix_acl_access")
     except OSError as error:
         if error.errno in {errno.ENOTSUP, errno.ENODATA}:
@@ -233,7 +240,7 @@ def _access_list(path: Path | str) -> list[tuple[int, int, int]]:
 
 
 def _is_private_group(group: int) -> bool:
-    """Return whether this process' user is the only user in a group, as far as this system knows."""
+    """Return whether the current user is the only known member of a group."""
     if group not in {os.getegid(), *os.getgroups()}:
         return False
     ours = {user.pw_name for user in pwd.getpwall() if user.pw_uid == os.geteuid()}
@@ -246,70 +253,75 @@ def _is_private_group(group: int) -> bool:
 def _check_directory(directory: Path, descriptor: int) -> None:
     status = os.fstat(descriptor)
     if status.st_uid not in {os.geteuid(), 0}:
-        message = f"{directory}: belongs to user {status.st_uid}, who could replace the secrets in it"
+        message = f"{directory} is owned by user {status.st_uid}, who could replace the secrets in it"
         raise SecretFileError(f"{message}; {_remedy_for_owner(directory, status)}")
-    # In a folder with the sticky bit, such as /tmp, nobody can replace another user's files.
+    # In a sticky directory such as /tmp, users cannot replace each other's files.
     if not status.st_mode & stat.S_ISVTX and _exposed_bits(status, status, f"/proc/self/fd/{descriptor}", 0o022):
-        message = f"{directory}: other users could replace the secrets in it (mode {_octal(status)})"
+        message = f"{directory} is writable by other users (mode {_octal(status)}), who could replace the secrets in it"
         raise SecretFileError(f"{message}; run: chmod go-w {_shell(directory)}")
 
 
 def _check_secret(path: Path, descriptor: int, folder: int, max_bytes: int, *, is_volume: bool) -> None:
     status = os.fstat(descriptor)
     if not stat.S_ISREG(status.st_mode):
-        raise SecretFileError(f"{path}: is not a regular file. Put the file itself there")
+        raise SecretFileError(f"{path} is not a regular file; put the file itself at this path")
     if status.st_uid not in {os.geteuid(), 0}:
-        message = f"{path}: belongs to user {status.st_uid}, not to the user cmkms runs as"
+        message = f"{path} is owned by user {status.st_uid}, not by the user that runs cmkms"
         raise SecretFileError(f"{message}; {_remedy_for_mount(path, status) or _remedy_for_owner(path, status)}")
     if _exposed_bits(status, os.fstat(folder), f"/proc/self/fd/{descriptor}", 0o077, is_volume=is_volume):
-        message = f"{path}: open to group or others (mode {_octal(status)}). Only its owner may read a secret"
+        message = (
+            f"{path} is accessible to group or others (mode {_octal(status)}), but a secret must be private to "
+            "its owner"
+        )
         raise SecretFileError(f"{message}; {_remedy_for_mount(path, status) or f'run: chmod 600 {_shell(path)}'}")
     if status.st_size > max_bytes:
         raise SecretFileError(too_long(path, status, max_bytes))
 
 
 def _remedy_for_mount(path: Path, status: os.stat_result) -> str:
-    """Return how to set the owner and mode of a mounted secret; empty if that can be done here.
+    """Explain how to set a mounted secret's owner and mode, or return an empty string if chmod would work.
 
-    By default everybody in the container can read it: Docker uses mode 0444, Kubernetes and Vault's agent injector
-    0644.
+    Mounted secrets are world-readable by default: Docker uses mode 0444, and Kubernetes and the Vault Agent Injector
+    use 0644.
     """
     is_mounted = status.st_dev != path.parent.parent.stat().st_dev
     if not is_mounted or (status.st_uid == os.geteuid() and not os.statvfs(path).f_flag & os.ST_RDONLY):
         return ""
     return (
-        "it is mounted, so set its owner and mode where it comes from: on the host, or by defaultMode: 0400 "
-        "(Kubernetes), uid and mode: 0400 (a secret of Docker), agent-run-as-same-user and agent-inject-perms (Vault's "
-        "injector)"
+        "the file is mounted, so set its owner and mode at the source: on the host, with defaultMode: 0400 "
+        "(Kubernetes), with uid and mode: 0400 (Docker secrets), or with agent-run-as-same-user and "
+        "agent-inject-perms (Vault Agent Injector)"
     )
 
 
 def _remedy_for_owner(path: Path, status: os.stat_result) -> str:
     if os.geteuid() != 0 and path.parent.stat().st_uid == os.geteuid():
-        # Usually root has copied it into the home.
+        # This usually means that the file was copied into the home as root.
         return f"run: sudo chown {shlex.quote(user_name(os.geteuid()))} {_shell(path)}"
     return f"run {as_user(status.st_uid)}"
 
 
 def as_user(uid: int) -> str:
-    """Return the command line of this process for another user, who owns a home."""
+    """Return the current command line, rewritten to run as the user who owns a home."""
     arguments = shlex.join(redact(word) for word in sys.argv[1:])
     return f"`sudo -u {shlex.quote(user_name(uid))} cmkms {arguments}`"
 
 
 def check_private_dir(path: Path) -> None:
-    """Refuse a folder of the home that other users can write to, because they could replace its guard or its key.
+    """Reject a home subdirectory that other users can write to, since they could replace its guard or key.
 
-    Raises SecretFileError with the command that corrects it, and OperatorError if the folder is missing.
+    Raises:
+        SecretFileError: If the directory is not private. The message includes the command that fixes it.
+        OperatorError: If the directory is missing.
     """
     with ExitStack() as opened:
         try:
             folder = _open_folder(path, opened)
         except OSError as error:
-            raise OperatorError(f"{path}: {error.strerror}; make the home with: cmkms init") from None
+            raise OperatorError(f"{path}: {error.strerror}; create the home with: cmkms init") from None
         mode = os.fstat(folder).st_mode
         if mode & stat.S_ISVTX and mode & 0o022:
-            raise SecretFileError(f"{path}: belongs to everybody. A home needs its own folder")
+            raise SecretFileError(f"{path} is shared by all users; a home needs a private directory")
         _check_directory(path, folder)
 
 
@@ -325,19 +337,19 @@ _MAX_HOLDER_BYTES = 200
 
 
 class HomeLockedError(UnavailableError):
-    """Another process uses this home."""
+    """Another process is using this home directory."""
 
 
 class HomeLock:
-    """Locks a home until it is closed."""
+    """An exclusive lock on a home directory, held until it is closed."""
 
     def __init__(self, home: Home, holder: str) -> None:
-        """Take the lock. `holder` names this process to others. Raises HomeLockedError, DiskError."""
+        """Acquire the lock, or raise HomeLockedError. `holder` describes this process in that error's message."""
         make_private_dir(home.data_dir)
         try:
             self._descriptor = os.open(home.lock_file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
         except OSError as error:
-            raise DiskError(f"{home.lock_file}: cannot be opened to lock the home{why_denied(error)}") from error
+            raise DiskError(f"cannot open the lock file {home.lock_file}{why_denied(error)}") from error
         try:
             self._acquire(home.lock_file, holder)
         except BaseException:
@@ -350,13 +362,15 @@ class HomeLock:
         except BlockingIOError as error:
             other = os.pread(self._descriptor, _MAX_HOLDER_BYTES, 0).decode(errors="replace").strip()
             raise HomeLockedError(
-                f"{path.parent.parent} is in use by {other or 'another process'}: two signers on one home would sign "
-                f"twice. Stop it first"
+                f"{path.parent.parent} is in use by {other or 'another process'}; stop it first, because two signers "
+                "that share a home would double-sign"
             ) from error
         except OSError as error:
-            raise DiskError(f"{path}: this file system has no locks ({error.strerror}); use a local disk") from error
+            raise DiskError(
+                f"{path}: this file system does not support locks ({error.strerror}); use a local disk"
+            ) from error
         with suppress(OSError):
-            # The process has the lock. If the disk is full, the file only does not name the process.
+            # We already hold the lock, so a full disk only means that the file does not name us.
             os.ftruncate(self._descriptor, 0)
             os.pwrite(self._descriptor, f"{holder} (process {os.getpid()})\n".encode()[:_MAX_HOLDER_BYTES], 0)
 

@@ -1,6 +1,6 @@
-"""Detects what a folder is: empty, the home of a replica, relay or key server, of another signer, or several homes.
+"""Classify a directory as empty, a replica, relay or key server home, another signer's home, or a set of homes.
 
-It looks at file names, and at the first word of each line in a configuration, so mistakes in the file do not matter.
+Detection uses only file names and the first word of each configuration line, so it works on malformed files too.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from cmkms.core.guard.record_file import readable_record
 from cmkms.core.votes.names import KeyId
 
 _MAX_BYTES: Final = 256 * 1024
-"""A longer file is no configuration."""
+"""How much of a configuration file to scan."""
 
 CONFIG_FILES: Final = ("*.toml", "*.yaml", "*.yml", "config/config.toml")
 
@@ -34,7 +34,7 @@ _SIGNERS: Final = {
     "priv_validator_laddr": "a CometBFT node",
     "priv-validator": "a Tendermint node",
 }
-"""By a top-level field that only this signer's configuration has."""
+"""Maps a top-level field that is unique to one signer's configuration to that signer's name."""
 
 _RELAY_SETTINGS: Final = {"listen", "node", "replica", "pub_key"}
 """Settings that only a relay has."""
@@ -42,34 +42,37 @@ _RELAY_SETTINGS: Final = {"listen", "node", "replica", "pub_key"}
 _FIRST_WORD: Final = re.compile(r"""^\s*(?:\[\[?\s*)?["']?([A-Za-z_-]+)""", re.MULTILINE)
 
 _LOST_AND_FOUND: Final = "lost+found"
-"""Every new ext4 file system has this folder."""
+"""A directory that every new ext4 file system contains."""
 
 
 class Kind(Enum):
-    """What a folder is, as the second half of a sentence."""
+    """The kinds of directory. Each value completes a sentence that starts with the path."""
 
     MISSING = "does not exist"
     EMPTY = "is empty"
     CLOSED = "belongs to another user"
-    REPLICA = "is the home of a replica of cmkms"
-    IN_PLACE = "is a home of the Go CometKMS"
-    """`cmkms init` converts it."""
-    RELAY = "is the home of a relay"
-    KEY_SERVER = "is the home of a key server"
-    SIGNER = "is the home of another signer"
-    HOMES = "holds several homes"
-    PART = "is in a home"
-    OTHER = "is no home"
+    REPLICA = "is a cmkms replica's home"
+    IN_PLACE = "is a Go CometKMS home"
+    """A home that `cmkms init` can convert in place."""
+    RELAY = "is a relay's home"
+    KEY_SERVER = "is a key server's home"
+    SIGNER = "is another signer's home"
+    HOMES = "contains several homes"
+    PART = "is inside a home"
+    OTHER = "is not a home directory"
 
 
 NEW: Final = frozenset({Kind.MISSING, Kind.EMPTY, Kind.OTHER})
-"""A new home can be made here."""
+"""The kinds of directory in which a new home can be created."""
 
 
 class Folder(Struct, frozen=True):
-    """A folder at `path`. `signer`: the name of the other signer; `owner`: the user who owns the `closed` part.
+    """The classification of a directory.
 
-    `homes`: the names of the homes in it, or the home that contains it.
+    Attributes:
+        signer: The other signer's name, for `Kind.SIGNER`.
+        owner: The user who owns `closed`, the part that is inaccessible.
+        homes: The names of the homes inside the directory, or the path of the home that contains it.
     """
 
     path: Path
@@ -81,25 +84,25 @@ class Folder(Struct, frozen=True):
 
     @property
     def description(self) -> str:
-        """What the folder is, as a sentence without its end."""
+        """A description of the directory, as a sentence without final punctuation."""
         if self.kind is Kind.MISSING:
-            return f"there is no home at {self.path}"
+            return f"there is no home directory at {self.path}"
         if self.kind is Kind.CLOSED:
             owner, user = map(user_name, (self.owner, os.geteuid()))
-            return f"{self.closed} belongs to user {owner}, and user {user} may not read it"
+            return f"{self.closed} is owned by user {owner} and is not readable by user {user}"
         if self.kind is Kind.SIGNER:
             return f"{self.path} is the home of {self.signer}"
         if self.kind is Kind.HOMES:
-            return f"{self.path} holds the homes {', '.join(self.homes)}"
+            return f"{self.path} contains the homes {', '.join(self.homes)}"
         if self.kind is Kind.PART:
-            return f"{self.path} is in the home {self.homes[0]}"
+            return f"{self.path} is inside the home {self.homes[0]}"
         return f"{self.path} {self.kind.value}"
 
 
 def classify_folder(path: Path) -> Folder:
-    """Detect what is at `path`. Never raises: a folder that this user may not read is CLOSED."""
+    """Classify the directory at `path`. This never raises; an unreadable directory is `Kind.CLOSED`."""
     found = _inspect(path)
-    # Without its parent, priv/ looks like the home of a relay.
+    # Viewed in isolation, priv/ looks like a relay's home.
     if found.kind in {*NEW, Kind.RELAY} and (home := _home_around(path)) is not None:
         return Folder(path, Kind.PART, homes=(str(home),))
     return found
@@ -126,13 +129,13 @@ def _inspect(path: Path) -> Folder:
 
 
 def has_begun(home: Home) -> bool:
-    """Return whether a guard of this home was ever activated, also if it is lost."""
+    """Return whether a guard in this home has ever been activated, even if it has since been lost."""
     records = filter(None, map(readable_record, home.data_dir.glob("*/guard")))
     return any(home.activation_marker(KeyId("")).parent.glob("*.json")) or any(record.armed for record in records)
 
 
 def _classify(path: Path) -> Folder:
-    names = set(os.listdir(path)) - {_LOST_AND_FOUND}  # noqa: PTH208 - the names are all that is needed
+    names = set(os.listdir(path)) - {_LOST_AND_FOUND}  # noqa: PTH208 - only the names are needed
     if not names:
         return Folder(path, Kind.EMPTY)
     home, keys = Home(path), _setting_names(path / "config.toml")
@@ -153,7 +156,7 @@ def _cmkms_home_kind(home: Home, names: set[str], keys: set[str]) -> Kind | None
         return None
     for folder in (home.priv_dir, home.data_dir):
         with suppress(FileNotFoundError):
-            os.listdir(folder)  # noqa: PTH208 - raises if this user may not read it
+            os.listdir(folder)  # noqa: PTH208 - raises if the directory is unreadable
     if home.key_servers_file.exists():
         return Kind.KEY_SERVER
     is_ours = home.identity_file.exists() or home.config_file.name not in names
@@ -162,13 +165,13 @@ def _cmkms_home_kind(home: Home, names: set[str], keys: set[str]) -> Kind | None
 
 def _is_home(path: Path) -> bool:
     with suppress(OSError):
-        names = set(os.listdir(path))  # noqa: PTH208 - the names are all that is needed
+        names = set(os.listdir(path))  # noqa: PTH208 - only the names are needed
         return _cmkms_home_kind(Home(path), names, _setting_names(path / "config.toml")) is not None
     return False
 
 
 def _setting_names(file: Path) -> set[str]:
-    """Return the first word of each line in a configuration; none for a missing file."""
+    """Return the first word of each line in a configuration file, or an empty set if the file is missing."""
     with suppress(FileNotFoundError, NotADirectoryError):
         if file.is_file():
             with file.open("rb") as stream:
@@ -177,6 +180,6 @@ def _setting_names(file: Path) -> set[str]:
 
 
 def _closed_folder(path: Path, closed: Path) -> Folder:
-    """Return the owner of the closed part, or of the nearest folder above it that is visible."""
+    """Describe an inaccessible path by its owner, or by the owner of its nearest visible ancestor."""
     visible = next(path for path in (closed, *closed.parents) if os.access(path.parent, os.X_OK, effective_ids=True))
     return Folder(path, Kind.CLOSED, owner=visible.stat().st_uid, closed=visible)

@@ -1,4 +1,4 @@
-"""Converts text that may be either a chain id or a key id, where it enters the program."""
+"""Convert user input that may be either a chain ID or a key ID into the corresponding type."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from cmkms.core.votes.names import ChainId, KeyId, chain_of
 
 
 def chain_named(text: str) -> ChainId:
-    """Return the chain that an operator or a control request names, by its own id or by that of one of its keys."""
+    """Return the chain named by `text`, which may be a chain ID or the ID of one of its keys."""
     return chain_of(KeyId(text))
 
 
 def key_named(text: str) -> KeyId:
-    """Return the key that an operator or a control request names. A chain id names the first key of the chain."""
+    """Return the key named by `text`. A chain ID names the chain's first key."""
     return KeyId(text)

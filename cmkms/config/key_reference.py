@@ -1,4 +1,7 @@
-"""The reference to a consensus key, which is the value of `key` in config.toml. It contains no secret."""
+"""Key references: the value of `key` in config.toml, which says where a consensus key is stored.
+
+A reference contains no secrets.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +23,12 @@ _PUB_KEY: Final = re.compile(r"#((?:0[23])?[0-9A-Fa-f]{64})$")
 
 
 class KeyReference(Struct, frozen=True):
-    """`store` is `file` or a store of settings.py; `name` is the key's name there, or the absolute path of its file.
+    """The location of a consensus key.
 
-    `pub_key`: the expected public key in hex, or empty.
+    Attributes:
+        store: `file`, or one of the key stores in `settings.py`.
+        name: The key's name in that store, or the absolute path of its file.
+        pub_key: The expected public key in hex, or an empty string.
     """
 
     store: str
@@ -38,7 +44,7 @@ class KeyReference(Struct, frozen=True):
         return self.name if self.store == FILE else f"{self.store}:{self.name}"
 
     def written(self, home: Path) -> str:
-        """Return the text for `parse_key_reference`."""
+        """Format the reference so that `parse_key_reference` can read it back."""
         path = self.path
         name = self.name if path is None or not path.is_relative_to(home) else str(path.relative_to(home))
         place = name if self.store == FILE else f"{self.store}:{name}"
@@ -46,15 +52,16 @@ class KeyReference(Struct, frozen=True):
 
 
 def parse_key_reference(text: str, home: Path) -> KeyReference:
-    """Parse `PATH` or `STORE:NAME`, optionally with `#` and the public key. Raises ValueError."""
+    """Parse `PATH` or `STORE:NAME`, optionally followed by `#` and the public key."""
     store, colon, name = text.partition(":")
     store = KEY_STORE_ALIASES.get(store, store)
     if (is_key(text) or is_key(name)) and not (home / text).exists():
         raise ValueError(
-            "this is the key itself, and everybody who reads this file has it. Write the path or store of the key"
+            "this looks like the key itself, which anyone who can read this file would obtain; specify the key's "
+            "path or store instead"
         )
     if not text or not text.isprintable():
-        raise ValueError("expected a path, absolute or relative to the home")
+        raise ValueError("expected an absolute path, or a path relative to the home")
     if not colon and store in _STORES:
         raise ValueError(f"expected {text}:NAME")
     if not colon or (store != FILE and store not in _STORES):
@@ -65,7 +72,7 @@ def parse_key_reference(text: str, home: Path) -> KeyReference:
     if found := _PUB_KEY.search(name):
         name, pub_key = name[: found.start()], found[1].lower()
     elif "#" in name and store not in _IN_FILES:
-        raise ValueError("expected the public_key of `cmkms key show` after the #, in hex")
+        raise ValueError("expected the hex public_key from `cmkms key show` after the #")
     if not name:
         raise ValueError(f"expected {store}:NAME")
     if store in _IN_FILES:

@@ -1,6 +1,7 @@
-"""Loads the configuration from flags, variables and config.toml, or reports all mistakes in them.
+"""Load and validate the configuration from flags, environment variables and config.toml.
 
-It parses each value, then compares them with each other. It never guesses: an error shows the line that is missing.
+Values are parsed individually and then checked against each other, and all errors are reported together. Missing values
+are never guessed; the error shows the line to add.
 """
 
 from __future__ import annotations
@@ -45,21 +46,21 @@ from cmkms.problems import Problem
 from cmkms.problems.configuration import IdentityOfOtherReplica, WrongOwnFingerprint
 
 MAX_REPLICAS: Final = 9
-"""Nine replicas tolerate four failures. More add no safety, and every signature waits for a majority of them."""
+"""Upper bound on the cluster size. Nine replicas tolerate four failures, and more would only add latency."""
 
 _SOLE_ADDR: Final = HostPort("127.0.0.1", 9430)
-"""A single replica has no peers, so its address only has to be valid, and closed to other machines."""
+"""A standalone replica's peer address. It has no peers, so the address only needs to be valid and local."""
 
 
 def load_config(flags: Flags, environ: Mapping[str, str]) -> NodeConfig:
-    """Load the configuration. Raises ConfigError with all problems."""
+    """Load the configuration, raising a ConfigError that lists every problem."""
     return resolve_config(flags, environ)[0]
 
 
 def load_running_config(flags: Flags, environ: Mapping[str, str], content: str | None = None) -> NodeConfig:
-    """Load it for a running replica: a mistake in one chain's table affects no other chain. Raises ConfigError.
+    """Load the configuration for a running replica, so that an error in one chain does not affect the others.
 
-    `content`: the text to use instead of config.toml.
+    If `content` is given, it is used in place of config.toml. Errors outside the chain tables raise ConfigError.
     """
     return resolve_config(flags, environ, content, skip_faulty=True)[0]
 
@@ -67,7 +68,7 @@ def load_running_config(flags: Flags, environ: Mapping[str, str], content: str |
 def resolve_config(
     flags: Flags, environ: Mapping[str, str], content: str | None = None, *, skip_faulty: bool = False
 ) -> tuple[NodeConfig, tuple[EffectiveValue, ...]]:
-    """Load the configuration, and all values with their sources. Raises ConfigError with all problems."""
+    """Load the configuration, and return it together with each effective value and its source."""
     home, home_source = find_home(flags, environ)
     table = read_config_file(home) if content is None else parse_toml(content)
     reader = Reader(home.config_file, table, flags, environ)
@@ -80,8 +81,8 @@ def resolve_config(
     listed = reader.given(settings.PEER)
     faults = [f"{listed.label if listed else settings.PEER.key}: {why}" for why in list_faults(config.peers, config.id)]
     if config.raft_addr.port == 0 and len(config.peers) > 1:
-        message = f"raft_addr {config.raft_addr}: port 0 is any free port, so the other replicas would not find it"
-        faults.append(f"{message}. Write the port of this replica's entry in peer")
+        message = f"raft_addr {config.raft_addr}: port 0 selects a random port, which the other replicas cannot find"
+        faults.append(f"{message}. Use the port from this replica's entry in peer")
     raise_problems(faults)
     if reader.faulty is None:
         raise_problems(chain_conflicts(config))
@@ -95,12 +96,12 @@ def resolve_config(
 
 
 def _with_saved_peers(config: NodeConfig, reader: Reader) -> NodeConfig:
-    """Use the peer list that commands on this machine saved. Raises ConfigError if `peer` contradicts it."""
+    """Apply the peer list saved by operator commands, raising ConfigError if `peer` conflicts with it."""
     saved = read_saved_peers(config.home)
     if saved is None:
         return config
     file, peers = config.home.saved_peers_file, merge_peer_list(config.peers, saved)
-    raise_problems([f"{file}, with the later changes of peer: {fault}" for fault in list_faults(peers, config.id)])
+    raise_problems([f"{file}, merged with later changes to peer: {fault}" for fault in list_faults(peers, config.id)])
     reader.values = [value for value in reader.values if value.key != settings.PEER.key]
     reader.record(settings.PEER, tuple(map(str, peers)), file.name)
     return _with_peers(config, peers, saved.removed)
@@ -111,9 +112,9 @@ def _with_peers(config: NodeConfig, peers: tuple[Peer, ...], removed: Iterable[s
 
 
 def save_peer_list(config: NodeConfig, lines: Sequence[str]) -> NodeConfig:
-    """Replace the peer list of this machine, and return the new configuration.
+    """Replace this host's peer list and return the new configuration.
 
-    Only a command of the operator on this machine may call this. Raises ConfigError, and DiskError.
+    This must only be called on behalf of an operator command on this host. Raises ConfigError if the list is invalid.
     """
     try:
         peers = tuple(sorted(map(syntax.parse_peer, lines), key=lambda peer: peer.id))
@@ -127,7 +128,10 @@ def save_peer_list(config: NodeConfig, lines: Sequence[str]) -> NodeConfig:
 
 
 def load_unfinished(flags: Flags, environ: Mapping[str, str]) -> NodeConfig:
-    """Load an incomplete configuration. Missing values are None or empty. Raises ConfigError for malformed values."""
+    """Load a possibly incomplete configuration, in which missing values are None or empty.
+
+    Malformed values still raise ConfigError.
+    """
     home, _ = find_home(flags, environ)
     reader = Reader(home.config_file, read_config_file(home), flags, environ, partial=True)
     config = read_values(reader, home)
@@ -136,7 +140,7 @@ def load_unfinished(flags: Flags, environ: Mapping[str, str]) -> NodeConfig:
 
 
 def read_values(reader: Reader, home: Home) -> NodeConfig:
-    """Parse every value. Before the caller uses the result, it must raise the reader's problems."""
+    """Parse every value. The caller must raise the reader's problems before using the result."""
     replica_id = _read_id(reader)
     peers = _read_peers(reader, replica_id)
     shares = _open_table(reader, settings.SHARES_TABLE, (settings.RENEW, settings.RECOVERY, settings.SEALED_BY))
@@ -165,8 +169,8 @@ def _check_keys(reader: Reader) -> None:
     every = (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS)
     tables = (CHAIN_TABLE, settings.SHARES_TABLE, *settings.KEY_STORES, *settings.KEY_STORE_ALIASES)
     misplaced = {
-        settings.HOME.key: f"cannot be in this file; use {settings.HOME.flag}",
-        settings.NEVER_SIGNED: "belongs on the command line only: --never-signed CHAIN",
+        settings.HOME.key: f"cannot be set in this file; use {settings.HOME.flag}",
+        settings.NEVER_SIGNED: "can only be set on the command line: --never-signed CHAIN",
     }
     former = [*settings.FORMER_KEYS, *(setting.formerly for setting in every)]
     reader.check_keys([*(setting.key for setting in every), *tables], misplaced, former)
@@ -179,12 +183,12 @@ def _open_table(reader: Reader, name: str, allowed: tuple[Setting, ...]) -> Read
 
 
 def _read_key_stores(reader: Reader) -> dict[str, Mapping[str, str]]:
-    """Read the tables of key stores. The store itself reports missing values when it is used."""
+    """Read the key store tables. Missing values are reported by the store when it is first used."""
     found: dict[str, Mapping[str, str]] = {}
     for store, allowed in settings.KEY_STORES.items():
         names = [store, *(alias for alias, name in settings.KEY_STORE_ALIASES.items() if name == store)]
         inner = _open_table(reader, next((name for name in names if name in reader.table), store), allowed)
-        # No value in these lists contains a comma.
+        # Joining with commas is safe because none of these values can contain one.
         if given := {
             setting.key: ",".join(map(str, inner.many(setting, str)))
             for setting in allowed
@@ -194,16 +198,16 @@ def _read_key_stores(reader: Reader) -> dict[str, Mapping[str, str]]:
         secrets = [setting.key for setting in allowed if setting.secret and setting.key in inner.table]
         for key in secrets:
             if not names_source(str(inner.table[key])) and not is_private(reader.file):
-                why = f"is a secret, and other users can read this file; run: chmod 600 {quote(str(reader.file))}"
+                why = f"this is a secret, but other users can read the file; run: chmod 600 {quote(str(reader.file))}"
                 inner.refuse_key(key, why)
     return found
 
 
-# -------------------------------------------------------------------------------------------------------- the replicas
+# -------------------------------------------------------------------------------------------------------- replicas
 
 
 def _read_id(reader: Reader) -> str:
-    """Read the id of this replica. The default is the host name, as in the Go CometKMS."""
+    """Read this replica's ID, which defaults to the hostname as it does in the Go CometKMS."""
     if reader.given(settings.ID) is None:
         with contextlib.suppress(ValueError):
             name = syntax.parse_replica_id(socket.gethostname())
@@ -213,7 +217,7 @@ def _read_id(reader: Reader) -> str:
 
 
 def _read_peers(reader: Reader, replica_id: str | None) -> tuple[Peer, ...]:
-    """Read the peer list. It is required, because replicas that each assumed to be alone would double-sign."""
+    """Read the peer list. It has no default, because replicas that each ran standalone would double-sign."""
     given = reader.given(settings.PEER)
     if given is not None and (given.texts or given.fault):
         return reader.many(settings.PEER, syntax.parse_peer)
@@ -224,32 +228,32 @@ def _read_peers(reader: Reader, replica_id: str | None) -> tuple[Peer, ...]:
             listening = syntax.parse_listen_addr(raft_addr.texts[0]) if raft_addr and raft_addr.texts else None
         sole = sole_entry(replica_id or settings.ID.example, listening)
         reader.problems.append(
-            f'{key} is missing. For several replicas, list all of them, each as "id=host:port", in {key} in '
-            f"{reader.file}, or give each with {flag}. The list is the same on every replica. For a single replica, "
-            f"write {key} = [{toml_string(str(sole))}] into {reader.file}, or give {flag} {sole}"
+            f'{key} is missing. For a cluster, list every replica as "id=host:port" under {key} in {reader.file}, '
+            f"or pass each with {flag}, using the same list on every replica. For a standalone replica, set {key} = "
+            f"[{toml_string(str(sole))}] in {reader.file}, or pass {flag} {sole}"
         )
     return ()
 
 
 def sole_entry(replica_id: str, listening: HostPort | None) -> Peer:
-    """Return the peer list entry of a single replica, with its listening address if that is a full address."""
+    """Return a standalone replica's peer list entry, using its listen address if that has a host and port."""
     fits = listening is not None and listening.port != 0 and not listening.is_every_interface
     return Peer(replica_id, listening if listening is not None and fits else _SOLE_ADDR)
 
 
 def _read_raft_addr(reader: Reader, replica_id: str) -> HostPort:
-    """Read the listening address. The default is this replica's address in the peer list."""
+    """Read the listen address, which defaults to this replica's address in the peer list."""
     if reader.given(settings.RAFT_ADDR) is not None:
         return reader.one(settings.RAFT_ADDR, syntax.parse_listen_addr)
     own = _listed_addr(reader, replica_id)
     if own is not None:
         reader.record(settings.RAFT_ADDR, (str(own),), settings.PEER.key)
-    # The default is never used, because a replica that is not in its peer list is refused.
+    # The fallback is never used, because a replica that is missing from its own peer list is rejected.
     return own or _SOLE_ADDR
 
 
 def _listed_addr(reader: Reader, replica_id: str | None) -> HostPort | None:
-    """Return the address of a replica in the peer list, whose other entries may be incomplete."""
+    """Return a replica's address from the peer list, ignoring any malformed entries."""
     given = reader.given(settings.PEER)
     for text in given.texts if given else ():
         with contextlib.suppress(ValueError):
@@ -260,7 +264,7 @@ def _listed_addr(reader: Reader, replica_id: str | None) -> HostPort | None:
 
 
 def find_log_format(flags: Flags, environ: Mapping[str, str], home_setting: Setting) -> LogFormat:
-    """Return the log format, also if the configuration has mistakes, because the log reports them in this format."""
+    """Return the log format even if the configuration is invalid, so that its errors can be logged."""
     for with_file in (True, False):
         with contextlib.suppress(ConfigError):
             home, _ = find_home(flags, environ, home_setting)
@@ -271,9 +275,9 @@ def find_log_format(flags: Flags, environ: Mapping[str, str], home_setting: Sett
 
 
 def find_own_entry(flags: Flags, environ: Mapping[str, str]) -> tuple[Home, str | None, HostPort | None]:
-    """Return this replica's home, id, and address for the others. Missing values are None.
+    """Return this replica's home, ID and peer address, with None for missing values.
 
-    It reads no other setting, so mistakes there do not matter. Raises ConfigError for malformed values.
+    Errors in unrelated settings are ignored. Raises ConfigError if one of these values is malformed.
     """
     home, _ = find_home(flags, environ)
     reader = Reader(home.config_file, read_config_file(home), flags, environ, partial=True)
@@ -286,25 +290,25 @@ def find_own_entry(flags: Flags, environ: Mapping[str, str]) -> tuple[Home, str 
 
 
 def list_faults(peers: tuple[Peer, ...], replica_id: str | None) -> list[str]:
-    """Return what is wrong with a peer list. Fingerprints are optional.
+    """Return the errors in a peer list, in which fingerprints are optional.
 
-    `replica_id` must be in the list; None if it is not known. A valid list never gives two replicas a majority each.
+    The list must include `replica_id`, unless that is None. A valid list never lets two replicas each form a majority.
     """
-    faults = [f"names {name} twice; expected each replica once" for name in _repeated(peer.id for peer in peers)]
+    faults = [f"lists {name} twice; expected each replica once" for name in _repeated(peer.id for peer in peers)]
     faults += [
-        f"names {addr} twice; expected another address for each replica"
+        f"lists {addr} twice; each replica needs its own address"
         for addr in _repeated(str(peer.addr) for peer in peers)
     ]
     for pin in _repeated(peer.pin for peer in peers if peer.pin):
         names = " and ".join(peer.id for peer in peers if peer.pin == pin)
         message = f"{names} have the same fingerprint, {pin}, but each replica needs its own identity"
-        faults.append(f"{message}. Never copy a home; run `cmkms identity show` on each replica for its line")
+        faults.append(f"{message}. Never copy a home; run `cmkms identity show` on each replica to get its entry")
     if len(peers) > MAX_REPLICAS:
-        faults.append(f"names {len(peers)} replicas, expected at most {MAX_REPLICAS}; use three or five")
+        faults.append(f"lists {len(peers)} replicas, but the maximum is {MAX_REPLICAS}; use three or five")
     if replica_id is not None and all(peer.id != replica_id for peer in peers):
         names = ", ".join(peer.id for peer in peers)
-        message = f"names {names}, but not this replica, whose id is {replica_id}"
-        faults.append(f"{message}; expected all members, with this replica")
+        message = f"lists {names}, but not this replica ({replica_id})"
+        faults.append(f"{message}; it must list every member, including this one")
     return faults
 
 
@@ -313,7 +317,7 @@ def _repeated(values: Iterable[str]) -> list[str]:
 
 
 def foreign_pin(peers: tuple[Peer, ...], own: Peer, pin: str) -> Problem | None:
-    """Return why `own`, one of `peers`, cannot have the fingerprint `pin`, or None if it can."""
+    """Return a problem if the entry `own` in `peers` is inconsistent with the local fingerprint `pin`."""
     other = next((peer.id for peer in peers if peer.pin == pin and peer.id != own.id), None)
     if other is not None:
         return IdentityOfOtherReplica(own.id, other)
@@ -322,11 +326,11 @@ def foreign_pin(peers: tuple[Peer, ...], own: Peer, pin: str) -> Problem | None:
     return WrongOwnFingerprint(own.id, str(own.addr), own.pin, pin)
 
 
-# ---------------------------------------------------------------------------------------------------------- the chains
+# ---------------------------------------------------------------------------------------------------------- chains
 
 
 def _read_chains(reader: Reader, home: Home) -> tuple[ChainConfig, ...]:
-    """Read all chains: one from the top of the file, flags and variables, and one from each table."""
+    """Read every chain: one from the top-level settings, flags and variables, and one from each table."""
     tables = reader.table.get(CHAIN_TABLE, [])
     if not isinstance(tables, list):
         reader.refuse_key(CHAIN_TABLE, f"expected [[{CHAIN_TABLE}]] tables, one for each chain")
@@ -338,9 +342,9 @@ def _read_chains(reader: Reader, home: Home) -> tuple[ChainConfig, ...]:
         chains.append(_read_chain(reader, settings.CHAIN_SETTINGS, home, several=False))
     else:
         for given in filter(None, map(reader.given, settings.CHAIN_SETTINGS)):
-            message = f"cannot be used beside the [[{CHAIN_TABLE}]] tables in {reader.file}, which set it for each"
+            message = f"cannot be combined with the [[{CHAIN_TABLE}]] tables in {reader.file}, which set it per chain"
             reader.problems.append(f"{given.label}: {message}; use one form or the other")
-    above = f"belongs to the top of the file, before the first [[{CHAIN_TABLE}]]"
+    above = f"must be at the top of the file, before the first [[{CHAIN_TABLE}]]"
     misplaced = {setting.key: above for setting in settings.NODE_SETTINGS}
     several = len(tables) + len(chains) > 1
     state_files = {chain.state_file for chain in chains}
@@ -360,7 +364,7 @@ def _read_chains(reader: Reader, home: Home) -> tuple[ChainConfig, ...]:
 
 
 def _with_own_state(chain: ChainConfig, taken: Container[Path], home: Home) -> ChainConfig:
-    """Use another default state file if two chains have their keys in one folder."""
+    """Give a chain its own default state file if its key shares a directory with another chain's."""
     if chain.names_state or chain.state_file not in taken:
         return chain
     return structs.replace(chain, state_file=home.chain_state_file(chain.id))
@@ -388,9 +392,9 @@ def _read_chain(reader: Reader, chain_settings: tuple[Setting, ...], home: Home,
 
 
 def default_state_file(home: Home, key: KeyReference, one_of_several: KeyId | None) -> Path:
-    """Return the default state file: beside the key file, or where a key file would be.
+    """Return the default state file, which is next to the key file or where a key file would be.
 
-    `one_of_several`: the chain's id if each chain has its own folder.
+    `one_of_several` is the chain's key ID if each chain has its own directory.
     """
     if key.path is not None:
         return key.path.with_name(home.default_state_file.name)

@@ -1,4 +1,7 @@
-"""The checked configuration as plain values. `load` makes them. They contain no secrets, only references to keys."""
+"""The validated configuration as immutable values, built by `load.py`.
+
+These values refer to consensus keys but never contain them.
+"""
 
 from __future__ import annotations
 
@@ -29,24 +32,24 @@ from cmkms.problems.configuration import (
 )
 
 MAX_CLUSTER_KEYS: Final = 256
-"""Upper bound on the live keys of a cluster, rotated ones included. The peer protocol cannot describe more."""
+"""Upper bound on a cluster's live keys, including rotated ones. The peer protocol cannot carry more."""
 
-_PORTS_OF_NODES: Final = {26656: "its peers (P2P)", 26657: "its RPC", 26660: "Prometheus"}
-"""CometBFT config/config.go."""
+_PORTS_OF_NODES: Final = {26656: "P2P", 26657: "RPC", 26660: "Prometheus"}
+"""CometBFT's default ports, from its config/config.go."""
 
 CELESTIA: Final = re.compile(r"celestia|(mocha|arabica|corto)-[0-9]+")
-"""The chain ids of Celestia, whose nodes request more signatures than votes."""
+"""Matches Celestia's chain IDs. Its nodes request signatures over raw bytes as well as votes."""
 
 
 class OnOutage(StrEnum):
-    """What happens to a request while no majority is reachable: it waits, or is refused after 2.5 s."""
+    """How to treat a request while no majority is reachable: hold it, or refuse it after 2.5 s."""
 
     HOLD = "hold"
     REFUSE = "refuse"
 
 
 class LogLevel(StrEnum):
-    """The least important lines that are logged."""
+    """The minimum severity to log."""
 
     DEBUG = "debug"
     INFO = "info"
@@ -56,7 +59,7 @@ class LogLevel(StrEnum):
 
 
 class LogFormat(StrEnum):
-    """The log format. `AUTO`: `CONSOLE` on a terminal, else `JSON`. `PLAIN`: `CONSOLE` without colours."""
+    """The log format. `AUTO` means `CONSOLE` on a terminal and `JSON` otherwise; `PLAIN` is `CONSOLE` without color."""
 
     AUTO = "auto"
     CONSOLE = "console"
@@ -73,14 +76,14 @@ class Scheme(StrEnum):
 
 
 class HostPort(Struct, frozen=True):
-    """A TCP address. `host` is a name, or an IP address without brackets. To listen, empty means all interfaces."""
+    """A TCP address. `host` is a name or an unbracketed IP address, or empty to listen on all interfaces."""
 
     host: str
     port: int
 
     @property
     def is_every_interface(self) -> bool:
-        return self.host in {"", "0.0.0.0", "::"}  # noqa: S104  # recognised, not bound
+        return self.host in {"", "0.0.0.0", "::"}  # noqa: S104  # compared, not bound
 
     @property
     def is_loopback(self) -> bool:
@@ -89,14 +92,14 @@ class HostPort(Struct, frozen=True):
         return self.host == "localhost"
 
     def is_certainly_at(self, other: HostPort) -> bool:
-        """Whether a connection from this machine to `other` certainly reaches a listener at this address."""
+        """Return whether a local connection to `other` is certain to reach a listener at this address."""
         if self.port != other.port:
             return False
         of_this_machine = other.is_loopback or other.is_every_interface
         return self.host == other.host or (of_this_machine and (self.is_loopback or self.is_every_interface))
 
     def reached_at(self, other: HostPort) -> bool:
-        """Whether a listener at this address may be reachable at `other`. Names are not resolved."""
+        """Return whether a listener at this address might be reachable at `other`, without resolving names."""
         if self.port != other.port:
             return False
         return self.is_every_interface or self.host == other.host or not (self.is_numeric and other.is_numeric)
@@ -113,7 +116,7 @@ class HostPort(Struct, frozen=True):
 
 
 class Peer(Struct, frozen=True):
-    """One entry of the peer list. `pin`: its fingerprint, 64 lower-case hex digits, or None."""
+    """An entry in the peer list. `pin` is its fingerprint as 64 lowercase hex digits, or None."""
 
     id: str
     addr: HostPort
@@ -124,15 +127,15 @@ class Peer(Struct, frozen=True):
 
     @property
     def identity(self) -> bytes:
-        """The hash that identifies this replica in a member list; empty without a fingerprint."""
+        """The hash that identifies this replica in a roster, or empty bytes if it has no fingerprint."""
         return hashlib.sha256(bytes.fromhex(self.pin)).digest() if self.pin else b""
 
 
 class ValidatorAddress(Struct, frozen=True):
-    """The address at which a node waits for its signer (`priv_validator_laddr`).
+    """The address on which a node listens for its signer (`priv_validator_laddr`).
 
-    TCP has `host`, `port` and optionally `node_id` (40 lower-case hex digits). Noise always has `node_id`, which can be
-    a peer id. Unix has `path`.
+    TCP addresses have a `host`, a `port` and an optional `node_id` of 40 lowercase hex digits. Noise addresses always
+    have a `node_id`, which may be a libp2p peer ID. Unix addresses have only a `path`.
     """
 
     scheme: Scheme
@@ -143,7 +146,7 @@ class ValidatorAddress(Struct, frozen=True):
 
     @property
     def warning(self) -> Problem | None:
-        """Why this address is probably a mistake."""
+        """A warning if this address is probably wrong."""
         if self.scheme is Scheme.UNIX:
             return None
         if HostPort(self.host, self.port).is_every_interface:
@@ -159,7 +162,7 @@ class ValidatorAddress(Struct, frozen=True):
 
 
 class ChainConfig(Struct, frozen=True):
-    """One key of a chain that this replica signs for, with the chain's settings. `id` is the key id."""
+    """One of a chain's keys, together with the chain's settings. `id` is the key ID."""
 
     id: KeyId
     validator_addrs: tuple[ValidatorAddress, ...]
@@ -168,11 +171,11 @@ class ChainConfig(Struct, frozen=True):
     on_outage: OnOutage
     raw_bytes: frozenset[str] = frozenset()
     names_state: bool = False
-    """Whether the operator named the state file. Then it must exist before the activation."""
+    """Whether the state file was set explicitly, in which case it must exist before activation."""
     rpc: tuple[str, ...] = ()
-    """The RPC addresses of nodes."""
+    """The nodes' RPC endpoints."""
     is_rotated: bool = False
-    """Whether a rotation created this key. If so, the suffix of `id` is certainly not part of the chain id."""
+    """Whether a rotation created this key, in which case the suffix of `id` is not part of the chain ID."""
 
     @property
     def chain_id(self) -> ChainId:
@@ -180,7 +183,7 @@ class ChainConfig(Struct, frozen=True):
 
     @property
     def warning(self) -> Problem | None:
-        """Why these settings are probably a mistake."""
+        """A warning if these settings are probably wrong."""
         if not CELESTIA.fullmatch(self.chain_id) or self.raw_bytes:
             return None
         return CelestiaWithoutRawBytes(self.chain_id)
@@ -190,7 +193,9 @@ class ChainConfig(Struct, frozen=True):
 class NodeConfig:
     """The configuration of one replica.
 
-    `peers`: the peer list of this machine (`saved_peers.py`), with this replica. `raft_addr`: its listening address.
+    Attributes:
+        raft_addr: The address on which it listens for peers.
+        peers: This host's peer list, including the replica itself (see `saved_peers.py`).
     """
 
     home: Home
@@ -204,29 +209,29 @@ class NodeConfig:
     log_format: LogFormat
     allow_unsafe_disk: bool
     key_stores: Mapping[str, Mapping[str, str]] = field(default_factory=dict, repr=False)
-    """The tables of the key stores, by name. They can contain secrets."""
+    """The key store tables by name, which may contain secrets."""
     renew_seconds: float = 86_400.0
-    """How often the shares of a key are renewed; 0: never."""
+    """The interval between share renewals, or 0 to disable them."""
     recovery_key: bytes = b""
-    """The public recovery key that shares are also encrypted for, or empty."""
+    """The recovery public key to which shares are also encrypted, if any."""
     shares_sealed_by: str = ""
-    """The source of the passphrase for shares; empty: `passphrase` of `[encrypted-file]`, if there is one."""
+    """The source of the shares' passphrase. If empty, the `passphrase` in `[encrypted-file]` is used, if set."""
     peer_setting: tuple[Peer, ...] = ()
-    """The value of `peer`. Commands may have changed the list since."""
+    """The configured value of `peer`, before any changes made by operator commands."""
     faulty: Mapping[KeyId, str] = field(default_factory=dict)
-    """Chains with a mistake in their settings, and the mistake."""
+    """The error for each chain whose settings are invalid."""
     given: Mapping[str, tuple[str, str]] = field(default_factory=dict)
-    """The values from flags and variables, for commands that run without them (`given_outside_file`)."""
+    """Values that came from flags and variables, so that CLI commands can adopt them (see `given_outside_file`)."""
     removed: frozenset[str] = frozenset()
-    """The ids that a command removed from the peer list."""
+    """The IDs that operator commands have removed from the peer list."""
 
     @cached_property
     def chain_ids(self) -> tuple[ChainId, ...]:
-        """The configured chains. `chains` has an entry for each of their live keys."""
+        """The configured chains. In contrast, `chains` has one entry per live key."""
         return tuple(dict.fromkeys(key.chain_id for key in self.chains))
 
     def keys_of(self, chain: ChainId) -> list[ChainConfig]:
-        """Return the live keys of a chain, the oldest first."""
+        """Return a chain's live keys, oldest first."""
         return list(self._keys_by_chain.get(chain, ()))
 
     @cached_property
@@ -235,7 +240,7 @@ class NodeConfig:
         return {chain: [by_id[key_id] for key_id in key_ids] for chain, key_ids in keys_by_chain(by_id).items()}
 
     def has_node_at(self, addr: ValidatorAddress) -> bool:
-        """Return whether any chain lists this address, with whatever transport and node id."""
+        """Return whether any chain lists this address, regardless of transport and node ID."""
         return (addr.host, addr.port, addr.path) in self._node_addresses
 
     @cached_property
@@ -248,11 +253,11 @@ class NodeConfig:
 
     @property
     def warnings(self) -> tuple[Problem, ...]:
-        """`warnings_for` a cluster of the replicas in the peer list."""
+        """The result of `warnings_for` for a cluster of the size of the peer list."""
         return self.warnings_for(len(self.peers))
 
     def warnings_for(self, count: int) -> tuple[Problem, ...]:
-        """Return what is valid with `count` members, but probably a mistake."""
+        """Return the settings that are valid, but probably wrong, for a cluster of `count` members."""
         found = [warning for chain in self.chains if (warning := chain.warning)]
         found += [warning for chain in self.chains for addr in chain.validator_addrs if (warning := addr.warning)]
         if count > 1 and (count - 1) // 2 == 0:

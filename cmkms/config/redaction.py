@@ -1,4 +1,4 @@
-"""Recognises secrets that somebody wrote in a wrong place, so that no message, log or page repeats them."""
+"""Redact secrets that were pasted into the wrong place, so that they never appear in messages, logs or pages."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ REDACTED: Final = "(not shown)"
 
 _BASE64: Final = re.compile(r"(?<![\w+/])[A-Za-z0-9+/]{43,}={0,2}(?![\w+/])")
 _KEY_CHARS: Final = frozenset({43, 44, 86, 87, 88, 128})
-"""The lengths of 32, 64 and 96 bytes in base64."""
+"""The possible lengths of 32, 64 and 96 bytes in base64."""
 _LEAST_CAPITALS: Final = 6
-"""Only one random key in ten thousand has fewer. Paths and names almost never have so many."""
+"""Minimum number of capitals in a random key. One key in 10,000 has fewer, while paths rarely have this many."""
 _HEX: Final = re.compile(r"(?<!\w)(?:[0-9A-Fa-f]{64}){1,2}(?!\w)")
 _MNEMONIC: Final = re.compile(r"\b[a-z]{3,8}(?:\s+[a-z]{3,8}){11,23}\b")
 _KEY_FILE: Final = re.compile(r"PRIVATE KEY|priv_?key|privateShard", re.IGNORECASE)
@@ -21,7 +21,7 @@ _PASSWORD: Final = re.compile(r"(?<=://)[^/@]*:[^/@]*(?=@)")
 
 
 def is_key(text: str) -> bool:
-    """Return whether the whole text is a key: 32 bytes or more, a key file, or a mnemonic. It may be a public key."""
+    """Return whether the entire text looks like a key (private or public), a key file or a mnemonic."""
     text = text.strip(" \t\r\n\"'")
     if _KEY_FILE.search(text) and "{" in text + text.replace("-----", "{"):
         return True
@@ -38,7 +38,7 @@ def redact(text: str) -> str:
 
 
 def redact_url(text: str) -> str:
-    """Return an address without its password, and without the part after the host, which may have a provider's key."""
+    """Return a URL without its credentials, path or query, any of which may contain a provider's API key."""
     parts = urlsplit(text if "://" in text else f"//{text}")
     more = "/..." if parts.path.strip("/") or parts.query or parts.fragment else ""
     return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{more}".removeprefix("://")

@@ -1,7 +1,7 @@
-"""`priv/keys.json`: the keys that rotations have created, where each one is, and which have ended.
+"""`priv/keys.json`: the record of the keys created by rotations, their locations, and which have been retired.
 
 config.toml names a chain's first key. Later keys inherit that chain's settings, so a rotation never has to edit
-config.toml, which may be read-only. `replica/home/key_life.py` derives the state of each key from this file.
+config.toml, which may be read-only. `replica/home/key_life.py` derives each key's state from this file.
 """
 
 from __future__ import annotations
@@ -24,23 +24,23 @@ from cmkms.core.json_text import read_json_as
 from cmkms.core.votes.names import KeyId, keys_by_chain, keys_of
 
 IN_SHARES: Final = "in-shares"
-"""The reference of a key that exists only as shares."""
+"""The key reference for a key that exists only as shares."""
 _MAX_FILE_BYTES: Final = 1024 * 1024
 
 
 class RotatedKey(Struct, frozen=True, omit_defaults=True):
-    """One entry of `keys.json`.
+    """One entry in `keys.json`.
 
     Attributes:
-        key: The key's reference, in the syntax of config.toml. Empty for the key that config.toml names.
-        made_for: A digest of the members for which the key was created. Cleared once it has replaced its predecessor.
-        is_discarded: The key is never offered for a transaction again.
-        is_foreign: Someone else signs with the key on the chain, so it never replaces this validator's key.
-        pub_key: The public key in hex. Set only when the key is no longer served.
+        key: The key reference, in config.toml syntax. Empty for the key that config.toml names.
+        made_for: A digest of the membership for which the key was created. Cleared once it replaces its predecessor.
+        is_discarded: Whether the key must never be offered for a rotation transaction again.
+        is_foreign: Whether someone else signs with the key on this chain, so that it must not replace ours.
+        pub_key: The public key in hex. Set only once the key is no longer served.
         last_height: The last height that a retired key signed.
-        evidence_height: The height up to which a double-sign by a retired key is slashed, or 0 if unknown.
-        evidence_until: The same limit in Unix seconds.
-        is_deleted: This machine has no copy of the key.
+        evidence_height: The height until which a double-sign by a retired key can be slashed, or 0 if unknown.
+        evidence_until: The same limit as a Unix timestamp.
+        is_deleted: Whether the key has been deleted from this host.
     """
 
     key: str = ""
@@ -55,17 +55,17 @@ class RotatedKey(Struct, frozen=True, omit_defaults=True):
 
     @property
     def has_ended(self) -> bool:
-        """Whether the key is retired or deleted, and so is no longer served."""
+        """Whether the key is retired or deleted, and therefore no longer served."""
         return bool(self.pub_key) or self.is_deleted
 
     @property
     def is_candidate(self) -> bool:
-        """Whether the key was created as a successor, and has not replaced its predecessor."""
+        """Whether the key was created as a successor but has not replaced its predecessor."""
         return bool(self.made_for) or self.is_discarded
 
 
 def read_rotated_keys(home: Home) -> dict[KeyId, RotatedKey]:
-    """Return the entries by key id. Raises ConfigError for a damaged file."""
+    """Return the entries by key ID, raising ConfigError if the file is corrupt."""
     path = home.rotated_keys_file
     try:
         return read_json_as(read_bounded(path, _MAX_FILE_BYTES), dict[KeyId, RotatedKey])
@@ -79,9 +79,9 @@ def read_rotated_keys(home: Home) -> dict[KeyId, RotatedKey]:
 
 @contextmanager
 def editing_rotated_keys(home: Home) -> Generator[dict[KeyId, RotatedKey]]:
-    """Yield the entries, and write them back atomically. Raises DiskError, ConfigError.
+    """Yield the entries for editing, then write them back atomically.
 
-    The replica's threads and commands all edit this file, so an edit locks its directory.
+    The directory is locked during the edit, because both the replica's threads and CLI commands modify this file.
     """
     try:
         descriptor = os.open(home.priv_dir, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -97,19 +97,19 @@ def editing_rotated_keys(home: Home) -> Generator[dict[KeyId, RotatedKey]]:
 
 
 def write_rotated_key(home: Home, key_id: KeyId, entry: RotatedKey) -> None:
-    """Add or replace an entry. Raises DiskError, ConfigError."""
+    """Add or replace an entry."""
     with editing_rotated_keys(home) as keys:
         keys[key_id] = entry
 
 
 def update_rotated_key(home: Home, key_id: KeyId, **changes: object) -> None:
-    """Change some fields of an entry, or add the entry. Raises DiskError, ConfigError."""
+    """Change some fields of an entry, creating it if necessary."""
     with editing_rotated_keys(home) as keys:
         keys[key_id] = structs.replace(keys.get(key_id, RotatedKey()), **changes)
 
 
 def with_later_keys(home: Home, chains: tuple[ChainConfig, ...]) -> tuple[ChainConfig, ...]:
-    """Return the chains with one entry for each live key, the oldest first. Raises ConfigError."""
+    """Expand each chain into one entry per live key, oldest first."""
     keys = read_rotated_keys(home)
     located = {key_id for key_id, entry in keys.items() if entry.key}
     by_chain = keys_by_chain(located)
@@ -131,4 +131,6 @@ def _later_key(home: Home, chain: ChainConfig, key_id: KeyId, reference: str) ->
 
 
 def _damaged(home: Home) -> ConfigError:
-    return ConfigError(f"{home.rotated_keys_file} is damaged. Copy it from another replica, where it is the same")
+    return ConfigError(
+        f"{home.rotated_keys_file} is corrupt; copy it from another replica, since all replicas have the same file"
+    )

@@ -1,10 +1,11 @@
-"""The peer list of this machine: the lines `id=host:port#FINGERPRINT` that its operator wrote.
+"""This host's peer list: the `id=host:port#FINGERPRINT` entries that its operator has approved.
 
-The list decides who gets key shares, and which fingerprint a replica has. So it never takes lines from other replicas.
+The list determines who receives key shares and which fingerprint each replica must present, so it never accepts entries
+from other replicas.
 
-1. The list is the value of `peer`, until a command on this machine (`cmkms cluster add`) saves it in the home.
-2. Later changes of `peer` count line by line: a new or removed line, an address, a fingerprint. The other lines stay as
-   the command saved them, so that a corrected address does not bring a removed replica back.
+1. The list is the value of `peer` until a command on this host, such as `cmkms cluster add`, saves it in the home.
+2. Later edits to `peer` (an added or removed entry, a new address or fingerprint) are merged entry by entry. The other
+   entries stay as the command saved them, so that correcting an address does not bring back a removed replica.
 """
 
 from __future__ import annotations
@@ -23,11 +24,11 @@ from cmkms.core.files import read_bounded, write_durably
 from cmkms.core.json_text import read_json_as
 
 _MAX_FILE_BYTES: Final = 64 * 1024
-"""Two lists of nine lines take 4 KiB at most."""
+"""Size limit for the file, whose two lists of up to nine entries need at most 4 KiB."""
 
 
 class SavedPeerList(Struct, frozen=True):
-    """What a command saved: its list, the value of `peer` at that time, and the ids that it removed."""
+    """What a command saved: the new list, the value of `peer` at the time, and the IDs that it removed."""
 
     lines: tuple[Peer, ...]
     peer: tuple[Peer, ...]
@@ -35,14 +36,14 @@ class SavedPeerList(Struct, frozen=True):
 
 
 def merge_peer_list(peer: tuple[Peer, ...], saved: SavedPeerList) -> tuple[Peer, ...]:
-    """Return the peer list, from the present value of `peer` and the saved list."""
+    """Merge the current value of `peer` with the saved list."""
     now, before, lines = ({line.id: line for line in several} for several in (peer, saved.peer, saved.lines))
     found = (_merge_line(now.get(name), before.get(name), lines.get(name)) for name in sorted({*now, *lines}))
     return tuple(line for line in found if line is not None)
 
 
 def _merge_line(now: Peer | None, before: Peer | None, line: Peer | None) -> Peer | None:
-    """Merge the lines of one replica: `now` and `before` from `peer`, `line` from the command."""
+    """Merge one replica's entries: `now` and `before` come from `peer`, and `line` from the command."""
     if before is None:
         return now or line
     if now is None:
@@ -50,14 +51,14 @@ def _merge_line(now: Peer | None, before: Peer | None, line: Peer | None) -> Pee
     has_new_pin = now.pin not in {None, before.pin}
     if line is None:
         return now if has_new_pin else None
-    # `peer` may have lost a fingerprint that the command had replaced before.
+    # A fingerprint removed from `peer` stays in effect if the command had already replaced it.
     is_pin_removed = now.pin is None and line.pin == before.pin
     addr = line.addr if now.addr == before.addr else now.addr
     return Peer(line.id, addr, now.pin if has_new_pin or is_pin_removed else line.pin)
 
 
 def read_saved_peers(home: Home) -> SavedPeerList | None:
-    """Return the saved list, or None. Raises ConfigError for a damaged file."""
+    """Return the saved list, or None if there is none. Raises ConfigError if the file is corrupt."""
     path = home.saved_peers_file
     try:
         written = read_json_as(read_bounded(path, _MAX_FILE_BYTES), dict[str, tuple[str, ...]])
@@ -68,10 +69,10 @@ def read_saved_peers(home: Home) -> SavedPeerList | None:
     except OperatorError as error:
         raise ConfigError(str(error)) from None
     except (ValueError, KeyError):
-        raise ConfigError(f"{path} is damaged. Remove it, list the present replicas in peer, and start again") from None
+        raise ConfigError(f"{path} is corrupt; delete it, list the current replicas in peer, and restart") from None
 
 
 def write_saved_peers(home: Home, saved: SavedPeerList) -> None:
-    """Save a list. Raises DiskError."""
+    """Write the saved list durably."""
     written = {name: [str(peer) for peer in value] for name, value in asdict(saved).items()}
     write_durably(home.saved_peers_file, msgspec.json.format(msgspec.json.encode(written)) + b"\n")

@@ -1,6 +1,6 @@
-"""Reads passphrases, tokens and PINs from a file, a descriptor, a credential of systemd, or a prompt.
+"""Read passphrases, tokens and PINs from a file, a file descriptor, a systemd credential or a prompt.
 
-It never puts a secret into an error. A secret is never on a command line, which every user of the machine can read.
+Secrets never appear in errors, and cannot be passed on the command line, where every local user could read them.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _SOURCE: Final = re.compile(r"(file|credential):.+|fd:[0-9]+|prompt")
 
 _MAX_BYTES: Final = 4096
 _LINE_END: Final = b"\r\n"
-"""`echo` and editors end a file with these. No passphrase does."""
+"""Trailing characters to strip, because `echo` and editors append them."""
 
 
 def is_source(text: str) -> bool:
@@ -31,16 +31,16 @@ def is_source(text: str) -> bool:
 
 
 def names_source(text: str) -> bool:
-    """Return whether this text names a source or a key store, such as `vault:secret/passphrase`."""
+    """Return whether the text names a secret source or a key store entry, such as `vault:secret/passphrase`."""
     store, _, name = text.partition(":")
     return is_source(text) or (bool(name) and KEY_STORE_ALIASES.get(store, store) in KEY_STORES)
 
 
 def read_source(source: str, home: Path, what: str, *, again: bool = False) -> bytes | None:
-    """Read a secret; None if `source` names none (`is_source`). Raises OperatorError.
+    """Read a secret, or return None if `source` is not a source according to `is_source`.
 
-    `what` names the secret in errors and prompts. With `again`, the operator types it twice. A process reads a
-    descriptor, and prompts, only once.
+    `what` describes the secret in errors and prompts. With `again`, the operator must type it twice. Descriptors and
+    prompts are read only once per process. Raises OperatorError on failure.
     """
     if not is_source(source):
         return None
@@ -65,29 +65,31 @@ def _read_descriptor(number: int, what: str) -> bytes:
         with os.fdopen(number, "rb") as stream:
             return stream.read(_MAX_BYTES)
     except OSError as error:
-        why = f"descriptor {number} cannot be read: {error.strerror}"
-        raise OperatorError(f"{what}: {why}; open it for cmkms, as in: cmkms start {number}</run/passphrase") from None
+        why = f"cannot read file descriptor {number}: {error.strerror}"
+        raise OperatorError(
+            f"{what}: {why}; open it when you start cmkms, for example: cmkms start {number}</run/passphrase"
+        ) from None
 
 
 def _read_credential(name: str, what: str) -> bytes:
     folder = os.environ.get("CREDENTIALS_DIRECTORY", "")
-    remedy = f"write LoadCredentialEncrypted={name}:PATH into the unit"
+    remedy = f"add LoadCredentialEncrypted={name}:PATH to the unit file"
     if not folder:
-        raise OperatorError(f"{what}: systemd has given no credentials; {remedy}")
+        raise OperatorError(f"{what}: systemd did not provide any credentials; {remedy}")
     try:
-        # systemd gives access by an access list, which looks like a mode that is open to a group.
+        # systemd grants access through an ACL, which makes the file appear group-readable.
         return read_bounded(Path(folder, Path(name).name), _MAX_BYTES)
     except FileNotFoundError:
-        raise OperatorError(f"{what}: there is no credential {name}; {remedy}") from None
+        raise OperatorError(f"{what}: there is no credential named {name}; {remedy}") from None
 
 
 @cache
 def _ask(what: str, *, again: bool) -> bytes:
     if not sys.stdin.isatty():
-        raise OperatorError(f"{what}: a prompt needs a terminal. Use another source: {FORMS}")
-    from getpass import getpass  # noqa: PLC0415 - few are ever asked
+        raise OperatorError(f"{what}: cannot prompt without a terminal; use another source: {FORMS}")
+    from getpass import getpass  # noqa: PLC0415 - rarely needed
 
     typed = getpass(f"{what}: ")
-    if again and getpass(f"{what}, again: ") != typed:
-        raise OperatorError(f"{what}: the two inputs differ. Nothing was changed")
+    if again and getpass(f"{what} (again): ") != typed:
+        raise OperatorError(f"{what}: the two entries do not match. Nothing was changed")
     return typed.encode()

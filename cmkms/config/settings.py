@@ -1,6 +1,6 @@
-"""The table of all settings. Flags, variables, the sample file and docs/REFERENCE.md come from it.
+"""The table of all settings, from which the flags, environment variables, sample file and reference are derived.
 
-It imports almost nothing, because every `--help` needs it.
+Every `--help` loads this module, so it imports as little as possible.
 """
 
 from __future__ import annotations
@@ -13,27 +13,31 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 ENV_PREFIXES: Final = ("CMKMS_", "COMETKMS_")
-"""The first wins. The second is from the Go CometKMS."""
+"""Environment variable prefixes in order of precedence. The second is for Go CometKMS compatibility."""
 
 CHAIN_TABLE: Final = "chain"
 
 NEVER_SIGNED: Final = "never_signed"
-"""Only a flag of `cmkms start`. In a file, it would activate a lost guard again at each start."""
+"""Accepted only as a flag of `cmkms start`, because in a file it would reactivate a lost guard on every start."""
 
 
 class Kind(Enum):
-    """The form of a setting in the file, as errors describe it."""
+    """The TOML type of a setting. Each value describes the type in error messages."""
 
-    TEXT = "a string, in quotes"
+    TEXT = "a quoted string"
     LIST = "a string or an array of strings"
     SWITCH = "true or false, without quotes"
 
 
 class Setting(Struct, frozen=True):
-    """One setting. `default`: its text, or None.
+    """The definition of one setting.
 
-    `hint` and `metavar` are for --help. A setting without a hint has no flag, and its variables are those in `environ`.
-    `formerly`: its old name, which still works as key, flag and variable. Of a `secret`, only the source is shown.
+    Attributes:
+        meaning: The description for the sample file and the reference.
+        default: The default as text, or None if there is none.
+        hint: The `--help` text. A setting without one has no flag, and no variables other than those in `environ`.
+        formerly: An earlier name that still works as a key, flag and variable.
+        secret: Whether to show only the value's source, never the value itself.
     """
 
     key: str
@@ -49,7 +53,7 @@ class Setting(Struct, frozen=True):
 
     @property
     def flag(self) -> str:
-        """The flag; empty if there is none."""
+        """The command-line flag, or an empty string if there is none."""
         return "--" + self.key.replace("_", "-") if self.hint else ""
 
     @property
@@ -62,155 +66,161 @@ class Setting(Struct, frozen=True):
 
 HOME: Final = Setting(
     "home",
-    "The directory of this replica, with its configuration, keys and guard. If `~/.cmkms` does not exist, the "
-    "service's `/var/lib/cmkms` is used.",
+    "The replica's home directory, which holds its configuration, keys and guard. If `~/.cmkms` does not exist, "
+    "the service's `/var/lib/cmkms` is used.",
     "/var/lib/cmkms",
     "~/.cmkms",
     metavar="DIR",
-    hint="The replica's directory. Default: ~/.cmkms, or else /var/lib/cmkms.",
+    hint="Home directory. Default: ~/.cmkms if it exists, otherwise /var/lib/cmkms.",
 )
-ID: Final = Setting(
-    "id", "The name of this replica, as in `peer`.", "kms-0", metavar="NAME", hint="Name of this replica."
-)
+ID: Final = Setting("id", "This replica's ID, as listed in `peer`.", "kms-0", metavar="NAME", hint="This replica's ID.")
 RAFT_ADDR: Final = Setting(
     "raft_addr",
-    "Where this replica listens for the other replicas. `:9430` means all interfaces.",
+    "The address on which this replica listens for its peers. `:9430` means all interfaces.",
     "10.0.0.10:9430",
     metavar="HOST:PORT",
-    hint="Where this replica listens for the others.",
+    hint="Address to listen on for peers.",
 )
 HTTP_ADDR: Final = Setting(
     "http_addr",
-    "Where this replica serves its page, status and metrics, without a password. `:8080` means all interfaces.",
+    "The address for the status page, status API and metrics, which are unauthenticated. `:8080` means all interfaces.",
     ":8080",
     "127.0.0.1:8080",
     metavar="HOST:PORT",
-    hint="Where page, status and metrics are served. :8080 means all interfaces.",
+    hint="Address for the status page and metrics. Use :8080 for all interfaces.",
 )
 DEFAULT_TTL: Final = Setting(
     "default_ttl",
-    "How long the leader may sign without an answer from a majority. Use the same value on all replicas.",
+    "The leader lease duration: how long the leader may keep signing without hearing from a majority. Use the "
+    "same value on all replicas.",
     "1s",
     "400ms",
     metavar="TIME",
-    hint="How long a leader may sign without an answer, such as 400ms or 1s.",
+    hint="Leader lease duration, such as 400ms or 1s.",
 )
 PEER: Final = Setting(
     "peer",
-    "All replicas of the cluster, including this one, as `id=host:port` or `id=host:port#FINGERPRINT` (`cmkms identity "
-    "show` prints it). If the list names only this replica, it signs alone.",
+    "Every replica in the cluster, including this one, as `id=host:port` or `id=host:port#FINGERPRINT` (as "
+    "printed by `cmkms identity show`). If the list contains only this replica, it runs standalone.",
     "kms-0=10.0.0.10:9430",
     kind=Kind.LIST,
     metavar="ID=HOST:PORT#FINGERPRINT",
-    hint="A replica of the cluster. Repeat for each, including this one.",
+    hint="A replica in the cluster. Repeat for each one, including this one.",
 )
 LOG_LEVEL: Final = Setting(
     "log_level",
-    "The least important messages to log: `debug`, `info`, `warning` or `error`. With `none`, only errors that end "
+    "The minimum severity to log: `debug`, `info`, `warning` or `error`. With `none`, only errors that stop "
     "signing are logged.",
     "debug",
     "info",
     metavar="LEVEL",
-    hint="debug, info, warning, error or none.",
+    hint="Log level: debug, info, warning, error or none.",
 )
 LOG_FORMAT: Final = Setting(
     "log_format",
-    "`console`, `plain` (without colours), `json`, or `auto`, which means `console` in a terminal and else `json`.",
+    "`console`, `plain` (without color), `json`, or `auto`, which selects `console` on a terminal and `json` "
+    "otherwise.",
     "json",
     "auto",
     metavar="FORMAT",
-    hint="auto, console, plain or json.",
+    hint="Log format: auto, console, plain or json.",
 )
 ALLOW_UNSAFE_DISK: Final = Setting(
     "allow_unsafe_disk",
-    "For tests only: accept a file system that can lose the guard's record, such as one that is not a local disk.",
+    "For testing only: allow a file system that can lose the guard's record, such as a network or in-memory one.",
     "true",
     "false",
     kind=Kind.SWITCH,
-    hint="For tests only: accept a disk that can lose the guard's record.",
+    hint="For testing only: allow a file system that can lose the guard's record.",
     formerly="allow_unsafe",
 )
-"""`allow_unsafe` of the Go CometKMS opens an HTTP path. Its variable and its config.toml must not affect the guard
-(`cli/commands/init.py` handles the file)."""
+"""The switch that permits unsafe file systems.
+
+In the Go CometKMS, `allow_unsafe` enables an HTTP endpoint instead, so its variable and config.toml must not weaken the
+guard. `cli/commands/init.py` handles the file.
+"""
 
 CHAIN_ID: Final = Setting(
     "chain_id",
-    "The chain to sign for: `chain_id` in its genesis file.",
+    "The ID of the chain to sign for, as in its genesis file.",
     "testnet-1",
     metavar="CHAIN",
-    hint="Chain to sign for.",
+    hint="ID of the chain to sign for.",
 )
 VALIDATOR_ADDR: Final = Setting(
     "validator_addr",
-    "Where the chain's nodes wait for a signer (their `priv_validator_laddr`): `tcp://host:port`, `tcp://ID@host:port` "
-    "to check the node's id, `noise://ID@host:port` (docs/KEYS.md) or `unix:///path`. A string or an array.",
+    "The addresses on which the chain's nodes listen for a signer (their `priv_validator_laddr`): "
+    "`tcp://host:port`, `tcp://ID@host:port` to verify the node's ID, `noise://ID@host:port` (docs/KEYS.md) or "
+    "`unix:///path`. A string or an array.",
     "tcp://10.0.0.20:26659",
     kind=Kind.LIST,
     metavar="ADDR",
-    hint="tcp://[ID@]host:port, noise://ID@host:port or unix:///path. Repeat for each node.",
+    hint="Node's signer address: tcp://[ID@]host:port, noise://ID@host:port or unix:///path. Repeatable.",
 )
 KEY: Final = Setting(
     "key",
-    "The consensus key: a `priv_validator_key.json`, or another place such as `vault:secret/validator` (docs/KEYS.md). "
-    "Relative paths start at the home.",
+    "The consensus key: the path of a `priv_validator_key.json`, or a key store reference such as "
+    "`vault:secret/validator` (docs/KEYS.md). Paths are relative to the home directory.",
     "priv/priv_validator_key.json",
     "priv/priv_validator_key.json",
 )
 STATE: Final = Setting(
     "state",
-    "A `priv_validator_state.json` with the last height that the key signed in another signer. It is read once. If you "
-    "set it, the file must exist until the cluster is activated.",
+    "A `priv_validator_state.json` with the last height that a previous signer signed. It is read only once. If "
+    "you set this, the file must exist until the cluster is activated.",
     "priv/priv_validator_state.json",
     "priv/priv_validator_state.json",
 )
 ON_OUTAGE: Final = Setting(
     "on_outage",
-    "What to do with a request while no majority is reachable: `hold` it until it can be signed, or `refuse` it after "
-    "2.5 seconds.",
+    "What to do with a request while no majority is reachable: `hold` it until it can be signed, or `refuse` it "
+    "after 2.5 seconds.",
     "refuse",
     "hold",
 )
 RAW_BYTES: Final = Setting(
     "raw_bytes",
-    "What to sign besides votes, for Celestia's nodes (docs/KEYS.md): `celestia`, or a list of ids such as "
-    "`compactBlock`.",
+    "The raw messages to sign in addition to votes, for Celestia nodes (docs/KEYS.md): `celestia`, or a list of "
+    "IDs such as `compactBlock`.",
     "celestia",
     "none",
     kind=Kind.LIST,
 )
 RPC: Final = Setting(
     "rpc",
-    "The RPC addresses of some of the chain's nodes. Name at least one that waits for no signer, such as a sentry. "
-    "Name each node directly, not through a load balancer. "
-    "After a restart or an outage cmkms asks each of them what the key has signed, and a vote may wait for the answer. "
-    "It also asks how many blocks this validator missed, and whether another signer uses the key. A node answers only "
-    "on 127.0.0.1, unless `laddr` below `[rpc]` in its own config.toml names another address.",
+    "RPC endpoints of the chain's nodes. Include at least one sentry (a node that does not depend on a signer), "
+    "and list each node directly rather than through a load balancer. After a restart or an outage, cmkms "
+    "queries them for what the key has signed, and a vote may wait for the response. It also uses them to count "
+    "missed blocks and to detect another signer. By default a node's RPC listens only on 127.0.0.1; change "
+    "`laddr` under `[rpc]` in the node's config.toml.",
     "http://10.0.0.20:26657",
     "none",
     kind=Kind.LIST,
     metavar="URL",
-    hint="The RPC of a node, best of a sentry, which waits for no signer. Repeat for each.",
+    hint="RPC endpoint, preferably a sentry's. Repeatable.",
 )
-_CA_FILE: Final = Setting("ca_file", "Certificate authorities to trust, in PEM, instead of the system's.", "ca.pem")
+_CA_FILE: Final = Setting("ca_file", "A PEM file of CA certificates to trust instead of the system's.", "ca.pem")
 _CLIENT_CERT: Final = Setting(
-    "client_cert", "This replica's certificate, in PEM, if the server wants one of its clients.", "client.pem"
+    "client_cert", "This replica's client certificate, in PEM format, if the server requires one.", "client.pem"
 )
-_CLIENT_KEY: Final = Setting("client_key", "The private key of that certificate, if in another file.", "client.key")
+_CLIENT_KEY: Final = Setting(
+    "client_key", "The client certificate's private key, if it is in a separate file.", "client.key"
+)
 _PLAIN_HTTP: Final = Setting(
-    "plain_http", "Use http without encryption. Only for a network that nobody else can read.", "true", kind=Kind.SWITCH
+    "plain_http", "Allow unencrypted HTTP. Use this only on a trusted network.", "true", kind=Kind.SWITCH
 )
 _FALLBACK: Final = Setting(
     "fallback",
-    "With `encrypted-file`, the home keeps a copy of the key, encrypted with the passphrase of `[encrypted-file]`. A "
-    "start uses the copy if the store is not reachable, but not if the store refuses access.",
+    "Set to `encrypted-file` to keep a copy of the key in the home, encrypted with the `[encrypted-file]` "
+    "passphrase. The copy is used at startup if the store is unreachable, but not if the store denies access.",
     "encrypted-file",
 )
 KEY_STORES: Final[Mapping[str, tuple[Setting, ...]]] = {
     "encrypted-file": (
         Setting(
             "passphrase",
-            "Where to read the passphrase: `file:PATH`, `fd:NUMBER`, `credential:NAME` (systemd), `prompt`, or a store "
-            "such as `vault:secret/passphrase`.",
+            "The source of the passphrase: `file:PATH`, `fd:NUMBER`, `credential:NAME` (systemd), `prompt`, or a "
+            "key store reference such as `vault:secret/passphrase`.",
             "credential:cmkms",
             secret=True,
         ),
@@ -218,30 +228,32 @@ KEY_STORES: Final[Mapping[str, tuple[Setting, ...]]] = {
     "vault": (
         Setting(
             "addr",
-            "The address, or an array of addresses, which cmkms tries in turn. `unix:///PATH` is an agent's socket.",
+            "The server's address, or an array of addresses to try in order. Use `unix:///PATH` for an agent's socket.",
             "https://vault:8200",
             kind=Kind.LIST,
             environ=("VAULT_AGENT_ADDR", "BAO_AGENT_ADDR", "VAULT_ADDR", "BAO_ADDR"),
         ),
         Setting(
             "token",
-            "A token that may read the key, or where to read it.",
+            "A token with read access to the key, or the token's source.",
             "file:priv/token",
             environ=("VAULT_TOKEN", "BAO_TOKEN"),
             secret=True,
         ),
-        Setting("role_id", "Instead of a token: the AppRole to log in with.", "cmkms-node-0"),
-        Setting("secret_id", "The secret id of that AppRole, or where to read it.", "file:id", secret=True),
-        Setting("role", "Instead of both: the role to log in with by a Kubernetes token or another JWT.", "cmkms"),
+        Setting("role_id", "The AppRole role ID, to log in without a token.", "cmkms-node-0"),
+        Setting("secret_id", "The AppRole secret ID, or its source.", "file:id", secret=True),
+        Setting(
+            "role", "The role for Kubernetes or JWT authentication, as an alternative to a token or AppRole.", "cmkms"
+        ),
         Setting(
             "jwt_file",
-            "The file with that JWT. It is read at each login.",
+            "The file that contains the JWT. It is reread on every login.",
             "/run/secrets/vault-token",
             "/var/run/secrets/kubernetes.io/serviceaccount/token",
         ),
-        Setting("auth_mount", "Where the login is mounted, if not at `approle`, `kubernetes` or `cert`.", "jwt"),
-        Setting("mount", "The path of the KV engine, if it contains a slash.", "teams/validators"),
-        Setting("namespace", "The namespace, if there is one.", "ops", environ=("VAULT_NAMESPACE", "BAO_NAMESPACE")),
+        Setting("auth_mount", "The auth method's mount path, if it is not `approle`, `kubernetes` or `cert`.", "jwt"),
+        Setting("mount", "The KV engine's mount path, if it contains a slash.", "teams/validators"),
+        Setting("namespace", "The Vault namespace, if any.", "ops", environ=("VAULT_NAMESPACE", "BAO_NAMESPACE")),
         replace(_CA_FILE, environ=("VAULT_CACERT", "BAO_CACERT")),
         replace(_CLIENT_CERT, environ=("VAULT_CLIENT_CERT", "BAO_CLIENT_CERT")),
         replace(_CLIENT_KEY, environ=("VAULT_CLIENT_KEY", "BAO_CLIENT_KEY")),
@@ -249,15 +261,17 @@ KEY_STORES: Final[Mapping[str, tuple[Setting, ...]]] = {
         _FALLBACK,
     ),
     "infisical": (
-        Setting("site_url", "The address.", "https://app.infisical.com"),
-        Setting("project_id", "The project.", "your-project-id", environ=("KMS_PROJECT_ID",)),
-        Setting("environment", "The slug of the environment.", "prod", "prod"),
-        Setting("secret_path", "The folder with the secret.", "/cmkms", "/"),
-        Setting("client_id", "The machine identity to log in with.", "your-client-id"),
-        Setting("client_secret", "The secret of that identity, or where to read it.", "file:priv/client", secret=True),
+        Setting("site_url", "The server's URL.", "https://app.infisical.com"),
+        Setting("project_id", "The project ID.", "your-project-id", environ=("KMS_PROJECT_ID",)),
+        Setting("environment", "The environment slug.", "prod", "prod"),
+        Setting("secret_path", "The folder that contains the secret.", "/cmkms", "/"),
+        Setting("client_id", "The client ID of the machine identity.", "your-client-id"),
+        Setting(
+            "client_secret", "The machine identity's client secret, or its source.", "file:priv/client", secret=True
+        ),
         Setting(
             "token",
-            "Instead of an identity: a token, or where to read it.",
+            "An access token, or its source, as an alternative to a machine identity.",
             "file:priv/token",
             environ=("KMS_TOKEN", "KMS_ACCESS_TOKEN"),
             secret=True,
@@ -269,48 +283,49 @@ KEY_STORES: Final[Mapping[str, tuple[Setting, ...]]] = {
         _FALLBACK,
     ),
     "pkcs11": (
-        Setting("module", "The PKCS#11 library of the device.", "/usr/lib/softhsm/libsofthsm2.so"),
-        Setting("token", "The label of the token.", "cmkms"),
-        Setting("serial", "The serial number of the token, if several have that label.", "fbdeb4c504f96eed"),
-        Setting("pin", "The user's PIN, or where to read it.", "credential:pin", secret=True),
+        Setting("module", "The path of the device's PKCS#11 library.", "/usr/lib/softhsm/libsofthsm2.so"),
+        Setting("token", "The token label.", "cmkms"),
+        Setting("serial", "The token's serial number, if several tokens have the same label.", "fbdeb4c504f96eed"),
+        Setting("pin", "The user PIN, or its source.", "credential:pin", secret=True),
     ),
 }
-"""The key stores, besides a plain file, and the settings in the table of each."""
+"""The key stores other than a plain file, with the settings in each one's table."""
 
 STORES_WITHOUT_TABLE: Final = {"vault-transit": "vault"}
-"""Key stores that use the table of another store."""
+"""Key stores that are configured through another store's table."""
 
 KEY_STORE_ALIASES: Final = {"lux-kms": "infisical", "kms": "infisical", "openbao": "vault"}
-"""Other names of key stores, in references and as tables."""
+"""Alternative names for key stores, accepted in references and as table names."""
 RENEW: Final = Setting(
     "renew",
-    "How often the shares of a key are renewed (docs/KEYS.md), which makes stolen shares worthless: `1m` or more, or "
+    "How often key shares are renewed (docs/KEYS.md), which invalidates stolen shares: at least `1m`, or "
     "`never`. Use the same value on all replicas.",
     "30m",
     "24h",
 )
 RECOVERY: Final = Setting(
     "recovery",
-    "The public half of an offline recovery key (`cmkms shares recovery-key`). That key and one home are enough to "
-    "rebuild the consensus key.",
+    "The public half of an offline recovery key (`cmkms shares recovery-key`). The private half and any one home "
+    "are enough to rebuild the consensus key.",
     "5f0c4d1e5a0f7d6c0b9a8f7e6d5c4b3a291807f6e5d4c3b2a190807060504030",
 )
 SEALED_BY: Final = Setting(
     "sealed_by",
-    "Where to read the passphrase that encrypts this replica's shares, best in a store such as `vault:secret/kms-0`. "
-    "`cmkms shares seal` sets it. Default: `passphrase` of `[encrypted-file]`, if there is one.",
+    "The source of the passphrase that encrypts this replica's shares, preferably a key store such as "
+    "`vault:secret/kms-0`. Set by `cmkms shares seal`. Defaults to the `passphrase` in `[encrypted-file]`, if "
+    "there is one.",
     "vault:secret/kms-0",
     secret=True,
 )
 SHARES_TABLE: Final = "shares"
 
 FORMER_KEYS: Final = ("max_block_rate",)
-"""Settings of a chain in older files. They have no effect."""
+"""Obsolete chain settings, which are accepted and ignored."""
 
 NODE_SETTINGS: Final = (ID, RAFT_ADDR, HTTP_ADDR, DEFAULT_TTL, PEER, LOG_LEVEL, LOG_FORMAT, ALLOW_UNSAFE_DISK)
 
 CHAIN_SETTINGS: Final = (CHAIN_ID, VALIDATOR_ADDR, KEY, STATE, ON_OUTAGE, RAW_BYTES, RPC)
-"""The settings of a single chain, at the top of the file or by flags and variables."""
+"""The settings for a single chain, given at the top of the file or as flags and variables."""
 
 CHAIN_TABLE_SETTINGS: Final = (
     replace(CHAIN_ID, key="id", hint=""),
@@ -318,66 +333,68 @@ CHAIN_TABLE_SETTINGS: Final = (
     *CHAIN_SETTINGS[2:-1],
     replace(RPC, hint=""),
 )
-"""The settings of one of several chains, in its `[[chain]]` table."""
+"""The settings in a `[[chain]]` table."""
 
 RELAY_HOME: Final = replace(
     HOME,
-    meaning="The directory of the relay, with its configuration and identity.",
+    meaning="The relay's home directory, which holds its configuration and identity key.",
     example="/var/lib/cmkms-relay",
     default="~/.cmkms-relay",
-    hint="The relay's directory. Default: ~/.cmkms-relay.",
+    hint="The relay's home directory. Default: ~/.cmkms-relay.",
 )
 NODE: Final = Setting(
     "node",
-    "Where the node waits for a signer (its `priv_validator_laddr`): `unix:///path`, `tcp://host:port` or "
-    "`noise://ID@host:port`.",
+    "The address on which the node listens for a signer (its `priv_validator_laddr`): `unix:///path`, "
+    "`tcp://host:port` or `noise://ID@host:port`.",
     "unix:///run/cometbft/privval.sock",
     metavar="ADDR",
-    hint="Where the node waits for a signer (its priv_validator_laddr).",
+    hint="Node's signer address (its priv_validator_laddr).",
 )
 LISTEN: Final = Setting(
     "listen",
-    "Where the replicas reach the relay. Use the same address for their `validator_addr`.",
+    "The address on which the relay listens for replicas. Use it as their `validator_addr`.",
     "10.0.0.20:26659",
     metavar="HOST:PORT",
-    hint="Where the replicas reach the relay.",
+    hint="Address to listen on for replicas.",
 )
 PUB_KEY: Final = Setting(
     "pub_key",
-    "The validator's public key in base64, as `cmkms key show` prints it. The relay passes on no other signature.",
+    "The validator's public key in base64, as printed by `cmkms key show`. The relay forwards only signatures by "
+    "this key.",
     "11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=",
     metavar="KEY",
-    hint="The validator's public key, as `cmkms key show` prints it.",
+    hint="Validator's public key, as printed by `cmkms key show`.",
 )
 REPLICA: Final = Setting(
     "replica",
-    "The fingerprint of each replica, as `cmkms identity show` prints it after the `#`, or `ID#FINGERPRINT`. The relay "
-    "accepts no other signer.",
+    "Each replica's fingerprint (the part after the `#` in `cmkms identity show`), optionally as "
+    "`ID#FINGERPRINT`. The relay rejects all other signers.",
     "kms-0#d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a",
     kind=Kind.LIST,
     metavar="[ID#]FINGERPRINT",
-    hint="A replica's fingerprint, as `cmkms identity show` prints it. Repeat for each.",
+    hint="Fingerprint of a replica, from `cmkms identity show`. Repeat for each replica.",
 )
 IDENTITY: Final = Setting(
     "identity",
-    "The file with the relay's own key, in the format of CometBFT's node_key.json. It is made if it is missing.",
+    "The relay's identity key file, in the format of CometBFT's node_key.json. It is generated if it does not exist.",
     "identity_key.json",
     "identity_key.json",
     metavar="FILE",
-    hint="The file with the relay's own key. It is made if it is missing.",
+    hint="The relay's identity key file, generated if it does not exist.",
 )
 RELAY_HTTP_ADDR: Final = replace(
     HTTP_ADDR,
-    meaning="Where the relay serves its health, status and metrics.",
+    meaning="The address for the relay's health check, status and metrics.",
     default="127.0.0.1:8081",
-    hint="Where health, status and metrics are served. :8081 means all interfaces.",
+    hint="Address for the health check, status and metrics. Use :8081 for all interfaces.",
 )
 NODE_RPC: Final = Setting(
     "node_rpc",
-    "The node's RPC address. The relay tells the replicas what it shows of the chain, which they need after a restart.",
+    "The node's RPC endpoint. The relay forwards the node's view of the chain to the replicas, which need it "
+    "after a restart.",
     "http://127.0.0.1:26657",
     "http://127.0.0.1:26657",
     metavar="URL",
-    hint="The node's RPC. Default: http://127.0.0.1:26657.",
+    hint="Node's RPC endpoint. Default: http://127.0.0.1:26657.",
 )
 RELAY_SETTINGS: Final = (NODE, LISTEN, PUB_KEY, REPLICA, IDENTITY, NODE_RPC, RELAY_HTTP_ADDR, LOG_LEVEL, LOG_FORMAT)

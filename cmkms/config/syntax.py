@@ -1,6 +1,6 @@
-"""Parsers for single values: durations, addresses, peers, names.
+"""Parsers for individual values: durations, addresses, peer entries and IDs.
 
-Each raises ValueError with what it expected. The caller adds where the value is.
+Each parser raises a ValueError that says what it expected, and the caller adds where the value came from.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ from cmkms.privval.messages import MAX_UNIQUE_ID_BYTES
 from cmkms.privval.noise import parse_peer_id
 
 MAX_CHAIN_ID_BYTES: Final = 50
-"""CometBFT types/genesis.go, MaxChainIDLen."""
+"""MaxChainIDLen in CometBFT's types/genesis.go."""
 
 MAX_UNIX_PATH_BYTES: Final = 107
-"""unix(7): sun_path has 108 bytes, the last is a NUL."""
+"""The longest Unix socket path: sun_path holds 108 bytes, including the terminating NUL (unix(7))."""
 
 MIN_TTL_SECONDS: Final = Decimal("0.05")
-"""A lease shorter than the heartbeat of 40 ms could never be held."""
+"""The shortest lease. One shorter than the 40 ms heartbeat could never be renewed."""
 
 MAX_TTL_SECONDS: Final = Decimal(600)
-"""After the leader fails, the cluster waits this long. More than ten minutes is a typing error."""
+"""The longest lease. Failover can take this long, so more than ten minutes must be a typo."""
 
 MIN_RENEWAL_SECONDS: Final = Decimal(60)
-"""For tests. A shorter time would not protect better."""
+"""The shortest renewal interval, which is mainly useful in tests. A shorter one would add no protection."""
 
 MAX_RENEWAL_SECONDS: Final = Decimal(365 * 24 * 3600)
 
 _MAX_HOST_LENGTH: Final = 253
-"""RFC 1035, section 2.3.4: 255 bytes on the wire."""
+"""The longest hostname, which takes 255 bytes on the wire (RFC 1035, section 2.3.4)."""
 
 _MAX_PORT: Final = 65535
 
@@ -48,17 +48,21 @@ _NODE_ID: Final = re.compile(r"[0-9A-Fa-f]{40}")
 _PORT: Final = re.compile(r"[0-9]{1,5}")
 _HOST_LABEL: Final = r"[A-Za-z0-9_](?:[A-Za-z0-9_-]*[A-Za-z0-9_])?"
 _HOST_NAME: Final = re.compile(rf"{_HOST_LABEL}(?:\.{_HOST_LABEL})*\.?")
-"""RFC 1123, and the underscore, which container networks use in names."""
+"""Matches an RFC 1123 hostname, also allowing underscores because container networks use them."""
 
 _DURATION_PART: Final = re.compile(r"([0-9]{1,15}(?:\.[0-9]{0,15})?|\.[0-9]{1,15})(ns|us|µs|μs|ms|s|m|h)")
-"""Go time.ParseDuration: both the micro sign and the Greek letter are microseconds."""
+"""Matches one component of a Go duration.
+
+Like `time.ParseDuration`, it accepts both the micro sign and the Greek mu.
+"""
 
 _UNITS: Final = {"ns": "1e-9", "us": "1e-6", "µs": "1e-6", "μs": "1e-6", "ms": "1e-3", "s": "1", "m": "60", "h": "3600"}
 
 _CELESTIA_IDS: Final = ("compactBlock", "fibre/pp:v0", "celestia-fibre-tls-v1")
-"""What Celestia's nodes request besides votes: at each proposal, each blob promise, each start of the fibre server.
+"""The raw messages that Celestia nodes request: one per proposal, per blob promise and per fibre server start.
 
-CompactBlockUID in celestia-core; signBytesPrefix and SignUniqueID in the fibre packages of celestia-app."""
+See CompactBlockUID in celestia-core, and signBytesPrefix and SignUniqueID in celestia-app's fibre packages.
+"""
 
 _SWITCHED_ON: Final = frozenset({"true", "1", "yes", "on"})
 _SWITCHED_OFF: Final = frozenset({"false", "0", "no", "off"})
@@ -67,25 +71,25 @@ _Choice = TypeVar("_Choice", bound=StrEnum)
 
 
 def _parse_duration(text: str, examples: str) -> Decimal:
-    """Parse a duration in Go's form into seconds."""
+    """Parse a Go-style duration into seconds."""
     total, end = Decimal(0), 0
     while part := _DURATION_PART.match(text, end):
         total += Decimal(part[1]) * Decimal(_UNITS[part[2]])
         end = part.end()
     if text.replace(".", "").isdecimal():
-        raise ValueError(f"expected a duration with its unit, such as {examples}")
+        raise ValueError(f"expected a duration with a unit, such as {examples}")
     if end == 0 or end != len(text):
         raise ValueError(f"expected a duration such as {examples}")
     return total
 
 
 def parse_renewal(text: str) -> float:
-    """Parse the interval of share renewals into seconds; 0 means never."""
+    """Parse the share renewal interval into seconds, returning 0 for `never`."""
     if text == "never":
         return 0.0
     total = _parse_duration(text, '"24h" or "30m", or "never"')
     if not MIN_RENEWAL_SECONDS <= total <= MAX_RENEWAL_SECONDS:
-        raise ValueError('expected "never", or a duration from 1m to 8760h, a year')
+        raise ValueError('expected "never", or a duration from 1m to 8760h (one year)')
     return float(total)
 
 
@@ -95,18 +99,20 @@ def parse_duration(text: str) -> float:
 
 def parse_secret_source(text: str) -> str:
     if not names_source(text):
-        raise ValueError(f"expected the source of the passphrase: a store such as vault:secret/kms-0, or {FORMS}")
+        raise ValueError(
+            f"expected the passphrase's source: a key store reference such as vault:secret/kms-0, or {FORMS}"
+        )
     return text
 
 
 def parse_recovery_key(text: str) -> bytes:
     if not _HEX_KEY.fullmatch(text):
-        raise ValueError("expected the 64 hex digits that `cmkms shares recovery-key` prints")
+        raise ValueError("expected the 64 hex digits printed by `cmkms shares recovery-key`")
     return bytes.fromhex(text)
 
 
 def parse_ttl(text: str) -> float:
-    """Parse the duration of a lease (`400ms`, `1s`, `1m30s`) into seconds."""
+    """Parse a lease duration, such as `400ms`, `1s` or `1m30s`, into seconds."""
     total = _parse_duration(text, '"400ms", "1s" or "1m30s"')
     if not MIN_TTL_SECONDS <= total <= MAX_TTL_SECONDS:
         raise ValueError("expected a duration from 50ms to 10m")
@@ -121,35 +127,35 @@ def parse_replica_id(text: str) -> str:
 
 def parse_chain_id(text: str) -> str:
     if is_key(text):
-        raise ValueError("expected the chain_id of the genesis file, and this looks like a key")
+        raise ValueError("expected the chain_id from the genesis file, but this looks like a key")
     if why := hint_for_value(text):
         raise ValueError(why)
     if not text or not text.isprintable() or text != text.strip():
-        raise ValueError('expected the chain_id of the genesis file, such as "testnet-1"')
+        raise ValueError('expected the chain_id from the genesis file, such as "testnet-1"')
     if (size := len(text.encode())) > MAX_CHAIN_ID_BYTES:
-        raise ValueError(f"expected a chain id of at most {MAX_CHAIN_ID_BYTES} bytes, this one has {size}")
+        raise ValueError(f"expected a chain ID of at most {MAX_CHAIN_ID_BYTES} bytes, but this one has {size}")
     return text
 
 
 def parse_host_port(text: str) -> HostPort:
-    """Parse an address to connect to: `10.0.0.10:9430`, `[::1]:9430`, `node-0.example.org:9430`."""
+    """Parse an address to connect to, such as `10.0.0.10:9430`, `[::1]:9430` or `node-0.example.org:9430`."""
     host, port = _split_host_port(text)
     if not host:
-        raise ValueError('expected "host:port", with a host')
+        raise ValueError('expected "host:port", but the host is missing')
     if port == 0:
         raise ValueError('expected "host:port", with a port from 1 to 65535')
     return HostPort(host, port)
 
 
 def parse_listen_addr(text: str) -> HostPort:
-    """Parse an address to listen on. `:8080` means all interfaces, and port 0 any free port."""
+    """Parse a listen address, in which an empty host means all interfaces and port 0 means any free port."""
     return HostPort(*_split_host_port(text))
 
 
 def _split_host_port(text: str) -> tuple[str, int]:
     host, colon, port = text.rpartition(":")
     if "://" in text:
-        raise ValueError('expected "host:port", without anything before it')
+        raise ValueError('expected "host:port", without a scheme')
     if text.isdecimal():
         raise ValueError(f'expected "host:port", such as ":{text}" for all interfaces')
     if not colon or not _PORT.fullmatch(port) or int(port) > _MAX_PORT:
@@ -177,25 +183,25 @@ def _parse_host(text: str) -> str:
         except ValueError:
             raise ValueError('expected an IPv4 address of four numbers, such as "10.0.0.10:9430"') from None
     if len(text) > _MAX_HOST_LENGTH or not _HOST_NAME.fullmatch(text):
-        raise ValueError('expected "host:port", with an IP address or a host name')
+        raise ValueError('expected "host:port", with an IP address or a hostname')
     return text
 
 
 def parse_peer(text: str) -> Peer:
-    """Parse an entry of the peer list: `node-0=10.0.0.10:9430`, optionally with `#` and the fingerprint."""
+    """Parse a peer list entry such as `node-0=10.0.0.10:9430`, optionally followed by `#` and a fingerprint."""
     name, equals, rest = text.partition("=")
     if not equals:
         raise ValueError('expected "id=host:port" or "id=host:port#FINGERPRINT", such as "node-0=10.0.0.10:9430"')
     addr, sharp, pin = rest.partition("#")
     if sharp and not _HEX_KEY.fullmatch(pin):
-        raise ValueError("expected 64 hex digits after the #: the fingerprint, which `cmkms identity show` prints")
+        raise ValueError("expected a fingerprint of 64 hex digits after the #, as printed by `cmkms identity show`")
     return Peer(parse_replica_id(name.strip()), parse_host_port(addr.strip()), pin.lower() if sharp else None)
 
 
 def parse_validator_addr(text: str) -> ValidatorAddress:
-    """Parse the address of a node: `tcp://[ID@]host:port`, `noise://ID@host:port` or `unix:///path`.
+    """Parse a node's signer address: `tcp://[ID@]host:port`, `noise://ID@host:port` or `unix:///path`.
 
-    The default scheme is tcp, as in CometBFT.
+    As in CometBFT, the scheme defaults to tcp.
     """
     scheme, separator, rest = text.partition("://")
     if not separator:
@@ -215,7 +221,7 @@ def parse_validator_addr(text: str) -> ValidatorAddress:
 def _parse_tcp(rest: str) -> ValidatorAddress:
     node_id, at, addr = rest.rpartition("@")
     if at and not _NODE_ID.fullmatch(node_id):
-        raise ValueError("expected 40 hex digits before the @: the node's id")
+        raise ValueError("expected a node ID of 40 hex digits before the @")
     where = parse_host_port(addr.removesuffix("/"))
     return ValidatorAddress(Scheme.TCP, where.host, where.port, node_id=node_id.lower() if at else None)
 
@@ -223,24 +229,26 @@ def _parse_tcp(rest: str) -> ValidatorAddress:
 def _parse_noise(rest: str) -> ValidatorAddress:
     node_id, at, addr = rest.rpartition("@")
     if not at:
-        raise ValueError('expected "noise://ID@host:port", with what the node\'s command `show-node-id` prints')
+        raise ValueError(
+            'expected "noise://ID@host:port", where ID is the output of the node\'s `show-node-id` command'
+        )
     where = parse_host_port(addr.removesuffix("/"))
     return ValidatorAddress(Scheme.NOISE, where.host, where.port, node_id=parse_peer_id(node_id))
 
 
 def _parse_unix(path: str) -> ValidatorAddress:
     if not path.startswith("/") or not path.isprintable():
-        raise ValueError('expected the absolute path of a socket: "unix:///run/node/privval.sock", with three slashes')
+        raise ValueError('expected an absolute socket path with three slashes, such as "unix:///run/node/privval.sock"')
     if len(path.encode()) > MAX_UNIX_PATH_BYTES:
-        raise ValueError(f"expected a path of at most {MAX_UNIX_PATH_BYTES} bytes: a socket cannot have a longer one")
+        raise ValueError(f"a socket path cannot be longer than {MAX_UNIX_PATH_BYTES} bytes")
     return ValidatorAddress(Scheme.UNIX, path=path)
 
 
 def parse_path(text: str) -> str:
     if is_key(text):
-        raise ValueError("expected a path, and this looks like a key")
+        raise ValueError("expected a path, but this looks like a key")
     if not text or not text.isprintable():
-        raise ValueError("expected a path, absolute or relative to the home")
+        raise ValueError("expected an absolute path, or a path relative to the home")
     return text
 
 
@@ -249,29 +257,29 @@ def parse_log_level(text: str) -> LogLevel:
 
 
 def parse_log_format(text: str) -> LogFormat:
-    """Parse a log format. `plain` is from the Go CometKMS."""
+    """Parse a log format. `plain` exists for compatibility with the Go CometKMS."""
     return parse_choice(text, LogFormat)
 
 
 def parse_rpc(text: str) -> str:
-    """Parse the URL of a node's RPC; `none` and an empty text both mean that there is none."""
+    """Parse an RPC endpoint's URL, returning an empty string for `none` or empty input."""
     if text in {"none", ""}:
         return ""
     with contextlib.suppress(ValueError):
         parts = urlsplit(text if "://" in text else f"http://{text}")
         if parts.hostname and parts.scheme in {"http", "https", "tcp"} and parts.port != 0 and text.isprintable():
             return parts._replace(scheme="http" if parts.scheme == "tcp" else parts.scheme).geturl()
-    raise ValueError("expected http://HOST:PORT; the port is 26657 unless the node has another")
+    raise ValueError("expected http://HOST:PORT; a node's default RPC port is 26657")
 
 
 def parse_raw_bytes(text: str) -> frozenset[str]:
-    """Parse an id of raw bytes, or `celestia` or `none`."""
+    """Parse a raw message ID, `celestia` or `none` into a set of IDs."""
     if text in {"none", "celestia"}:
         return frozenset(_CELESTIA_IDS if text == "celestia" else ())
     if not text or not text.isprintable() or len(text.encode()) > MAX_UNIQUE_ID_BYTES:
-        raise ValueError('expected "celestia", "none", or an id such as "compactBlock"')
+        raise ValueError('expected "celestia", "none", or an ID such as "compactBlock"')
     if text not in _CELESTIA_IDS and (near := [known for known in _CELESTIA_IDS if known.lower() == text.lower()]):
-        raise ValueError(f"nodes write it {near[0]}")
+        raise ValueError(f"IDs are case-sensitive; did you mean {near[0]}?")
     return frozenset({text})
 
 

@@ -1,6 +1,6 @@
-"""Explains usual mistakes in config.toml: text from web pages, YAML, shells, spreadsheets or editors.
+"""Explain common syntax errors in config.toml, such as text pasted from web pages, YAML, shells or spreadsheets.
 
-TOML parsers only report where they stopped. This module never repeats a value, because it may be a password.
+A TOML parser only reports where it stopped. These hints never repeat a value, because it could be a password.
 """
 
 from __future__ import annotations
@@ -19,83 +19,83 @@ _STRING: Final = r"""(?:"[^"]*"|'[^']*')"""
 _MISTAKES: Final = tuple(
     (re.compile(pattern), remedy)
     for pattern, remedy in (
-        (r"```|~~~", "is the fence of a Markdown block: remove the line"),
-        (r".*&(?:quot|apos|amp|lt|gt|nbsp|#\d+);", 'has HTML in it, such as &quot; for ": type it again'),
-        (r"--[a-z]", "is a flag for the command line: write the setting with _ for -, = and its value in quotes"),
-        (r"[{}]", 'is JSON: write each setting on its own line, as name = "value"'),
-        (r"(?://|;|--|/\*|<!--|%|REM )", "is not a comment: begin the line with #"),
-        (r"(?:\$|>|PS>) ", "begins with the prompt of a terminal: remove it"),
-        (rf"(?:export|set|ENV|-e)\s+{_NAME}\s*=", "is written for a shell: write only the setting, = and its value"),
-        (rf"-\s+(?:{_NAME}|{_STRING})", 'is YAML: write a list as name = ["first", "second"]'),
-        (rf"{_NAME}\s*:(?!=)", "has a colon after the setting, as in YAML or JSON: write = there"),
-        (rf"{_NAME}\s*:=", "has := after the setting: write ="),
-        (rf"{_NAME}\s*=\s*(?:#.*)?$", "has no value: write one in quotes, or # before the line"),
-        (rf"{_NAME}\s*==", "has two equals signs: write one"),
+        (r"```|~~~", "is a Markdown code fence; remove it"),
+        (r".*&(?:quot|apos|amp|lt|gt|nbsp|#\d+);", 'contains an HTML entity, such as &quot; for "; retype it'),
+        (r"--[a-z]", 'is a command-line flag; write it as name = "value", with _ instead of - in the name'),
+        (r"[{}]", 'is JSON; put each setting on its own line, as name = "value"'),
+        (r"(?://|;|--|/\*|<!--|%|REM )", "is not a TOML comment; start the line with #"),
+        (r"(?:\$|>|PS>) ", "starts with a shell prompt; remove the prompt"),
+        (rf"(?:export|set|ENV|-e)\s+{_NAME}\s*=", 'uses shell syntax; write only name = "value"'),
+        (rf"-\s+(?:{_NAME}|{_STRING})", 'is YAML; write a list as name = ["first", "second"]'),
+        (rf"{_NAME}\s*:(?!=)", "has a colon after the name, as in YAML or JSON; use = instead"),
+        (rf"{_NAME}\s*:=", "uses :=; use = instead"),
+        (rf"{_NAME}\s*=\s*(?:#.*)?$", "has no value; add one in quotes, or comment out the line with #"),
+        (rf"{_NAME}\s*==", "has two equals signs; use one"),
         (
             rf"{_NAME}\s*=\s*(?:\"\"[^\",\s]|''[^',\s])",
-            "has two quotes in a row, as a spreadsheet writes them: write one",
+            "has doubled quotes, as exported by a spreadsheet; remove the extra ones",
         ),
         (
             rf"{_NAME}\s*=\s*(?:True|False|TRUE|FALSE|yes|no|Yes|No|on|off|On|Off)\b",
-            "needs true or false, in small letters",
+            "needs true or false, in lowercase",
         ),
-        (r".*[\[,]\s*,", "has a comma too many: remove it"),
-        (rf"{_NAME}\s*=\s*{_STRING}\s*[,;]\s*(?:#.*)?$", "ends with a comma or semicolon: remove it"),
-        (rf"{_NAME}\s*=\s*{_STRING}\s*,", 'has several values without brackets: write name = ["first", "second"]'),
+        (r".*[\[,]\s*,", "has an extra comma; remove it"),
+        (rf"{_NAME}\s*=\s*{_STRING}\s*[,;]\s*(?:#.*)?$", "ends with a comma or semicolon; remove it"),
+        (rf"{_NAME}\s*=\s*{_STRING}\s*,", 'has several values without brackets; write name = ["first", "second"]'),
         (rf"{_NAME}\s*=\s*\"[^\"]*\\", r"has a backslash in double quotes: write / or \\, or take single quotes"),
         (
             rf"{_NAME}\s*=\s*(?:\"[^\"]*|'[^']*)$",
-            'has a quote that is not closed on its line. A list is name = ["first", "second"]',
+            'has an unclosed quote. To write a list, use name = ["first", "second"]',
         ),
-        (rf"{_NAME}\s*=\s*{_STRING}\s*[^\s#]", "has text after the closing quote: remove it, or the quote"),
-        (rf"{_NAME}\s*=\s*[^\s\"'\[{{]", "has a value without quotes: write it in quotes"),
-        (rf"{_NAME}\s*=\s*\[\s*[^\s\"'\[\]{{#]", "has a list of values without quotes: write each in quotes"),
-        (rf".*{_STRING}\s+{_STRING}", "lacks a comma between two values"),
-        (rf"(?:{_STRING}|{_NAME})[^=]*$", "has no = between the setting and its value"),
+        (rf"{_NAME}\s*=\s*{_STRING}\s*[^\s#]", "has text after the closing quote; remove the text, or move the quote"),
+        (rf"{_NAME}\s*=\s*[^\s\"'\[{{]", "has an unquoted value; put it in quotes"),
+        (rf"{_NAME}\s*=\s*\[\s*[^\s\"'\[\]{{#]", "has a list of unquoted values; put each one in quotes"),
+        (rf".*{_STRING}\s+{_STRING}", "is missing a comma between two values"),
+        (rf"(?:{_STRING}|{_NAME})[^=]*$", "is missing the = between the name and the value"),
     )
 )
-"""The beginning of a wrong line, and the remedy. The first match counts."""
+"""Patterns for the start of an invalid line, each with its hint. The first match wins."""
 
 _QUOTES: Final = ("QUOTATION MARK", "APOSTROPHE", "PRIME", "ACUTE ACCENT")
-"""Parts of the Unicode names of characters that editors and web pages write for straight quotes."""
+"""Fragments of the Unicode names of characters that editors and web pages substitute for straight quotes."""
 _INVISIBLE: Final = frozenset({"Zs", "Cf", "Cc", "Pd"})
-"""The Unicode categories of blanks, marks, controls and dashes."""
+"""The Unicode categories of spaces, format characters, control characters and dashes."""
 _OPEN_QUOTE: Final = re.compile(rf"\s*{_NAME}\s*=\s*(?:\"[^\"]*|'[^']*)$")
 _IN_STRINGS: Final = re.compile(rf"{_STRING}|#.*")
 _POSITION: Final = re.compile(r" \(at (?:line (\d+), column \d+|end of document)\)$")
-"""The end of tomllib's errors. They have attributes only since Python 3.14."""
+"""Matches the position at the end of a tomllib error, which has position attributes only from Python 3.14."""
 
 
 def hint_for_value(text: str) -> str:
-    """Return what is wrong with a malformed value; empty if it is no usual mistake."""
+    """Return a hint for a malformed value, or an empty string if it is not a common mistake."""
     if _PLACEHOLDER.search(text):
-        return "this is a placeholder: write the real value in its place"
+        return "this is a placeholder; replace it with the real value"
     if re.search(r"\s(?:#|//)|#\s", text):
-        return "a comment needs a line of its own"
+        return "a comment must be on its own line"
     return lookalike_character(text)
 
 
 def lookalike_character(text: str) -> str:
-    """Describe a character that looks like another one, or is invisible; empty if there is none."""
+    """Describe the first invisible or lookalike character in `text`, or return an empty string."""
     for char in filter(lambda char: not char.isascii(), text):
         name = unicodedata.name(char, f"U+{ord(char):04X}")
         if any(quote in name for quote in _QUOTES):
-            return f"{char} is not a straight quote: write \" or '"
+            return f"{char} is not a straight quote; use \" or '"
         if unicodedata.category(char) in _INVISIBLE or _is_alike(char, name, text):
             shown = f"{char} ({name})" if char.isprintable() else name
-            return f"{shown} only looks like the right character: type it again"
+            return f"{shown} only looks like the right character; retype it"
     return ""
 
 
 def _is_alike(char: str, name: str, text: str) -> bool:
-    """Return whether this is a wide form of a Latin letter, or a letter of another script among Latin letters."""
+    """Return whether `char` is a variant of an ASCII character, or a non-Latin letter among Latin ones."""
     is_foreign = name.startswith(("CYRILLIC", "GREEK", "ARMENIAN", "CHEROKEE"))
     has_latin = any(letter.isascii() and letter.isalpha() for letter in text)
     return unicodedata.normalize("NFKC", char).isascii() or (is_foreign and has_latin)
 
 
 def read_toml(text: str) -> dict[str, Any]:
-    """Parse a TOML file that people write. Raises ValueError with the line and the mistake."""
+    """Parse a hand-written TOML file, raising a ValueError that gives the line and explains the mistake."""
     try:
         return parse_toml(text)
     except DeepKeyError:
@@ -107,22 +107,22 @@ def read_toml(text: str) -> dict[str, Any]:
 def _explain_error(text: str, error: str) -> str:
     lines, found = text.split("\n"), _POSITION.search(error)
     if found is None or found[1] is None:
-        # Something was not closed, usually a quote.
+        # The parser reached the end of the file, which usually means an unclosed quote.
         index = next((index for index, line in enumerate(lines) if _OPEN_QUOTE.match(line)), len(lines) - 1)
     else:
         index = int(found[1]) - 1
     if "overwrite" in error or "twice" in error:
-        return f"line {index + 1} sets what an earlier line sets: remove one of them"
+        return f"line {index + 1} duplicates an earlier setting; remove one of them"
     before = _IN_STRINGS.sub("", "\n".join(lines[:index]))
     if before.count("[") > before.count("]"):
         if re.match(rf"\s*{_STRING}", lines[index]):
-            return f"line {index + 1} is an item of a list: write a comma after each item, and ] after the last one"
-        return f"a list before line {index + 1} is not closed: write ] after its last item"
-    return _hint_for_line(lines[index].strip(), index + 1) or f"is not valid TOML: {error}"
+            return f"line {index + 1} is a list item; put a comma after each item, and ] after the last one"
+        return f"a list before line {index + 1} is not closed; add ] after its last item"
+    return _hint_for_line(lines[index].strip(), index + 1) or f"invalid TOML: {error}"
 
 
 def _hint_for_line(line: str, number: int) -> str:
-    """Return what is wrong with a line; empty if it is no usual mistake."""
+    """Return a hint for an invalid line, or an empty string if it is not a common mistake."""
     if why := lookalike_character(line.partition("#")[0] if line.count('"') % 2 == 0 else line):
         return f"line {number}: {why}"
     return next((f"line {number} {remedy}" for pattern, remedy in _MISTAKES if pattern.match(line)), "")

@@ -1,6 +1,6 @@
-"""Finds the value of a setting: flags win over CMKMS_*, COMETKMS_*, the file, and the default, in this order.
+"""Resolve each setting by precedence: flags, then CMKMS_*, COMETKMS_*, config.toml, and finally the default.
 
-A mistake does not stop it. All problems are collected with their places, and reported together.
+Errors do not stop the resolution. They are collected with their sources and reported together.
 """
 
 from __future__ import annotations
@@ -36,32 +36,34 @@ from cmkms.core.errors import ConfigError, OperatorError
 from cmkms.core.votes.names import KeyId
 
 MAX_CONFIG_FILE_BYTES: Final = 256 * 1024
-"""Enough for a thousand chains. A longer file is not a configuration."""
+"""Size limit for config.toml, which is enough for a thousand chains."""
 
 _MAX_SHOWN: Final = 80
-"""Characters of a malformed value in an error."""
+"""How many characters of a malformed value to show in an error."""
 
 _MAX_PROBLEMS: Final = 50
-"""More lines would not help."""
+"""How many configuration errors to list."""
 
 _TYPO_SIMILARITY: Final = 0.8
-"""An unknown CMKMS_* variable this similar to a real one is a typing error. Others are ignored, because Kubernetes sets
-CMKMS_PORT and more for a Service named cmkms."""
+"""Similarity above which an unknown CMKMS_* variable is reported as a typo.
+
+Other unknown variables are ignored, because Kubernetes sets CMKMS_PORT and others for a Service named cmkms.
+"""
 
 _SEPARATOR: Final = re.compile(r"[,;\n]|(?<!-)\s+(?=(?:- +)?[\w.-]+(?:=|://))")
-"""Between the items of a list. Blanks separate items only if the next word looks like an item."""
+"""Matches a list separator. Whitespace counts only if the next word looks like an item."""
 
 _PADDING: Final = " \t\r\"'"
-"""Characters around an item."""
+"""Characters to strip from both ends of a list item."""
 
 SERVICE_HOME: Final = "/var/lib/cmkms"
-"""The home of the installed service."""
+"""The home directory of the installed service."""
 
 _Value = TypeVar("_Value")
 
 
 class Flags(Struct, frozen=True):
-    """The flags as text. Missing flags are None, or an empty tuple."""
+    """A replica's unparsed command-line flags. Omitted flags are None or an empty tuple."""
 
     home: str | None = None
     id: str | None = None
@@ -93,9 +95,9 @@ class RelayFlags(Struct, frozen=True):
 
 
 class Given(Struct, frozen=True):
-    """A value before it is parsed: its items, its source, and the beginning of errors about it.
+    """An unparsed value: its items, its source, and the label that prefixes errors about it.
 
-    A value of a wrong type, such as a number for a name, has no items but a `fault`.
+    A value of the wrong type, such as a number where a name is expected, has a `fault` instead of items.
     """
 
     texts: tuple[str, ...]
@@ -105,7 +107,7 @@ class Given(Struct, frozen=True):
 
 
 class EffectiveValue(Struct, frozen=True):
-    """One effective value, as TOML, and its source: a flag, a variable, the file's name, `default` or `peer`."""
+    """A setting's effective value as TOML, with its source: a flag, a variable, a file name, `default` or `peer`."""
 
     key: str
     value: str
@@ -122,10 +124,10 @@ def raise_problems(problems: list[str]) -> None:
 
 
 class Reader:
-    """Reads settings from one table of the file, from flags and from variables.
+    """Reads settings from flags, environment variables and one table of the file.
 
-    `partial`: missing values are no problem. A value with a problem is None, so the caller must call `raise_problems`
-    before it uses any value.
+    With `partial`, missing values are not errors. An invalid value is returned as None, so the caller must call
+    `raise_problems` before using any result.
     """
 
     def __init__(
@@ -143,10 +145,10 @@ class Reader:
         self._flags, self._environ = flags or Flags(), environ or {}
         self.name = ""
         self.faulty: dict[KeyId, str] | None = None
-        """Chains with a mistake, and the mistake; None if a mistake in one chain's table stops all chains."""
+        """The error for each invalid chain, or None if an error in one chain should fail the whole configuration."""
 
     def within(self, name: str, table: object) -> Reader:
-        """Return a reader for a table in the same file, with the same lists of problems and values."""
+        """Return a reader for a nested table that shares this reader's lists of problems and values."""
         inner = copy.copy(self)
         inner.name, inner.table = name, cast("dict[str, object]", table)
         if not isinstance(table, dict):
@@ -159,7 +161,7 @@ class Reader:
         return f"{self.file}, {self.name}" if self.name else str(self.file)
 
     def given(self, setting: Setting) -> Given | None:
-        """Return the value that counts, before it is parsed; None if it was not given."""
+        """Return the unparsed value with the highest precedence, or None if the setting was not given."""
         given = _from_flags(setting, self._flags) or _from_environ(setting, self._environ)
         return given or _from_table(setting, self.table, self.where, self.file.name)
 
@@ -169,14 +171,14 @@ class Reader:
     def many(self, setting: Setting, parse: Callable[[str], _Value]) -> tuple[_Value, ...]:
         unread = (cast("_Value", None),)
         given = self.given(setting)
-        # A template leaves an empty list where it has no value.
+        # Templates often render a missing value as an empty list.
         if (given is None or not (given.texts or given.fault)) and setting.default is not None:
             given = Given((setting.default,), "default", setting.key)
         if given is None or not (given.texts or given.fault):
             if not self.partial:
                 line = f"{setting.key} = {show_toml(setting, (setting.example,))}"
-                flag = f", or give {setting.flag} {setting.example}" if setting.flag else ""
-                self.problems.append(f"{setting.key} is missing; write {line} into {self.where}{flag}")
+                flag = f", or pass {setting.flag} {setting.example}" if setting.flag else ""
+                self.problems.append(f"{setting.key} is missing; add {line} to {self.where}{flag}")
             return unread
         if given.fault:
             self.problems.append(f"{given.label}: {given.fault}")
@@ -201,19 +203,22 @@ class Reader:
         self.values.append(EffectiveValue(f"{self.name} {setting.key}".strip(), show_toml(setting, texts), source))
 
     def check_keys(self, allowed: Iterable[str], misplaced: Mapping[str, str], ignored: Iterable[str] = ()) -> None:
-        """Refuse all unknown keys. `misplaced`: errors for keys that belong elsewhere; `ignored`: former keys."""
+        """Report every key that is neither `allowed` nor `ignored`.
+
+        `misplaced` gives specific errors for keys that belong elsewhere.
+        """
         names = [*allowed]
         for key in self.table:
             if key not in {*names, *ignored}:
                 near = difflib.get_close_matches(key.lower().replace("-", "_"), names, 1)
-                hint = f"did you mean {near[0]}?" if near else f"known are {', '.join(names)}"
+                hint = f"did you mean {near[0]}?" if near else f"valid keys are {', '.join(names)}"
                 self.refuse_key(key, misplaced.get(key, f"unknown key; {hint}"))
 
     def refuse_key(self, key: str, why: str) -> None:
         self.problems.append(f"{self.where}: {_cut(redact(key))}: {why}")
 
 
-# --------------------------------------------------------------------------------------------------------- the sources
+# --------------------------------------------------------------------------------------------------------- sources
 
 
 def _from_flags(setting: Setting, flags: Flags | RelayFlags) -> Given | None:
@@ -231,7 +236,7 @@ def _from_flags(setting: Setting, flags: Flags | RelayFlags) -> Given | None:
 
 def _from_environ(setting: Setting, environ: Mapping[str, str]) -> Given | None:
     for variable in setting.variables:
-        # In Compose files and unit files, an empty variable means that it is not set.
+        # Compose files and systemd units use an empty variable to mean "unset".
         if text := _unquoted(environ.get(variable, "")):
             source = _ADOPTED.get(variable, variable)
             return Given(split_list([text]) if setting.kind is Kind.LIST else (text,), source, source)
@@ -239,7 +244,7 @@ def _from_environ(setting: Setting, environ: Mapping[str, str]) -> Given | None:
 
 
 def given_outside_file(flags: Flags, environ: Mapping[str, str]) -> dict[str, tuple[str, str]]:
-    """Return the values from flags and variables, by variable, each with its source, and without secrets."""
+    """Return the non-secret values that came from flags and variables, each with its source, by variable name."""
     stores = (setting for known in KEY_STORES.values() for setting in known if not setting.secret)
     found: dict[str, tuple[str, str]] = {}
     for setting in (*NODE_SETTINGS, *CHAIN_SETTINGS, *stores):
@@ -249,11 +254,11 @@ def given_outside_file(flags: Flags, environ: Mapping[str, str]) -> dict[str, tu
 
 
 _ADOPTED: Final[dict[str, str]] = {}
-"""The variables that `adopt_settings` set, each with its source at the running replica."""
+"""The variables set by `adopt_settings`, each with its source in the running replica."""
 
 
 def adopt_settings(settings: Mapping[str, Sequence[str]]) -> None:
-    """Set the flags and variables of the running replica as variables of this process, unless they are set."""
+    """Copy the running replica's flags and variables into this process's environment, unless already set."""
     for variable, (text, source) in settings.items():
         if variable not in os.environ:
             os.environ[variable], _ADOPTED[variable] = text, f"{source} of the running replica"
@@ -267,15 +272,15 @@ def forget_settings() -> None:
 
 
 def _unquoted(text: str) -> str:
-    """Remove quotes and a Windows line end, which `docker run --env-file` keeps."""
+    """Strip surrounding quotes and a Windows line ending, both of which `docker run --env-file` preserves."""
     text = text.strip()
     return text[1:-1] if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" else text
 
 
 def split_list(texts: Iterable[str]) -> tuple[str, ...]:
-    """Split a text into items: with commas, lines, or as a list in YAML, JSON or TOML.
+    """Split values into items, accepting commas, newlines and YAML, JSON or TOML list syntax.
 
-    Templates leave a comma after the last item. The path of a single socket can contain a comma.
+    A trailing comma is ignored, since templates often leave one. A single socket path may contain commas.
     """
     items: list[str] = []
     for text in texts:
@@ -304,31 +309,31 @@ def _from_table(setting: Setting, table: Mapping[str, object], where: str, sourc
 
 
 def find_home(flags: Flags | RelayFlags, environ: Mapping[str, str], setting: Setting = HOME) -> tuple[Home, str]:
-    """Return the home and its source. Raises ConfigError.
+    """Return the home directory and where that setting came from.
 
-    The default is that of the user if it exists, else that of the service.
+    The default is the user's home if it exists, and otherwise the service's.
     """
     default, service = setting.default or "", SERVICE_HOME if setting is HOME else setting.example
-    if not os.path.isdir(os.path.expanduser(default)) and os.path.isdir(service):  # noqa: PTH111, PTH112 - never raise
+    if not os.path.isdir(os.path.expanduser(default)) and os.path.isdir(service):  # noqa: PTH111, PTH112 - these never raise
         default = service
     given = _from_flags(setting, flags) or _from_environ(setting, environ) or Given((default,), "default", "home")
     (text,) = given.texts
     name = f"{given.label}: {shown(text)}"
     if not text or not text.isprintable():
-        raise ConfigError(f"{name}: expected the directory of this replica")
+        raise ConfigError(f"{name}: expected the replica's home directory")
     try:
         return Home(Path(text).expanduser().absolute()), given.source
     except RuntimeError:
-        raise ConfigError(f"{name}: the directory ~ is not known. Write the full path") from None
+        raise ConfigError(f"{name}: cannot expand ~; use the full path") from None
 
 
 def read_config_text(file: Path) -> str:
-    """Read a configuration file, in any encoding of Windows' editors. Raises OperatorError, OSError, ValueError."""
+    """Read a configuration file in any encoding that Windows editors produce."""
     return read_text_file(file, MAX_CONFIG_FILE_BYTES)
 
 
 def read_config_file(home: Home) -> Mapping[str, object]:
-    """Parse the configuration file of a home. A missing file is empty. Raises ConfigError."""
+    """Parse a home's config.toml, treating a missing file as empty. Raises ConfigError if it is invalid."""
     path = home.config_file
     try:
         return read_toml(read_config_text(path))
@@ -338,19 +343,19 @@ def read_config_file(home: Home) -> Mapping[str, object]:
         raise ConfigError(str(error)) from None
     except UnicodeDecodeError as error:
         line = error.object.count(b"\n", 0, error.start) + 1
-        raise ConfigError(f"{path}: line {line} is not UTF-8 text. Save the file as UTF-8") from None
+        raise ConfigError(f"{path}: line {line} is not valid UTF-8; save the file as UTF-8") from None
     except ValueError as error:
         raise ConfigError(f"{path}: {error}") from None
 
 
 def check_variables(environ: Mapping[str, str], problems: list[str]) -> None:
-    """Report variables with typing errors, and variables for settings that no variable can have."""
+    """Report misspelled environment variables, and variables for settings that must be flags."""
     names = [*Flags.__struct_fields__] + [setting.formerly for setting in NODE_SETTINGS if setting.formerly]
     for variable in environ:
         prefix = next((prefix for prefix in ENV_PREFIXES if variable.startswith(prefix)), None)
         key = variable.removeprefix(prefix or variable).lower()
         if key == NEVER_SIGNED:
-            problems.append(f"{variable}: belongs on the command line only: --never-signed CHAIN")
+            problems.append(f"{variable}: can only be set on the command line: --never-signed CHAIN")
         elif key and key not in names and (near := difflib.get_close_matches(key, names, 1, _TYPO_SIMILARITY)):
             problems.append(f"{variable}: unknown variable; did you mean {prefix}{near[0].upper()}?")
 
@@ -363,7 +368,7 @@ def toml_string(text: str) -> str:
 
 
 def shown(text: str) -> str:
-    """Return a value for an error: cut, and without secrets."""
+    """Format a value for an error message, truncated and with secrets redacted."""
     return toml_string(_cut(redact(text)))
 
 

@@ -1,6 +1,6 @@
-"""Writes config.toml: a new file with every setting explained, or one value into an existing file.
+"""Generate a commented config.toml, or edit values in an existing one while preserving its formatting.
 
-The new file comes from the table of settings, so it is always up to date. configs/config.toml is a sample.
+New files are rendered from the table of settings, so they are always up to date. configs/config.toml is a sample.
 """
 
 from __future__ import annotations
@@ -28,29 +28,31 @@ from cmkms.core.files import PRIVATE_FILE_MODE, write_durably
 DEFAULT_ID: Final = "node-0"
 
 _EXAMPLES: Final = {settings.PEER.key: tuple(f"node-{number}=10.0.0.1{number}:9430" for number in range(3))}
-"""Commented examples where one item would be dangerous: a replica must not become the only signer because somebody
-activates the line without reading it."""
+"""Multi-item examples for settings where a single item would be dangerous.
+
+Uncommenting the `peer` example without reading it must not turn a replica into a standalone signer.
+"""
 
 _WIDTH: Final = 100
 
 _HEAD: Final = f"""\
-# Configuration of one cmkms replica.
+# Configuration for one cmkms replica.
 #
-# Flags (--http-addr) win over environment variables ({ENV_PREFIXES[0]}HTTP_ADDR or {ENV_PREFIXES[1]}HTTP_ADDR).
-# Variables win over this file, and this file over defaults. "File only" settings have no flag and no variable. A
-# setting that is commented out has its default, or must still be given.
+# Flags (--http-addr) override environment variables ({ENV_PREFIXES[0]}HTTP_ADDR or {ENV_PREFIXES[1]}HTTP_ADDR).
+# Variables override this file, which overrides the defaults. "File only" settings have no flag or variable. A
+# commented-out setting either shows its default or still needs a value.
 #
-#   cmkms config check    lists all mistakes
-#   cmkms config show     shows all values, and where each comes from
+#   cmkms config check    validates the configuration
+#   cmkms config show     prints every value and its source
 """
 
 _TAIL: Final = f"""\
-# How often key shares (docs/KEYS.md) are renewed, which makes stolen shares worthless.
+# How often key shares (docs/KEYS.md) are renewed, which invalidates any stolen shares.
 #
 # [{settings.SHARES_TABLE}]
 # {settings.RENEW.key} = "{settings.RENEW.default}"
 #
-# To sign for several chains, write a table for each, instead of chain_id and everything after it above:
+# To sign for several chains, replace chain_id and the settings after it with one table per chain:
 #
 # [[{CHAIN_TABLE}]]
 # id = "testnet-1"
@@ -65,7 +67,7 @@ _TAIL: Final = f"""\
 
 
 class ChainTable(NamedTuple):
-    """The settings of one of several chains in a new file."""
+    """The settings for one `[[chain]]` table in a new file."""
 
     id: str
     validator_addr: tuple[str, ...]
@@ -74,9 +76,9 @@ class ChainTable(NamedTuple):
 
 
 def render_sample(given: Flags, chains: Sequence[ChainTable] = ()) -> str:
-    """Return a new configuration file with the `given` values. Only the id has a default, not the peer list.
+    """Render a new configuration file with the `given` values. The ID has a default, but the peer list does not.
 
-    If there are several `chains`, `given` has none. The caller checks the values first (`check_flags`).
+    If `chains` is not empty, `given` must not name a chain. The caller validates the values with `check_flags`.
     """
     reader = Reader(Path(), {}, replace(given, id=given.id or DEFAULT_ID))
     every = (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS)
@@ -93,26 +95,26 @@ def _new_chain_table(chain: ChainTable) -> str:
 
 
 def check_flags(given: Flags) -> tuple[Peer, ...]:
-    """Check the values for a new configuration file, and return its peer list. Raises ConfigError with all problems."""
+    """Validate the values for a new configuration file, and return its peer list."""
     reader = Reader(Path(), {}, replace(given, id=given.id or DEFAULT_ID), partial=True)
     config = read_values(reader, Home(Path()))
     raise_problems(reader.problems)
     faults = list_faults(config.peers, config.id) if given.peer else []
     raise_problems([f"{settings.PEER.flag}: {fault}" for fault in faults])
-    # Otherwise the replica would refuse them later, after homes and keys were made.
+    # Fail now rather than at startup, after the homes and keys have been created.
     raise_problems(chain_conflicts(config))
     return config.peers
 
 
 def listed_alone(given: Flags) -> Flags:
-    """Add the peer list of a single replica. `given` was checked. Raises ConfigError if it has several peers."""
+    """Add a standalone peer list to validated flags, raising ConfigError if they already list several peers."""
     if not given.peer:
         listening = parse_listen_addr(given.raft_addr) if given.raft_addr else None
         return replace(given, peer=(str(sole_entry(given.id or DEFAULT_ID, listening)),))
     count = len(split_list(given.peer))
     if count > 1:
         raise ConfigError(
-            f"--alone is for a single replica, but --peer names {count}. Leave out one of the two options"
+            f"--standalone is for a single replica, but --peer lists {count}; omit one of the two options"
         )
     return given
 
@@ -126,20 +128,20 @@ def _render(setting: Setting, given: Given | None) -> str:
     elif len(given.texts) == 1:
         lines.append(f"{setting.key} = {show_toml(setting, given.texts)}")
     else:
-        # A peer with its fingerprint fills a line, and people paste lines.
+        # Use one item per line, because a peer entry with a fingerprint is long and operators paste whole lines.
         lines += [f"{setting.key} = [", *(f"    {toml_string(text)}," for text in given.texts), "]"]
     return "\n".join(lines) + "\n"
 
 
-# --------------------------------------------------------------------------------------------- edit an existing file
+# --------------------------------------------------------------------------------------------- editing an existing file
 
 _TABLE_HEADER: Final = re.compile(r"^[ \t]*\[.*$", re.MULTILINE)
 
 
 def with_values(content: str, chain_id: str, values: Mapping[str, str]) -> str | None:
-    """Return the file with other values for a chain: in its table, or at the top for a single chain.
+    """Return the file with new values for a chain, set in its table or at the top level for a single chain.
 
-    None if the file has an unusual form, so that the result would not have exactly these values.
+    Returns None if the file's formatting is too unusual to edit reliably.
     """
     wanted = parse_toml(content)
     index = _table_index(wanted, chain_id)
@@ -154,15 +156,15 @@ def with_values(content: str, chain_id: str, values: Mapping[str, str]) -> str |
 
 
 def _table_index(table: Mapping[str, Any], chain_id: str) -> int | None:
-    """Return the index of a chain's table; None if it has none."""
+    """Return the index of a chain's table, or None if it has none."""
     tables = enumerate(table.get(CHAIN_TABLE, []))
     return next((index for index, chain in tables if chain.get(CHAIN_TABLE_SETTINGS[0].key) == chain_id), None)
 
 
 def _chain_span(content: str, table: Mapping[str, Any], index: int | None) -> tuple[int, int, int] | None:
-    """Return where a chain's table begins, where the line after its header begins, and where it ends.
+    """Return the offsets of a chain table's header, body and end, or None if a header is formatted unusually.
 
-    Without an index, the chain is at the top of the file. None if a table has an unusual form.
+    If `index` is None, the chain is configured at the top level.
     """
     headers = [*_TABLE_HEADER.finditer(content)]
     ends = [*(header.start() for header in headers), len(content)]
@@ -176,7 +178,7 @@ def _chain_span(content: str, table: Mapping[str, Any], index: int | None) -> tu
 
 
 def _checked(edited: str, wanted: Mapping[str, Any]) -> str | None:
-    """Return the edited file if it has exactly the wanted values, else None."""
+    """Return the edited file if it parses to exactly the wanted values, and None otherwise."""
     try:
         return edited if parse_toml(edited) == wanted else None
     except ValueError:
@@ -197,7 +199,7 @@ def _chain_table(values: Mapping[str, str | Sequence[str]]) -> str:
 
 
 def _with_tables_only(content: str) -> str:
-    """Move the chain at the top of the file into a table, because older releases cannot read a file with both forms."""
+    """Move a top-level chain into a table, because older releases cannot read a file that uses both forms."""
     wanted = parse_toml(content)
     top = {setting.key: wanted.pop(setting.key) for setting in settings.CHAIN_SETTINGS if setting.key in wanted}
     if settings.CHAIN_ID.key not in top:
@@ -211,9 +213,9 @@ def _with_tables_only(content: str) -> str:
 
 
 def without_chain(content: str, chain_id: str) -> str | None:
-    """Return the file without a chain: its table is removed, or its lines at the top become comments.
+    """Return the file without a chain, either deleting its table or commenting out its top-level settings.
 
-    None if the file has no such chain, or has an unusual form.
+    Returns None if the chain is not in the file, or if the formatting is too unusual to edit reliably.
     """
     wanted = parse_toml(content)
     index = _table_index(wanted, chain_id)
@@ -234,7 +236,7 @@ def without_chain(content: str, chain_id: str) -> str | None:
 
 
 def _commented_out(section: str, keys: Sequence[str]) -> str:
-    """Comment out the lines of these settings. A list can have several lines."""
+    """Comment out these settings, including lists that span several lines."""
     begins, lines, is_inside = re.compile(rf"[ \t]*({'|'.join(keys)})[ \t]*="), [], False
     for line in section.splitlines(keepends=True):
         if begins.match(line):
@@ -247,7 +249,7 @@ def _commented_out(section: str, keys: Sequence[str]) -> str:
 
 
 def with_table_value(content: str, table: str, key: str, value: str) -> str | None:
-    """Return the file with another value in a table, which may be new; None as in `with_values`."""
+    """Return the file with a value set in a table, creating the table if needed, or None as for `with_values`."""
     wanted = parse_toml(content)
     wanted.setdefault(table, {})[key] = value
     line = f"{key} = {toml_string(value)}"
@@ -261,13 +263,13 @@ def with_table_value(content: str, table: str, key: str, value: str) -> str | No
 
 
 def write_config(file: Path, content: str) -> None:
-    """Replace a configuration file, or the target of a link, and keep its mode. Raises DiskError."""
+    """Replace a configuration file atomically, following a symlink and preserving the file's mode."""
     target = file.resolve()
     write_durably(target, content.encode(), target.stat().st_mode & 0o777 if target.exists() else PRIVATE_FILE_MODE)
 
 
 def write_setting(file: Path, edited: str, before: str, then: str = "") -> None:
-    """Write the edited file. If that fails, raise OperatorError with the new lines, and what to do `then`."""
+    """Write the edited file, or raise an OperatorError that shows the new lines followed by `then`."""
     if edited == before:
         return
     try:
@@ -276,13 +278,13 @@ def write_setting(file: Path, edited: str, before: str, then: str = "") -> None:
         # Kubernetes and Compose mount the file read-only.
         lines = "\n".join(line for line in edited.splitlines() if line not in before.splitlines())
         raise OperatorError(
-            f"{error}. Everything else is done. Write these lines into the source of the file, such as the ConfigMap, "
-            f"and restart this replica:\n{lines}{then}"
+            f"{error}. Everything else is done. Add these lines to the file's source, such as the ConfigMap, and "
+            f"restart this replica:\n{lines}{then}"
         ) from None
 
 
 def _with_line(section: str, key: str, line: str) -> str:
-    """Replace the line of a key, or its commented example, or insert the line at the top."""
+    """Replace a key's line or its commented-out example, or else insert the line at the top of the section."""
     for before in ("[ \\t]*", "#[ \\t]*"):
         edited, count = re.subn(rf"(?m)^{before}{key}[ \t]*=.*$", lambda _: line, section, count=1)
         if count:
