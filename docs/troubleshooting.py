@@ -1,4 +1,4 @@
-"""Write the troubleshooting pages from the catalogue in `cmkms/problems/manual.toml`: `make docs`."""
+"""Generate the troubleshooting pages from `cmkms/problems/manual.toml`. Run it with `make docs`."""
 
 from pathlib import Path
 
@@ -16,7 +16,7 @@ def pages() -> dict[Path, str]:
 
 
 def _section(section: Section) -> str:
-    rows = ["| you see | code | it means | run |", "|---|---|---|---|", *map(_row, section.entries)]
+    rows = ["| Symptom | Code | Cause | Remedy |", "|---|---|---|---|", *map(_row, section.entries)]
     table = "\n".join(rows) if section.entries else ""
     return "\n\n".join(filter(None, (section.heading, section.intro, table)))
 

@@ -1,8 +1,8 @@
-"""The catalogue of everything that can be wrong: each problem's code, message, explanation and remedy.
+"""The problem catalog: every condition reported to an operator, with its code, message and remedy.
 
-Code that detects a condition returns a `Problem`, and code that shows it calls `str`. No logic reads a message, so any
-sentence here can be reworded without changing behaviour. A command raises instead, with a `Problem` as the argument
-of its error if the status may show it. `manual.toml` explains each code.
+Code that detects a condition returns a `Problem`, and code that displays it calls `str`. Logic never depends on a
+message, so any sentence here can be reworded without changing behavior. Commands raise exceptions instead, passing a
+`Problem` as the argument if the status may also show it. `manual.toml` explains each code.
 """
 
 from cmkms.problems.problem import Problem, Remedy, Verbatim, all_of, problem_of, text_of

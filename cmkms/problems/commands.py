@@ -1,4 +1,4 @@
-"""What a command waits for while it talks to a running replica."""
+"""Conditions that a CLI command waits on while talking to a running replica."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ class CommandWaits(Problem, frozen=True):
 
 class NodeUsesOtherSigner(CommandWaits, frozen=True):
     message = (
-        "the node at {address} uses none of the replicas: it uses another signer, or does not respond. Stop that "
-        "signer first"
+        "the node at {address} is not connected to any replica, so it is either using another signer or not "
+        "responding. Stop that signer first"
     )
 
     address: str
@@ -27,14 +27,14 @@ class NodesUnreachable(CommandWaits, frozen=True):
 
 
 class NodeNotStarted(CommandWaits, frozen=True):
-    message = "no node is connected: start the node. Its first request shows how far the chain is"
+    message = "no node is connected; start the node so that its first request reveals the chain's height"
 
 
 class NodeRequestsNothing(CommandWaits, frozen=True):
     message = (
-        "the node is connected, and asks for no signature: it is still catching up, or its validator is jailed or not "
-        "in the validator set. Wait until it asks. Or look up the newest block of the chain, and run this again with "
-        "--above HEIGHT, where HEIGHT is {margin} higher"
+        "the node is connected but is not requesting signatures: it is still catching up, or its validator is jailed "
+        "or not in the validator set. Wait for a request, or run this again with --above HEIGHT, where HEIGHT is "
+        "{margin} above the chain's latest block"
     )
 
     margin: int

@@ -1,4 +1,4 @@
-"""Settings that are valid in themselves, but probably mistaken or at odds with the files in the home."""
+"""Configuration warnings: settings that are valid but probably wrong, or inconsistent with the home's files."""
 
 from __future__ import annotations
 
@@ -12,17 +12,14 @@ class _ConfigWarning(Problem, frozen=True):
 
 
 class WildcardValidatorAddress(_ConfigWarning, frozen=True):
-    message = (
-        "validator_addr {address} means this machine. If the node runs on another machine, write the address of "
-        "that machine"
-    )
+    message = "validator_addr {address} refers to this host; if the node runs on another host, use that host's address"
 
     address: str
 
 
 class WrongValidatorPort(_ConfigWarning, frozen=True):
     message = (
-        "validator_addr {address}: {port} is a node's default port for {service}. Write the port of its "
+        "validator_addr {address}: {port} is a node's default {service} port; use the port from its "
         "priv_validator_laddr"
     )
 
@@ -32,22 +29,22 @@ class WrongValidatorPort(_ConfigWarning, frozen=True):
 
 
 class CelestiaWithoutRawBytes(_ConfigWarning, frozen=True):
-    message = '{chain}: this validator votes, and proposes no block, without raw_bytes = "celestia"'
+    message = '{chain}: without raw_bytes = "celestia", this validator can vote but cannot propose blocks'
 
     chain: str
 
 
 class TwoReplicas(_ConfigWarning, frozen=True):
     message = (
-        "2 replicas are less available than one, because both must run to sign. Use one, or three. (A new machine "
-        "for `cmkms cluster add LINE` needs no other lines)"
+        "2 replicas are less available than one, because both must be running to sign. Use one or three. (A new host "
+        "that will join with `cmkms cluster add LINE` does not need more entries.)"
     )
 
 
 class EvenReplicaCount(_ConfigWarning, frozen=True):
     message = (
-        "{count} replicas tolerate {tolerated} failures, as {fewer} do. Use {fewer}, or {more}, which tolerate "
-        "{tolerated_by_more}"
+        "{count} replicas tolerate no more failures than {fewer} do ({tolerated}). Use {fewer}, or use {more} to "
+        "tolerate {tolerated_by_more}"
     )
 
     count: int
@@ -71,8 +68,8 @@ class EvenReplicaCount(_ConfigWarning, frozen=True):
 
 class ListenAddressDiffers(_ConfigWarning, frozen=True):
     message = (
-        "this replica listens at {listening} (raft_addr), but the others connect to {listed} (peer). That works only "
-        "with a redirection, such as NAT"
+        "this replica listens on {listening} (raft_addr), but its peers connect to {listed} (peer). That only works "
+        "with port forwarding or NAT"
     )
 
     listening: str
@@ -81,8 +78,8 @@ class ListenAddressDiffers(_ConfigWarning, frozen=True):
 
 class IdentityOfOtherReplica(_ConfigWarning, frozen=True):
     message = (
-        "this is the identity of {owner}, but this replica is {replica}. Use the home of {owner} for {owner} only, "
-        "because each replica needs its own identity"
+        "this is {owner}'s identity key, but this replica is {replica}. Each replica needs its own identity, so use "
+        "{owner}'s home only for {owner}"
     )
 
     replica: str
@@ -91,8 +88,8 @@ class IdentityOfOtherReplica(_ConfigWarning, frozen=True):
 
 class WrongOwnFingerprint(_ConfigWarning, frozen=True):
     message = (
-        "peer has the fingerprint {listed} for {replica}, but the identity in this home has {actual}. Write "
-        "{replica}={address}#{actual} into the list of every replica, or restore the identity"
+        "peer lists the fingerprint {listed} for {replica}, but this home's identity key has {actual}. Set "
+        "{replica}={address}#{actual} in every replica's peer list, or restore the identity key"
     )
 
     replica: str
@@ -103,8 +100,8 @@ class WrongOwnFingerprint(_ConfigWarning, frozen=True):
 
 class StateFileMissing(_ConfigWarning, frozen=True):
     message = (
-        "{path}: no such file, but the setting `state` names it, so this key does not begin. Put the file there, or "
-        "correct the setting and restart this replica"
+        "{path} does not exist, but the `state` setting refers to it, so this key cannot be activated. Put the file "
+        "there, or correct the setting and restart this replica"
     )
 
     path: PurePath

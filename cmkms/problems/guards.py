@@ -1,4 +1,4 @@
-"""Why a guard cannot be used or does not count, and how to get one that does."""
+"""Reasons that a guard is unusable or does not count toward a quorum, and how to recover."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from cmkms.problems.problem import EVERY_REPLICA, Problem
 
 class ReplaceGuard(Problem, frozen=True):
     code = "guard-lost"
-    message = "{run}, with a HEIGHT above the newest block of the chain"
+    message = "{run}, with a HEIGHT above the chain's latest block"
     command = "cmkms guard replace --home {home} {chain} --above HEIGHT"
 
     home: PurePath
@@ -22,8 +22,8 @@ class ReplaceGuard(Problem, frozen=True):
 class RenewGuard(Problem, frozen=True):
     code = "guard-lost"
     message = (
-        "while this replica runs, run {run} here. Until then the others go on without this guard, as long as they are"
-        " a majority"
+        "run {run} here while this replica is running. Until then, the other replicas keep signing without this "
+        "guard as long as they form a majority"
     )
     command = "cmkms cluster renew-guard --home {home} {replica}"
 
@@ -34,8 +34,8 @@ class RenewGuard(Problem, frozen=True):
 class OneGuardOfSeveral(Problem, frozen=True):
     code = "one-guard"
     message = (
-        "This is ONE guard of {count}, and by itself protects nothing: run the same command on every replica "
-        "({members}); it is done when {needed} of them have it"
+        "This is only ONE of {count} guards and provides no protection on its own. Run the same command on every "
+        "replica ({members}); it takes effect once {needed} of them have done so"
     )
 
     members: tuple[str, ...]
@@ -43,14 +43,14 @@ class OneGuardOfSeveral(Problem, frozen=True):
     needed: int
 
 
-# ----------------------------------------------------------------------------------------- the files of the local guard
+# ----------------------------------------------------------------------------------------- the local guard's files
 
 
 class GuardLost(Problem, frozen=True):
     code = "guard-lost"
     message = (
-        "the guard of chain {chain} is lost: {marker} says that it was activated, but {path} is not there. Do NOT "
-        "restore it from a backup. What to do: {recovery}"
+        "the guard for chain {chain} is lost: {marker} shows that it was activated, but {path} does not exist. Do "
+        "NOT restore it from a backup. What to do: {recovery}"
     )
 
     chain: str
@@ -62,8 +62,8 @@ class GuardLost(Problem, frozen=True):
 class PromisesLost(Problem, frozen=True):
     code = "guard-lost"
     message = (
-        "the guard of chain {chain} was taking part in a change of members, and the file beside {marker} that says "
-        "how is lost or damaged. What to do: {recovery}"
+        "the guard for chain {chain} was taking part in a membership change, and the record of its promises next to "
+        "{marker} is missing or corrupt. What to do: {recovery}"
     )
 
     chain: str
@@ -74,8 +74,8 @@ class PromisesLost(Problem, frozen=True):
 class MarkerLost(Problem, frozen=True):
     code = "guard-mismatch"
     message = (
-        "{path} is activated, and nothing here tells who signs with it: restore {marker} and {identity} from this "
-        "home's backup. If there is none: {recovery}"
+        "{path} is active, but its membership is unknown; restore {marker} and {identity} from this home's backup. "
+        "If there is no backup: {recovery}"
     )
 
     path: PurePath
@@ -87,8 +87,8 @@ class MarkerLost(Problem, frozen=True):
 class ForeignGuard(Problem, frozen=True):
     code = "guard-mismatch"
     message = (
-        "{path} is the guard of {what} {actual!r}, but the configuration says {expected!r}: put the right one into "
-        "the configuration, or: {recovery}"
+        "{path} is the guard for {what} {actual!r}, but the configuration specifies {expected!r}; correct the "
+        "configuration, or: {recovery}"
     )
 
     path: PurePath
@@ -100,10 +100,7 @@ class ForeignGuard(Problem, frozen=True):
 
 class MarkerMismatch(Problem, frozen=True):
     code = "guard-mismatch"
-    message = (
-        "the guard {path} and {marker} do not belong together ({reason}). If one of them was restored or copied: "
-        "{recovery}"
-    )
+    message = "the guard {path} does not match {marker} ({reason}). If either was restored or copied: {recovery}"
 
     path: PurePath
     marker: PurePath
@@ -113,7 +110,10 @@ class MarkerMismatch(Problem, frozen=True):
 
 class OtherIdentity(Problem, frozen=True):
     code = "guard-mismatch"
-    message = "it was activated with another identity than {identity} holds: put the old identity back, from its backup"
+    message = (
+        "it was activated with a different identity key from the one in {identity}; restore the old identity key "
+        "from a backup"
+    )
 
     identity: PurePath
 
@@ -121,9 +121,9 @@ class OtherIdentity(Problem, frozen=True):
 class OtherConsensusKey(Problem, frozen=True):
     code = "other-consensus-key"
     message = (
-        "this home has signed for chain {chain} with another consensus key ({path}). If the wrong key file was copied"
-        " here, put the old one back. If the validator has a new key, it needs new homes: make them with `{init}`, "
-        "start them in the place of these, and run `cmkms cluster begin --never-signed`"
+        "this home has signed for chain {chain} with a different consensus key ({path}). If the wrong key file was "
+        "copied here, restore the old one. If the validator has a new key, it needs new homes: create them with "
+        "`{init}`, start them in place of these, and run `cmkms cluster activate --never-signed`"
     )
 
     chain: str
@@ -134,8 +134,8 @@ class OtherConsensusKey(Problem, frozen=True):
 class KeyHasAnotherName(Problem, frozen=True):
     code = "guard-mismatch"
     message = (
-        "{name} has the key of {other}, whose guard is {path}: one key has one guard. Use the name {other}, or run "
-        "`cmkms key rotate` for a new key"
+        "{name} uses the same key as {other}, whose guard is {path}, and a key can have only one guard. Use the name "
+        "{other}, or run `cmkms key rotate` to get a new key"
     )
 
     name: str
@@ -146,8 +146,9 @@ class KeyHasAnotherName(Problem, frozen=True):
 class GuardRestored(Problem, frozen=True):
     code = "guard-rolled-back"
     message = (
-        "the guard of chain {chain} would go on from {watermark}, but {path} holds this key's signature at {signed}: "
-        "an older guard was restored. More may have been signed than that file knows. What to do: {recovery}"
+        "the guard for chain {chain} is at {watermark}, but {path} contains this key's signature at {signed}, so an "
+        "older guard has been restored. The key may have signed even more than that file shows. What to do: "
+        "{recovery}"
     )
 
     chain: str
@@ -159,7 +160,7 @@ class GuardRestored(Problem, frozen=True):
 
 class GuardRotten(Problem, frozen=True):
     code = "guard-corrupt"
-    message = "rotten: {reason}"
+    message = "corrupt: {reason}"
 
     reason: str
 
@@ -181,11 +182,11 @@ class OnlyGuardDisabled(Problem, frozen=True):
 class PeerListShortened(Problem, frozen=True):
     code = "guard-mismatch"
     message = (
-        "the peer list names {replica} only, and {others} may sign for chain {key_id}, too. The peer list is no way "
-        "to change who signs: put the old peer list back, run {run}, and shorten the list after that"
+        "the peer list contains only {replica}, but {others} may also sign for chain {key_id}. Editing the peer list "
+        "does not change the membership; restore the old peer list, run {run}, and only then shorten the list"
     )
     command = "cmkms cluster change {chain} --member {replica}"
-    first = "put the old peer list back"
+    first = "restore the old peer list"
 
     replica: str
     others: tuple[str, ...]
@@ -196,8 +197,9 @@ class PeerListShortened(Problem, frozen=True):
 class FoundersUnlisted(Problem, frozen=True):
     code = "guard-mismatch"
     message = (
-        "an activation was begun here with {missing}, who may have finished it and sign, and the peer list does not "
-        "name them. Put the old peer list back. If they never will sign, begin with a new home instead"
+        "an activation was started here with {missing}, which may have completed it and be signing, but the peer "
+        "list no longer includes them. Restore the old peer list or, if they will never sign, start over with a new "
+        "home"
     )
 
     missing: tuple[str, ...]
@@ -205,7 +207,7 @@ class FoundersUnlisted(Problem, frozen=True):
 
 class ReplicaRemoved(Problem, frozen=True):
     code = "removed"
-    message = "this replica was removed, and {members} sign for {chain} without it"
+    message = "this replica has been removed; the members for {chain} are now {members}"
 
     members: tuple[str, ...]
     chain: str
@@ -217,7 +219,7 @@ class ReplicaRemoved(Problem, frozen=True):
 class StateAhead(Problem, frozen=True):
     code = "signed-by-another"
     message = (
-        "{path} says {signed}, {reason}: another signer has signed with this key since. Stop that signer, then: {run}"
+        "{path} is at {signed}, {reason}, so another signer has used this key since. Stop that signer, then run {run}"
     )
     command = "cmkms state import --home {home} {chain} {path}"
     first = "stop the other signer and this replica"
@@ -232,8 +234,8 @@ class StateAhead(Problem, frozen=True):
 class StateAheadOfCluster(Problem, frozen=True):
     code = "signed-by-another"
     message = (
-        "{path} says {signed}, {reason}: another signer has signed with this key since. Stop that signer and every "
-        "replica, then: {run} (and the same on every other replica)"
+        "{path} is at {signed}, {reason}, so another signer has used this key since. Stop that signer and every "
+        "replica, then run {run} (and the same on every other replica)"
     )
     command = "cmkms state import --home {home} {chain} {path}"
     run_on = EVERY_REPLICA
@@ -248,14 +250,14 @@ class StateAheadOfCluster(Problem, frozen=True):
 
 class StateUnreadable(Problem, frozen=True):
     code = "state-file-unused"
-    message = "{reason}. Put it right, and start this replica again"
+    message = "{reason}. Fix it and restart this replica"
 
     reason: str
 
 
 class StateUnapplied(Problem, frozen=True):
     code = "state-file-unused"
-    message = "a state file lies in the home, start no node before it is taken: {cause}"
+    message = "a state file in the home has not been applied, so do not start a node yet: {cause}"
 
     cause: Problem
 
@@ -263,20 +265,20 @@ class StateUnapplied(Problem, frozen=True):
 class StateAtNonMember(Problem, frozen=True):
     code = "state-file-unused"
     message = (
-        "a state file lies in its home, and its guard is none of those that sign: move it to a replica whose guard "
-        "is; start no node before it is taken there"
+        "its home has a state file, but its guard is not a member; move the file to a member, and do not start a "
+        "node until it has been applied there"
     )
 
 
 class StateUnknownToMost(Problem, frozen=True):
     code = "state-file-unused"
     message = (
-        "most guards do not have what the state file in its home says; start no node before they have. If this stays "
-        "so, copy it to the other replicas, too"
+        "the state file in its home has not reached a majority of the guards; do not start a node until it has. If "
+        "this persists, copy the file to the other replicas too"
     )
 
 
-# ---------------------------------------------------------------------------------------------- the guards of a cluster
+# ---------------------------------------------------------------------------------------------- guards in a cluster
 
 
 class Offline(Problem, frozen=True):
@@ -291,19 +293,19 @@ class Silent(Problem, frozen=True):
 
 class ChainNotServed(Problem, frozen=True):
     code = "chain-not-served"
-    message = "it does not serve this chain: add it there (`cmkms chain add --help`), or remove it on every machine"
+    message = "it does not serve this chain; add the chain there (`cmkms chain add --help`), or remove it on every host"
     command = "cmkms chain add --help"
 
 
 class NoShare(Problem, frozen=True):
     code = "no-share"
-    message = "it has no share of the key: {run} gives it one"
+    message = "it has no key share; run {run} to give it one"
     command = "cmkms shares renew"
 
 
 class GuardIsNew(Problem, frozen=True):
     code = "guard-not-member"
-    message = "its guard is new and not a member yet: run {run} there"
+    message = "its guard is new and not yet a member; run {run} there"
     command = "cmkms cluster renew-guard {replica}"
     run_on = "{replica}"
 
@@ -313,8 +315,8 @@ class GuardIsNew(Problem, frozen=True):
 class LocalGuardIsNew(Problem, frozen=True):
     code = "guard-not-member"
     message = (
-        "this guard is new, and no member yet: run {run} here, or `cmkms cluster add LINE` on a replica that signs. "
-        "If none does any more, make a new cluster, and activate it above all that was signed"
+        "this guard is new and not yet a member; run {run} here, or `cmkms cluster add LINE` on an active member. If "
+        "no active member remains, create a new cluster and activate it above everything that was signed"
     )
     command = "cmkms cluster renew-guard {replica}"
 
@@ -323,7 +325,7 @@ class LocalGuardIsNew(Problem, frozen=True):
 
 class PeerGuardDisabled(Problem, frozen=True):
     code = "guard-disabled"
-    message = "its guard is disabled: {reason}; fix the cause, and run {run} there"
+    message = "its guard is disabled: {reason}; fix the cause, then run {run} there"
     command = "cmkms cluster renew-guard {replica}"
     run_on = "{replica}"
 
@@ -333,7 +335,7 @@ class PeerGuardDisabled(Problem, frozen=True):
 
 class PeerGuardRolledBack(Problem, frozen=True):
     code = "guard-rolled-back"
-    message = "its guard went backwards; fix the cause, and run {run} there"
+    message = "its guard was rolled back; fix the cause, then run {run} there"
     command = "cmkms cluster renew-guard {replica}"
     run_on = "{replica}"
 
@@ -342,7 +344,7 @@ class PeerGuardRolledBack(Problem, frozen=True):
 
 class PeerHomeOutdated(Problem, frozen=True):
     code = "guard-rolled-back"
-    message = "its home is from before the last change of the guards; fix the cause, and run {run} there"
+    message = "its home predates the last membership change; fix the cause, then run {run} there"
     command = "cmkms cluster renew-guard {replica}"
     run_on = "{replica}"
 
@@ -351,24 +353,27 @@ class PeerHomeOutdated(Problem, frozen=True):
 
 class PeerHasOtherRoster(Problem, frozen=True):
     code = "guard-not-counted"
-    message = "its guard has member list {number}"
+    message = "its guard is at membership version {number}"
 
     number: int
 
 
-# ------------------------------------------------------------------------------------------------------ votes that wait
+# ------------------------------------------------------------------------------------------------------ held votes
 
 
 class KeyExported(Problem, frozen=True):
     code = "key-exported"
-    message = "this key has gone to another signer, or other replicas sign with it. If they never will again, run {run}"
-    command = "cmkms cluster begin"
-    first = "make sure that the other signer never signs again"
+    message = (
+        "this key was exported to another signer, or another cluster has been signing with it. Once that signer "
+        "is permanently stopped, run {run}"
+    )
+    command = "cmkms cluster activate"
+    first = "make sure that the other signer is permanently stopped"
 
 
 class RivalSigns(Problem, frozen=True):
     code = "another-signer"
-    message = "{replicas:and} signs with this key, too"
+    message = "this key is also being used by {replicas:and}"
 
     replicas: tuple[str, ...]
 
@@ -376,8 +381,8 @@ class RivalSigns(Problem, frozen=True):
 class SentriesSilent(Problem, frozen=True):
     code = "sentry-silent"
     message = (
-        "{nodes} does not show yet whether this key has signed height {height}, so the vote waits. Repair that node. "
-        "Only if no machine was restored and no other signer had the key: run `cmkms cluster begin`"
+        "the vote is on hold until {nodes} can show whether this key has signed height {height}. Fix that node or, "
+        "only if no host was restored and no other signer had the key, run `cmkms cluster activate`"
     )
 
     nodes: tuple[str, ...]

@@ -1,6 +1,6 @@
-"""Problems of a key server for application secrets.
+"""Problems reported by a key server for application secrets.
 
-They appear on its public status page, so none of them may name an application.
+They appear on its public status page, so they must never name an application.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from cmkms.problems.problem import Problem
 
 
 class KeyServerProblem(Problem, frozen=True):
-    """A problem of a key server or of its master key."""
+    """A problem with a key server or its master key."""
 
     code = "key-server"
 
@@ -20,11 +20,11 @@ class KeyServerProblem(Problem, frozen=True):
 
 
 class ServerNotListed(KeyServerProblem, frozen=True):
-    message = "this key server gets a share when the files of all others list it"
+    message = "this key server will receive a share once every other server's configuration lists it"
 
 
 class LocalFileDiffers(KeyServerProblem, frozen=True):
-    message = "the file of key server {me} lists {servers}"
+    message = "the configuration of key server {me} lists {servers}"
 
     me: str
     servers: tuple[str, ...]
@@ -38,30 +38,30 @@ class ServerLists(KeyServerProblem, frozen=True):
 
 
 class FilesDiffer(KeyServerProblem, frozen=True):
-    message = "{lists}: copy the same file to all key servers"
+    message = "{lists}; copy the same file to all key servers"
 
     lists: tuple[Problem, ...]
 
 
 class OverrideDiffers(KeyServerProblem, frozen=True):
-    message = "there {threshold} open a key, not {proposed}: start all key servers with the same --threshold-override"
+    message = "its threshold is {threshold}, not {proposed}; start all key servers with the same --threshold-override"
 
     threshold: int
     proposed: int
 
 
 class ShareLimitReached(KeyServerProblem, frozen=True):
-    message = "it has more new shares than it keeps: restart that server"
+    message = "it has reached its limit of unconfirmed shares; restart that server"
 
 
 class TooFewVouch(KeyServerProblem, frozen=True):
-    message = "it has no key yet, and takes one only if at least half have it, not {dealers} alone"
+    message = "it has no key yet, and accepts one only from at least half of the servers, not just from {dealers}"
 
     dealers: tuple[str, ...]
 
 
 class KeyScheduled(KeyServerProblem, frozen=True):
-    message = "the key is made at {time:%Y-%m-%d %H:%M:%S} UTC; with --dkg-at 0 it is made at once"
+    message = "the key will be generated at {time:%Y-%m-%d %H:%M:%S} UTC; use --dkg-at 0 to generate it immediately"
 
     at: float
 
@@ -71,13 +71,15 @@ class KeyScheduled(KeyServerProblem, frozen=True):
 
 
 class AllSharesLost(KeyServerProblem, frozen=True):
-    message = "the master key is lost: nobody has a share of it, and no secret opens unless a lost disk is found"
+    message = (
+        "the master key is lost: no server has a share, and no secret can be decrypted unless a lost disk is recovered"
+    )
 
 
 class KeyLost(KeyServerProblem, frozen=True):
     message = (
-        "the master key is lost: it takes {threshold} shares, and only those of {holders} are left; find a lost disk, "
-        "or no secret ever opens"
+        "the master key is lost: {threshold} shares are needed, and only those of {holders} remain; no secret can be "
+        "decrypted unless a lost disk is recovered"
     )
 
     threshold: int
@@ -86,35 +88,35 @@ class KeyLost(KeyServerProblem, frozen=True):
 
 class KeyRecoverable(KeyServerProblem, frozen=True):
     message = (
-        "the master key is lost: it takes {threshold} shares, and only those of {holders} are left; "
-        "`cmkms kms-server recover` brings it back"
+        "the master key is lost: {threshold} shares are needed, and only those of {holders} remain; restore it with "
+        "`cmkms kms-server recover`"
     )
 
     threshold: int
     holders: tuple[str, ...]
 
 
-# ---------------------------------------------------------------------------------- while applications are still served
+# ----------------------------------------------------------------------------- degraded, but still serving applications
 
 
 class FileRejected(KeyServerProblem, frozen=True):
-    message = "its configuration file was changed and is not taken (the log shows why)"
+    message = "a change to its configuration file was rejected (see the log)"
 
 
 class DeveloperKeyChanged(KeyServerProblem, frozen=True):
-    message = "a developer has another key in the file than before (the log shows whose)"
+    message = "a developer's key has changed in the configuration file (see the log)"
 
 
 class DiskNotWritable(KeyServerProblem, frozen=True):
-    message = "its disk cannot be written"
+    message = "its disk is not writable"
 
 
 class RegistryUnreachable(KeyServerProblem, frozen=True):
-    message = "the registry does not answer; the last list of key servers still applies"
+    message = "the registry is not responding; the last known list of key servers is still in use"
 
 
 class IssuerKeysStale(KeyServerProblem, frozen=True):
-    message = "the token issuer's keys cannot be read, and the last good ones hold"
+    message = "the token issuer's keys cannot be fetched; the last known keys are still in use"
 
 
 class Ongoing(KeyServerProblem, frozen=True):

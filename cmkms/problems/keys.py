@@ -1,4 +1,4 @@
-"""Why a consensus key cannot sign, and what a key rotation waits for."""
+"""Reasons that a consensus key cannot sign, and conditions that delay or abort a key rotation."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from cmkms.problems.problem import Problem
 
 class KeyNotRead(Problem, frozen=True):
     code = "key-unavailable"
-    message = "the consensus key is not read yet"
+    message = "the consensus key has not been loaded yet"
 
 
 class KeyTimesOut(Problem, frozen=True):
     code = "key-unavailable"
-    message = "the consensus key has not signed within {seconds:g} s"
+    message = "the consensus key did not produce a signature within {seconds:g} s"
 
     seconds: float
 
@@ -29,7 +29,7 @@ class KeyStoreFails(Problem, frozen=True):
 
 class KeyMissing(Problem, frozen=True):
     code = "key-missing"
-    message = "this replica lacks the other members' key {addresses}, and serves no node: {outlook}"
+    message = "this replica does not have the other members' key {addresses}, so it is not serving any node: {outlook}"
 
     addresses: tuple[str, ...]
     outlook: Problem
@@ -37,7 +37,7 @@ class KeyMissing(Problem, frozen=True):
 
 class FetchingKey(Problem, frozen=True):
     code = "key-missing"
-    message = "it is fetching it from them"
+    message = "it is fetching the key from them"
 
 
 class KeyNotStored(Problem, frozen=True):
@@ -49,17 +49,17 @@ class KeyNotStored(Problem, frozen=True):
 
 class RpcMissing(Problem, frozen=True):
     code = "rotation-waits"
-    message = "its config.toml has no `rpc`, where it would read which key votes. Add one"
+    message = "its config.toml has no `rpc` endpoint from which to learn which key is voting; add one"
 
 
 class RpcNotCurrent(Problem, frozen=True):
     code = "rotation-waits"
-    message = "no node in its `rpc` is current"
+    message = "none of its `rpc` endpoints is up to date"
 
 
 class RpcUnusable(Problem, frozen=True):
     code = "rotation-waits"
-    message = "no node in its `rpc` is current ({reason})"
+    message = "none of its `rpc` endpoints is up to date ({reason})"
 
     reason: str
 
@@ -76,18 +76,18 @@ class StoringKey(Problem, frozen=True):
 
 class NewKeyInactive(Problem, frozen=True):
     code = "rotation-waits"
-    message = "its guards are not activated yet"
+    message = "its guards are not active yet"
 
 
 class NewKeyBlocked(Problem, frozen=True):
     code = "rotation-waits"
-    message = "its guards cannot be activated. Run {run}, and start again"
+    message = "its guards cannot be activated. Run {run} and start over"
     command = "cmkms key rotate --abort"
 
 
 class NewKeyHasOtherMembers(Problem, frozen=True):
     code = "rotation-waits"
-    message = "it has other members than the signing key. Run {run}, and start again"
+    message = "its membership differs from that of the signing key. Run {run} and start over"
     command = "cmkms key rotate --abort"
 
 
@@ -100,14 +100,14 @@ class AwaitingKeyReports(Problem, frozen=True):
 
 class MembersOutdated(Problem, frozen=True):
     code = "rotation-waits"
-    message = "{members}: an earlier release of cmkms. Upgrade it first"
+    message = "upgrade {members} from an earlier release of cmkms first"
 
     members: tuple[str, ...]
 
 
 class OtherPendingKey(Problem, frozen=True):
     code = "rotation-waits"
-    message = "{member} has a pending key that this replica lacks. Run {run} on {member}"
+    message = "{member} has a pending key that this replica does not have. Run {run} on {member}"
     command = "cmkms key rotate --abort"
     run_on = "{member}"
 
@@ -116,17 +116,17 @@ class OtherPendingKey(Problem, frozen=True):
 
 class NotAMember(Problem, frozen=True):
     code = "rotation-waits"
-    message = "this replica is not a member. Run the command on one that is"
+    message = "this replica is not a member; run the command on one that is"
 
 
 class MembersNeedKey(Problem, frozen=True):
     code = "rotation-waits"
-    message = "{members}: offline. Start it, because every member needs the new key"
+    message = "every member needs the new key; start {members} (currently offline)"
 
     members: tuple[str, ...]
 
 
-# --------------------------------------------------------------------------------------- why a pending key is discarded
+# --------------------------------------------------------------------------------- reasons for discarding a pending key
 
 
 class RotationAborted(Problem, frozen=True):
@@ -136,12 +136,12 @@ class RotationAborted(Problem, frozen=True):
 
 class MembersChanged(Problem, frozen=True):
     code = "key-discarded"
-    message = "the members have changed since it was created"
+    message = "the membership has changed since it was created"
 
 
 class KeySuperseded(Problem, frozen=True):
     code = "key-discarded"
-    message = "a further key was created"
+    message = "a newer key was created"
 
 
 class EndedAtMember(Problem, frozen=True):
@@ -161,7 +161,7 @@ class ConcurrentKey(Problem, frozen=True):
 
 class ForeignKey(Problem, frozen=True):
     code = "key-discarded"
-    message = "someone else signed block {height} with it. A replica may be compromised"
+    message = "someone else signed block {height} with it, so a replica may be compromised"
 
     height: int
 
@@ -169,8 +169,8 @@ class ForeignKey(Problem, frozen=True):
 class RelayListsFormerMembers(Problem, frozen=True):
     code = "relay-lists-former-members"
     message = (
-        "the relay at {address} needs {needed} replicas to accept a rotated key, because it lists former members. "
-        "Keep only {members} in its `replica` setting, and restart it"
+        "the relay at {address} needs {needed} replicas to accept a rotated key because it still lists former "
+        "members. List only {members} in its `replica` setting, and restart it"
     )
 
     address: str

@@ -1,4 +1,4 @@
-"""What is wrong with the process or the machine of a replica, as the status and `cmkms doctor` report it."""
+"""Problems with a replica's process or host, as reported by the status and by `cmkms doctor`."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ class Unreachable(Problem, frozen=True):
 
 class NoStatusPage(Problem, frozen=True):
     code = "service-degraded"
-    message = "no status page and no metrics: http_addr {reason}"
+    message = "the status page and metrics are unavailable: http_addr: {reason}"
 
     reason: str
 
 
 class NoControlSocket(Problem, frozen=True):
     code = "service-degraded"
-    message = "commands do not work here: {path}: {reason}"
+    message = "the control socket is unavailable, so CLI commands will not work: {path}: {reason}"
 
     path: PurePath
     reason: str
@@ -42,21 +42,23 @@ class JobFailed(Problem, frozen=True):
 
 class RestartNeeded(Problem, frozen=True):
     code = "restart-needed"
-    message = "config.toml has changed: restart this replica, one machine after the other"
+    message = "config.toml has a change that requires a restart; restart the replicas one at a time"
     command = "sudo systemctl restart cmkms"
     first = "make sure that `cmkms config check` passes"
 
 
 class ConfigUnreadable(Problem, frozen=True):
     code = "config-not-applied"
-    message = "config.toml has a mistake, and this replica goes on with the former settings: {cause}"
+    message = "config.toml is invalid, so this replica is still using its previous settings: {cause}"
 
     cause: Problem
 
 
 class SettingsNotApplied(Problem, frozen=True):
     code = "config-not-applied"
-    message = "{chain}: its new settings in config.toml cannot be used yet, so the former ones are: {cause}"
+    message = (
+        "{chain}: the new settings in config.toml cannot be applied yet, so the previous ones are still in use: {cause}"
+    )
 
     chain: str
     cause: Problem
@@ -65,8 +67,8 @@ class SettingsNotApplied(Problem, frozen=True):
 class ChainUnlisted(Problem, frozen=True):
     code = "config-not-applied"
     message = (
-        "{chain}: config.toml does not have this chain any more. It is signed until this replica restarts: put it "
-        "back into the file, or run {run} to stop signing for it"
+        "{chain}: this chain is no longer in config.toml, but will be served until this replica restarts. Add it "
+        "back, or run {run} to stop signing for it"
     )
     command = "cmkms chain remove {chain}"
 
@@ -75,19 +77,21 @@ class ChainUnlisted(Problem, frozen=True):
 
 class FormerNodesServed(Problem, frozen=True):
     code = "config-not-applied"
-    message = "{chain}: no node is reached at {listed}, so {former}, which was in config.toml before, is served"
+    message = "{chain}: no node is reachable at {listed}, so the previously configured {former} is still being served"
 
     chain: str
     listed: tuple[str, ...]
     former: tuple[str, ...]
 
 
-# ------------------------------------------------------------------------------------------------------------- the home
+# --------------------------------------------------------------------------------------------------- the home directory
 
 
 class WholeKeyLeftOver(Problem, frozen=True):
     code = "whole-key-left"
-    message = "{path} is the whole key, though the cluster uses key shares. Keep one copy offline, then run {run}"
+    message = (
+        "{path} contains the whole key, although the cluster uses key shares. Keep one copy offline, then run {run}"
+    )
     command = "shred -u {path}"
     first = "keep one copy offline"
 
@@ -97,8 +101,8 @@ class WholeKeyLeftOver(Problem, frozen=True):
 class UnsafeDisk(Problem, frozen=True):
     code = "unsafe-disk"
     message = (
-        "{path} is on {file_system}: after a power cut or a move, the guard may have lost what was signed. Use a "
-        "local disk with ext4 or xfs, or --allow-unsafe-disk for a test"
+        "{path} is on {file_system}, so the guard could lose records in a power failure or a migration. Use a local "
+        "ext4 or XFS disk, or --allow-unsafe-disk for testing"
     )
 
     path: PurePath
@@ -108,7 +112,7 @@ class UnsafeDisk(Problem, frozen=True):
 class UnsafeDiskAllowed(Problem, frozen=True):
     code = "unsafe-disk"
     message = (
-        "--allow-unsafe-disk: the guard is on {file_system}, and can lose records. Never use this for a real validator"
+        "--allow-unsafe-disk: the guard is on {file_system} and can lose records. Never use this for a real validator"
     )
 
     file_system: str
@@ -116,7 +120,7 @@ class UnsafeDiskAllowed(Problem, frozen=True):
 
 class DiskUnwritable(Problem, frozen=True):
     code = "disk-fails"
-    message = "{path} cannot be written: {reason}. Free some space, or replace the disk"
+    message = "cannot write to {path}: {reason}. Free up space or replace the disk"
 
     path: PurePath
     reason: str
@@ -125,8 +129,8 @@ class DiskUnwritable(Problem, frozen=True):
 class DiskSlow(Problem, frozen=True):
     code = "disk-fails"
     message = (
-        "a write takes {median}, at most {longest}, and each signature waits for a write. Use a local SSD that few "
-        "other programs write to"
+        "writes take {median} (maximum {longest}), and every signature waits for one. Use a local SSD with little "
+        "other write traffic"
     )
 
     median: str
@@ -135,55 +139,57 @@ class DiskSlow(Problem, frozen=True):
 
 class ClockUnsynchronised(Problem, frozen=True):
     code = "clock"
-    message = "not synchronised. Signing does not need it, a change of who signs does. Install chrony"
+    message = "not synchronized. Signing does not depend on the clock, but membership changes do. Install chrony"
 
 
 class PythonUnoptimised(Problem, frozen=True):
     code = "python"
     message = (
-        "built without optimisation, so signatures take about 6 % longer. Use the Python of your distribution, or "
-        "build it with --enable-optimizations"
+        "built without optimizations, which makes signing about 6% slower. Use your distribution's Python, or build "
+        "it with --enable-optimizations"
     )
 
 
 class PythonTooNew(Problem, frozen=True):
     code = "python"
     message = (
-        "the next upgrade of this system brings Python {version}, and this release does not start with that. Install "
-        "a newer release of cmkms first"
+        "the next system upgrade will install Python {version}, which this release does not support. Upgrade cmkms "
+        "first"
     )
 
     version: str
 
 
-# ------------------------------------------------------------------------------------------------- the node and its RPC
+# ---------------------------------------------------------------------------------------- the node and its RPC endpoint
 
 
 class NotAHostName(Problem, frozen=True):
     code = "wrong-node-address"
-    message = "{host} is not a host name. Correct validator_addr"
+    message = "cannot resolve {host}; correct validator_addr"
 
     host: str
 
 
 class NodeSendsNothing(Problem, frozen=True):
     code = "wrong-node-address"
-    message = "accepts connections, but sends nothing: it uses another signer, or this is not its priv_validator_laddr"
+    message = (
+        "accepts connections but sends nothing; either it uses another signer, or this is not its priv_validator_laddr"
+    )
 
 
 class WrongScheme(Problem, frozen=True):
     code = "wrong-node-address"
-    message = "the node uses tcp:// there. Write tcp:// here, or noise:// into its priv_validator_laddr"
+    message = "the node listens on tcp://; use tcp:// here, or noise:// in its priv_validator_laddr"
 
 
 class NotANode(Problem, frozen=True):
     code = "wrong-node-address"
-    message = "this is not a node. Write the address of its priv_validator_laddr"
+    message = "this is not a node's signer port; use the address from its priv_validator_laddr"
 
 
 class RpcOfOtherChain(Problem, frozen=True):
     code = "rpc-fails"
-    message = "{node} is a node of {theirs}; this replica signs for {ours}"
+    message = "{node} is on chain {theirs}, but this replica signs for {ours}"
 
     node: str
     theirs: str
@@ -192,14 +198,14 @@ class RpcOfOtherChain(Problem, frozen=True):
 
 class RpcCatchingUp(Problem, frozen=True):
     code = "rpc-fails"
-    message = "{node} is still catching up, and needs no signatures until then"
+    message = "{node} is still catching up, and will not request signatures until it has"
 
     node: str
 
 
 class NoSlashingFigures(Problem, frozen=True):
     code = "rpc-fails"
-    message = "missed blocks and a jail cannot be shown: {reason}"
+    message = "missed blocks and jail status are unavailable: {reason}"
 
     reason: str
 
@@ -207,7 +213,8 @@ class NoSlashingFigures(Problem, frozen=True):
 class SentriesUnusable(Problem, frozen=True):
     code = "rpc-fails"
     message = (
-        "{reasons}. After a restart, votes of {chain} may wait for it. Repair it, or remove it from rpc in config.toml"
+        "{reasons}. After a restart, votes on {chain} may have to wait for it. Fix it, or remove it from rpc in "
+        "config.toml"
     )
 
     reasons: str
@@ -217,8 +224,8 @@ class SentriesUnusable(Problem, frozen=True):
 class NoSentry(Problem, frozen=True):
     code = "no-sentry"
     message = (
-        "no node can show what the key of {chain} has signed: after a restore it may sign twice. Add a sentry to rpc "
-        "in config.toml"
+        "no node can confirm what the key for {chain} has signed, so it could double-sign after a restore. Add a "
+        "sentry to rpc in config.toml"
     )
 
     chain: str
@@ -227,8 +234,8 @@ class NoSentry(Problem, frozen=True):
 class LoadBalancer(Problem, frozen=True):
     code = "load-balancer"
     message = (
-        "{node} is a load balancer: it answers as {count} different nodes{including}. It can hide a sentry, and with "
-        "it what the key of {chain} has signed. List each node directly in rpc in config.toml"
+        "{node} is a load balancer: {count} different nodes respond there{including}. It could hide a sentry, and "
+        "with it what the key for {chain} has signed. List each node directly under rpc in config.toml"
     )
 
     node: str

@@ -1,4 +1,4 @@
-"""Read `manual.toml`, and find the entries that explain a code, a message or a word."""
+"""The troubleshooting guide: load `manual.toml` and search it by code, message or keyword for `cmkms explain`."""
 
 from __future__ import annotations
 
@@ -18,20 +18,20 @@ from cmkms.problems.problem import Problem
 
 ANY_TEXT: Final = "\N{HORIZONTAL ELLIPSIS}"
 _RENAMED: Final = {"roster": "member list", "pins": "fingerprints"}
-"""Words that the logs of earlier releases contain."""
+"""Terms that appear in the logs of earlier releases, mapped to their current equivalents."""
 _MIN_PATTERN_LETTERS: Final = 12
-"""A message with less fixed text, such as one that only joins others, would match anything."""
+"""Minimum length of a message used as a search pattern. Shorter ones, which only join others, match anything."""
 
 
 class Entry(Struct, frozen=True, forbid_unknown_fields=True):
-    """One row of a troubleshooting page. The texts are Markdown.
+    """One row of a troubleshooting page. The text fields are Markdown.
 
     Attributes:
-        code: Its stable name, which is also its anchor.
-        symptoms: What the operator sees, with parts of messages in backticks.
-        explanation: What that means.
-        remedy: What to do in general. A `Problem` may have a more exact command.
-        aliases: Further names, such as related alerts.
+        code: The entry's stable name, which is also its anchor.
+        symptoms: What the operator sees, with message fragments in backticks.
+        explanation: What it means.
+        remedy: The general fix. A `Problem` may supply a more specific command.
+        aliases: Other names for the entry, such as related alerts.
     """
 
     code: str
@@ -50,7 +50,7 @@ class Entry(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Section(Struct, frozen=True, forbid_unknown_fields=True):
-    """A heading of a page in `docs/`, with its text and table."""
+    """One section of a troubleshooting page in `docs/`: a heading, an introduction and a table."""
 
     page: str
     heading: str
@@ -69,7 +69,7 @@ def entries() -> Iterator[Entry]:
 
 
 def remedy_for(code: str) -> str | None:
-    """Return the general remedy for a code as plain text; None if this release does not know the code."""
+    """Return a code's general remedy as plain text, or None if this release does not know the code."""
     return next((plain(entry.remedy) for entry in entries() if code in entry.names), None)
 
 
@@ -79,7 +79,7 @@ def plain(markdown: str) -> str:
 
 @cache
 def problem_types() -> tuple[type[Problem], ...]:
-    """Return every problem of the catalogue."""
+    """Return every problem class in the catalog."""
     for module in pkgutil.iter_modules([str(Path(__file__).parent)]):
         import_module(f"{__package__}.{module.name}")
     return tuple(kind for kind in _descendants(Problem) if hasattr(kind, "message"))
@@ -91,7 +91,7 @@ def _descendants(base: type[Problem]) -> Iterator[type[Problem]]:
 
 
 def outline(kind: type[Problem]) -> str:
-    """Return the message of a problem with `ANY_TEXT` for its parameters."""
+    """Return a problem's message with each parameter replaced by `ANY_TEXT`."""
     return "".join(text + ANY_TEXT * (name is not None) for text, name, _, _ in Formatter().parse(kind.message))
 
 
@@ -100,7 +100,7 @@ def pattern(quote: str) -> str:
 
 
 def search(text: str) -> list[Entry]:
-    """Return the entries for a code, an alert, a message or some words of one, the best first."""
+    """Return the entries that match a code, alert, message or message fragment, best match first."""
     for old, new in _RENAMED.items():
         text = text.replace(old, new)
     if named := [entry for entry in entries() if text in entry.names]:
@@ -110,14 +110,14 @@ def search(text: str) -> list[Entry]:
 
 
 def _score(entry: Entry, text: str) -> int:
-    """Return how many characters of an entry match a text; 0 if it does not match."""
+    """Score how well an entry matches `text`, returning 0 if it does not match at all."""
     if text.lower() in entry.symptoms.lower():
         return len(text)
     messages = [outline(kind) for kind in problem_types() if kind.code == entry.code]
     known = [*entry.quotes, *(one for one in messages if len(one) >= _MIN_PATTERN_LETTERS or one == text)]
     if matching := [one for one in known if re.search(pattern(one), text, re.IGNORECASE)]:
         return max(map(len, matching))
-    # A word such as "jailed" may be in any column, or only in a message.
+    # A keyword such as "jailed" may appear in any column, or only in a message.
     words = text.lower().replace("-", " ").split()
     columns = (entry.symptoms, entry.explanation, entry.remedy, *messages)
     texts = (" ".join(columns[:end]).lower().replace("-", " ") for end in (2, 3, None))

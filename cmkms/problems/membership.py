@@ -1,4 +1,4 @@
-"""What an activation or a membership change waits for, and why one cannot finish."""
+"""Conditions that delay or prevent an activation or a membership change."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ STOP_OLD_SIGNER: Final = "permanently stop the old signer, if there is one"
 
 class Starting(Problem, frozen=True):
     code = "activation-waits"
-    message = "it starts"
+    message = "starting up"
 
 
 class Inactive(Problem, frozen=True):
@@ -26,8 +26,8 @@ class Inactive(Problem, frozen=True):
 
 class NotActivated(Problem, frozen=True):
     code = "not-ready"
-    message = "this cluster is not activated yet: {first}, then run {run} on one replica"
-    command = "cmkms cluster begin {chain}"
+    message = "this cluster has not been activated; {first}, then run {run} on one replica"
+    command = "cmkms cluster activate {chain}"
     run_on = ANY_REPLICA
     first = STOP_OLD_SIGNER
 
@@ -36,8 +36,8 @@ class NotActivated(Problem, frozen=True):
 
 class GuardNotActivated(Problem, frozen=True):
     code = "not-ready"
-    message = "not activated yet: {first}, then run {run} on one replica, while all run"
-    command = "cmkms cluster begin {chain}"
+    message = "not activated yet; {first}, then run {run} on one replica while all of them are running"
+    command = "cmkms cluster activate {chain}"
     run_on = ANY_REPLICA
     first = STOP_OLD_SIGNER
 
@@ -46,14 +46,14 @@ class GuardNotActivated(Problem, frozen=True):
 
 class GuardAwaitsMembers(Problem, frozen=True):
     code = "activation-waits"
-    message = "not activated yet: it waits for the other members of list {roster}"
+    message = "not activated yet; waiting for the other replicas in membership version {roster}"
 
     roster: RosterId
 
 
 class PredecessorInactive(Problem, frozen=True):
     code = "activation-waits"
-    message = "the guard of the key in use does not sign here"
+    message = "the guard for the key in use is not active on this replica"
 
 
 class AwaitingMembers(Problem, frozen=True):
@@ -73,14 +73,14 @@ class MemberGuardUnusable(Problem, frozen=True):
 
 class ReadyToBegin(Problem, frozen=True):
     code = "activation-waits"
-    message = "{members:are} ready to begin"
+    message = "{members:are} ready for activation"
 
     members: tuple[str, ...]
 
 
 class AwaitingAgreement(Problem, frozen=True):
     code = "activation-waits"
-    message = "waiting for {members:and} to agree that this key begins {start}"
+    message = "waiting for {members:and} to agree that this key starts {start}"
 
     members: tuple[str, ...]
     start: str
@@ -88,7 +88,7 @@ class AwaitingAgreement(Problem, frozen=True):
 
 class Agreed(Problem, frozen=True):
     code = "activation-waits"
-    message = "{members:and} agree that this key begins {start}"
+    message = "{members:and} agree that this key starts {start}"
 
     members: tuple[str, ...]
     start: str
@@ -96,7 +96,7 @@ class Agreed(Problem, frozen=True):
 
 class AwaitingBinding(Problem, frozen=True):
     code = "activation-waits"
-    message = "waiting for {members:and} to store where this key begins"
+    message = "waiting for {members:and} to record the key's starting height"
 
     members: tuple[str, ...]
 
@@ -104,7 +104,8 @@ class AwaitingBinding(Problem, frozen=True):
 class RosterForgotten(Problem, frozen=True):
     code = "activation-waits"
     message = (
-        "member list {roster} is activated, but this replica lost it in a restart, and must see {absent:and} once more"
+        "membership version {roster} is active, but this replica lost it in a restart and must reconnect to "
+        "{absent:and}"
     )
 
     roster: RosterId
@@ -114,9 +115,9 @@ class RosterForgotten(Problem, frozen=True):
 class RosterLost(Problem, frozen=True):
     code = "guard-not-member"
     message = (
-        "member list {roster} is activated, but this replica lost it in a restart, and one of them has another guard "
-        "file since. To let it join, run `cmkms cluster change` on a replica that signs. Until then the others sign "
-        "without it, if they are a majority"
+        "membership version {roster} is active, but this replica lost it in a restart, and one member's guard file "
+        "has changed since. To admit this replica, run `cmkms cluster change` on an active member. Until then, the "
+        "others sign without it if they form a majority"
     )
 
     roster: RosterId
@@ -125,8 +126,8 @@ class RosterLost(Problem, frozen=True):
 class KeysDiffer(Problem, frozen=True):
     code = "activation-blocked"
     message = (
-        "{member} has another consensus key for chain {chain} than {local}, but every replica needs the same one. "
-        "Copy the right key there, and restart that replica"
+        "{member} and {local} have different consensus keys for chain {chain}, but all replicas need the same one. "
+        "Copy the correct key to the affected replica and restart it"
     )
 
     member: str
@@ -137,8 +138,8 @@ class KeysDiffer(Problem, frozen=True):
 class CopiedHome(Problem, frozen=True):
     code = "activation-blocked"
     message = (
-        "{members:and} have the same {what}: the home of one is a copy of the other's. Make a new home for one of "
-        "them with cmkms init"
+        "{members:and} have the same {what}, so one home is a copy of the other. Create a new home for one of them "
+        "with cmkms init"
     )
 
     members: tuple[str, ...]
@@ -148,13 +149,13 @@ class CopiedHome(Problem, frozen=True):
 class ActivatedWithoutGuard(Problem, frozen=True):
     code = "guard-not-member"
     message = (
-        "{members:are} activated already ({moving}member list {roster}), and the guard of {local} is new, so it is no"
-        " member yet. To let it join, run `cmkms cluster change` on a replica that signs. Until then the others sign "
-        "without it, if they are a majority. If none of them signs any more, make a new cluster, and run `cmkms "
-        "cluster begin --above now`"
+        "{members:are} already active ({moving}membership version {roster}), and the guard of {local} is new and not "
+        "yet a member. To admit it, run `cmkms cluster change` on an active member. Until then, the others sign "
+        "without it if they form a majority. If none of them can sign any more, create a new cluster and run `cmkms "
+        "cluster activate --above now`"
     )
     command = "cmkms cluster change"
-    run_on = "a replica that signs"
+    run_on = "an active member"
 
     members: tuple[str, ...]
     roster: RosterId
@@ -168,7 +169,7 @@ class ActivatedWithoutGuard(Problem, frozen=True):
 
 class UnusableStart(Problem, frozen=True):
     code = "activation-blocked"
-    message = "the state that {member} gives for chain {chain} cannot be used: {reason}"
+    message = "the state that {member} reports for chain {chain} cannot be used: {reason}"
 
     member: str
     chain: str
@@ -177,7 +178,7 @@ class UnusableStart(Problem, frozen=True):
 
 class NeverSignedDisputed(Problem, frozen=True):
     code = "activation-blocked"
-    message = "by {claimants:and}, this key has never signed, but {member} knows of {signed}"
+    message = "according to {claimants:and}, this key has never signed, but {member} has a record of {signed}"
 
     claimants: tuple[str, ...]
     member: str
@@ -186,7 +187,7 @@ class NeverSignedDisputed(Problem, frozen=True):
 
 class CorrectAndRestart(Problem, frozen=True):
     code = "activation-blocked"
-    message = "{cause}. Correct the replica that is wrong, and restart it; nothing was signed yet"
+    message = "{cause}. Correct the affected replica and restart it; nothing has been signed yet"
 
     cause: Problem
 
@@ -194,10 +195,10 @@ class CorrectAndRestart(Problem, frozen=True):
 class ActivationFailed(Problem, frozen=True):
     code = "activation-failed"
     message = (
-        "the activation failed and cannot continue, because {cause}. Nothing was signed. Stop {members:and}, run "
-        "there: {run}, and start again"
+        "the activation cannot complete because {cause}. Nothing was signed. Stop {members:and}, run {run} there, "
+        "and restart"
     )
-    command = "cmkms cluster birth --restart --home HOME {chain}"
+    command = "cmkms cluster retry-activation --restart --home HOME {chain}"
     run_on = "{members:and}"
     first = "stop the replica"
 
@@ -208,12 +209,12 @@ class ActivationFailed(Problem, frozen=True):
 
 class GuardFileChanged(Problem, frozen=True):
     code = "activation-failed"
-    message = "a replica has a new guard file since"
+    message = "a replica's guard file has changed"
 
 
 class OtherActivation(Problem, frozen=True):
     code = "activation-failed"
-    message = "{member} activates member list {theirs}, not {ours}"
+    message = "{member} is activating membership version {theirs}, not {ours}"
 
     member: str
     theirs: RosterId
@@ -222,7 +223,7 @@ class OtherActivation(Problem, frozen=True):
 
 class OtherStart(Problem, frozen=True):
     code = "activation-failed"
-    message = "{member} begins at {start}, where not all would"
+    message = "{member} would start at {start}, which differs from the others"
 
     member: str
     start: HRS
@@ -230,9 +231,9 @@ class OtherStart(Problem, frozen=True):
 
 class DisabledBeforeActivation(Problem, frozen=True):
     code = "guard-disabled"
-    message = "{reason}. Repair its disk, stop the replica, run there: {run}, and start it again"
+    message = "{reason}. Fix its disk, stop the replica, run {run} there, and start it again"
     command = "cmkms guard replace --home HOME {chain}"
-    first = "repair the disk and stop the replica"
+    first = "fix the disk and stop the replica"
 
     reason: str
     chain: str
@@ -241,8 +242,8 @@ class DisabledBeforeActivation(Problem, frozen=True):
 class JoinsAfterwards(Problem, frozen=True):
     code = "guard-disabled"
     message = (
-        "{cause}. To let it join, run `cmkms cluster change` on a replica that signs. Until then the others sign "
-        "without it, if they are a majority"
+        "{cause}. To admit it, run `cmkms cluster change` on an active member. Until then, the others sign without "
+        "it if they form a majority"
     )
 
     cause: Problem
@@ -253,19 +254,19 @@ class JoinsAfterwards(Problem, frozen=True):
 
 class Changing(Problem, frozen=True):
     code = "members-changing"
-    message = "who signs is being changed: in a moment"
+    message = "a membership change is about to complete"
 
 
 class ChangeWaits(Problem, frozen=True):
     code = "members-changing"
-    message = "who signs is being changed: {cause}"
+    message = "a membership change is in progress: {cause}"
 
     cause: Problem
 
 
 class ApprovalsMissing(Problem, frozen=True):
     code = "members-changing"
-    message = "{missing} more {approvals} needed: run the same command on {missing} of {members}"
+    message = "{missing} more {approvals} needed; run the same command on {missing} of {members}"
 
     missing: int
     members: tuple[str, ...]
@@ -277,7 +278,7 @@ class ApprovalsMissing(Problem, frozen=True):
 
 class DealingShares(Problem, frozen=True):
     code = "members-changing"
-    message = "new key shares are being made"
+    message = "new key shares are being generated"
 
 
 class NewMemberOffline(Problem, frozen=True):
@@ -289,7 +290,7 @@ class NewMemberOffline(Problem, frozen=True):
 
 class NewMemberUnusable(Problem, frozen=True):
     code = "members-changing"
-    message = "the guard of {member} cannot be used: {reason}"
+    message = "{member}'s guard cannot be used: {reason}"
 
     member: str
     reason: str
@@ -297,14 +298,14 @@ class NewMemberUnusable(Problem, frozen=True):
 
 class NewMemberNotReady(Problem, frozen=True):
     code = "members-changing"
-    message = "{member} did not say yet that it is ready to join"
+    message = "{member} has not yet reported that it is ready to join"
 
     member: str
 
 
 class TooFewNewMembers(Problem, frozen=True):
     code = "members-changing"
-    message = "{present} of the {needed} members are there that sign together then"
+    message = "only {present} of the {needed} members needed for the new quorum are online"
 
     present: int
     needed: int
@@ -312,7 +313,7 @@ class TooFewNewMembers(Problem, frozen=True):
 
 class TooFewOldMembers(Problem, frozen=True):
     code = "members-changing"
-    message = "{present} of the {needed} members are there that sign together now"
+    message = "only {present} of the {needed} members needed for the current quorum are online"
 
     present: int
     needed: int
@@ -320,14 +321,14 @@ class TooFewOldMembers(Problem, frozen=True):
 
 class MembersOffline(Problem, frozen=True):
     code = "members-changing"
-    message = "{members} is offline: start it again, or replace it first, in a change of its own"
+    message = "{members} is offline; restart it, or replace it first in a separate change"
 
     members: tuple[str, ...]
 
 
 class MemberRejects(Problem, frozen=True):
     code = "members-changing"
-    message = "{member} says: {reason}"
+    message = "{member} reports: {reason}"
 
     member: str
     reason: str
@@ -335,7 +336,7 @@ class MemberRejects(Problem, frozen=True):
 
 class ClocksDiffer(Problem, frozen=True):
     code = "members-changing"
-    message = "{member} has another date than {local}: set their clocks"
+    message = "the clocks of {member} and {local} differ; synchronize them"
 
     member: str
     local: str

@@ -1,4 +1,4 @@
-"""Problems with this machine's listening sockets, with reaching other guards, and with the RPC endpoints of nodes."""
+"""Problems with this host's listening sockets, with reaching other guards, and with RPC endpoints."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from cmkms.problems.problem import Problem
 class ListensOnLoopback(Problem, frozen=True):
     code = "this-machine"
     message = (
-        "{address}: only this machine can connect, because {host} is {ip} here. Write `:{port}` there, which is all "
-        "interfaces, and restart"
+        "{address} is reachable only from this host, because {host} resolves to {ip} here. Use `:{port}` to listen "
+        "on all interfaces, and restart"
     )
 
     address: str
@@ -20,7 +20,7 @@ class ListensOnLoopback(Problem, frozen=True):
 
 class PeerPortUnusable(Problem, frozen=True):
     code = "this-machine"
-    message = "raft_addr {cause}"
+    message = "raft_addr: {cause}"
 
     cause: Problem
 
@@ -28,8 +28,8 @@ class PeerPortUnusable(Problem, frozen=True):
 class RpcRateLimited(Problem, frozen=True):
     code = "rpc-fails"
     message = (
-        "{endpoint}: {call} failed with HTTP {status}: it limits the rate of requests; exempt the replicas, or use a "
-        "sentry of your own"
+        "{endpoint}: {call} was rate-limited (HTTP {status}); exempt the replicas from the limit, or use your own "
+        "sentry"
     )
 
     endpoint: str
@@ -44,7 +44,7 @@ class NodeCatchingUp(Problem, frozen=True):
 
 class NodeHasNoRecentBlock(Problem, frozen=True):
     code = "rpc-fails"
-    message = "its newest block is {age} old. The chain is halted, or that node has no peers"
+    message = "its latest block is {age} old, so either the chain is halted or the node has no peers"
 
     age: str
 

@@ -1,4 +1,4 @@
-"""A problem as a value, with its remedy as data, and the only code that turns either into text."""
+"""The `Problem` and `Remedy` types, and the only code that renders them as text."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from msgspec.structs import astuple
 
 EVERY_REPLICA: Final = "every replica"
 ANY_REPLICA: Final = "one replica"
-"""Values of `Remedy.replica`. A replica id cannot contain a space."""
+"""Special values of `Remedy.replica`, which cannot collide with a replica ID because they contain a space."""
 
 
 class Remedy(Struct, frozen=True, omit_defaults=True):
-    """A command that ends a problem.
+    """A command that resolves a problem.
 
     Attributes:
-        command: Its words, unquoted.
-        replica: Where to run it: a replica id, `EVERY_REPLICA`, `ANY_REPLICA`, or empty for where the problem is.
-        first: What the operator must do or check before, which no command can.
+        command: The command's arguments, unquoted.
+        replica: Where to run it: a replica ID, `EVERY_REPLICA`, `ANY_REPLICA`, or empty for the affected replica.
+        first: A manual step or check that the operator must complete beforehand.
     """
 
     command: tuple[str, ...]
@@ -28,23 +28,23 @@ class Remedy(Struct, frozen=True, omit_defaults=True):
     first: str = ""
 
     def render(self, here: str = "") -> str:
-        """Return it for an operator who is at the replica `here`, quoted so that it can be pasted into a shell."""
+        """Format the remedy for an operator on the replica `here`, quoted so that it can be pasted into a shell."""
         first = f"{self.first}, then " if self.first else ""
         where = f" on {self.replica}" if self.replica not in {"", here} else ""
         return f"{first}`{shlex.join(self.command)}`{where}"
 
 
 class Problem(Struct, frozen=True):
-    """A condition that an operator may have to know about. Each subclass is one message, and its fields the parameters.
+    """A condition to report to an operator. Each subclass is one message, whose parameters are its fields.
 
-    The templates name fields or properties in braces. A tuple is shown as a list, which the format `and` or `or`
-    ends with that word, and `are` with the verb.
+    Templates refer to fields or properties in braces. A tuple is rendered as a comma-separated list. The format specs
+    `and` and `or` put that word before the last item, and `are` also appends "is" or "are".
 
     Attributes:
-        code: The stable name of its entry in `manual.toml`. Problems with the same cause and cure share one.
-        message: The template of its text. `{run}` stands for the command.
-        command: The template of the command that ends it, if there is one. Each word stays one word when filled in.
-        run_on: The template of `Remedy.replica`.
+        code: The stable name of its entry in `manual.toml`, shared by problems with the same cause and remedy.
+        message: The message template, in which `{run}` stands for the command.
+        command: The template for the command that resolves it, if any. Each word remains one argument.
+        run_on: The template for `Remedy.replica`.
         first: See `Remedy.first`.
     """
 
@@ -59,13 +59,13 @@ class Problem(Struct, frozen=True):
 
     @property
     def causes(self) -> tuple[Problem, ...]:
-        """The problems among its parameters."""
+        """The problems nested in this one's parameters."""
         values = (value if isinstance(value, tuple) else (value,) for value in astuple(self))
         return tuple(item for items in values for item in items if isinstance(item, Problem))
 
     @property
     def remedy(self) -> Remedy | None:
-        """Its command, or else the first one of its causes."""
+        """This problem's remedy, or else the first one among its causes."""
         if not self.command:
             return next(filter(None, (cause.remedy for cause in self.causes)), None)
         parameters = _Parameters(self)
@@ -100,7 +100,7 @@ class _List:
 
 
 class Verbatim(Problem, frozen=True):
-    """A text from outside the catalogue: the message of an exception, or the reason that a peer has sent."""
+    """Text from outside the catalog, such as an exception's message or a reason sent by a peer."""
 
     code = "verbatim"
     message = "{text}"
@@ -116,16 +116,16 @@ class Several(Problem, frozen=True):
 
 
 def all_of(problems: Iterable[Problem | None]) -> Problem | None:
-    """Combine the problems that exist into one."""
+    """Combine the problems that are not None into one, or return None if there are none."""
     found = tuple(filter(None, problems))
     return Several(found) if len(found) > 1 else next(iter(found), None)
 
 
 def problem_of(error: BaseException) -> Problem:
-    """Return the problem that an error was raised with, or else its message."""
+    """Return the problem that an exception was raised with, or wrap its message in `Verbatim`."""
     return error.args[0] if error.args and isinstance(error.args[0], Problem) else Verbatim(str(error))
 
 
 def text_of(problem: Problem | None) -> str:
-    """Return the text for a JSON field or a peer message, in which an empty string stands for no problem."""
+    """Return a problem's text for a JSON field or peer message, where an empty string means no problem."""
     return "" if problem is None else str(problem)

@@ -1,7 +1,7 @@
-"""Why new key shares are not dealt.
+"""Conditions that delay or prevent a DKG or resharing session.
 
-The text of an objection is also sent to the replica that proposed the session, so it speaks of the local replica as
-"it" and "there".
+An objection is also sent to the replica that proposed the session, so its text refers to the local replica as "it" and
+"there".
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ class SharesWait(Problem, frozen=True):
 
 class FingerprintMissing(SharesWait, frozen=True):
     message = (
-        "{replicas} has no fingerprint in the peer list of {me}, and gets no share: write its line there as `cmkms "
-        "identity show` prints it"
+        "{replicas} cannot receive a share without a fingerprint in {me}'s peer list; add the entry that `cmkms "
+        "identity show` prints there"
     )
 
     replicas: tuple[str, ...]
@@ -31,19 +31,20 @@ class FingerprintMissing(SharesWait, frozen=True):
 
 
 class IdentityMismatch(SharesWait, frozen=True):
-    message = "{replicas} has another identity key than the list of {me}, and gets no share"
+    message = "{replicas} cannot receive a share because its identity key does not match {me}'s peer list"
 
     replicas: tuple[str, ...]
     me: str
 
 
 class SingleHolder(SharesWait, frozen=True):
-    message = "one machine alone would have the whole key"
+    message = "a single host would hold the whole key"
 
 
 class OtherListsDiffer(SharesWait, frozen=True):
     message = (
-        "new shares wait: run the same command on {replicas}. Here it is {members}, of whom {threshold} sign together"
+        "resharing is on hold until you run the same command on {replicas}. This replica's list is {members}, with a "
+        "threshold of {threshold}"
     )
 
     replicas: tuple[str, ...]
@@ -52,7 +53,7 @@ class OtherListsDiffer(SharesWait, frozen=True):
 
 
 class MembersNotListed(SharesWait, frozen=True):
-    message = "{replicas} signs, and is not in the list of {me}: {run} there"
+    message = "{replicas} is a member but is not in {me}'s peer list; run {run} there"
     command = "cmkms cluster add LINE"
     run_on = "{me}"
 
@@ -61,19 +62,19 @@ class MembersNotListed(SharesWait, frozen=True):
 
 
 class FormerMembersListed(SharesWait, frozen=True):
-    message = "{replicas} does not sign: {run} on {me}"
+    message = "{replicas} is no longer a member; run {run} on {me}"
 
     replicas: tuple[str, ...]
     me: str
 
     @property
     def remedy(self) -> Remedy:
-        # A template cannot expand a tuple to several words.
+        # A template cannot expand a tuple into several arguments.
         return Remedy(("cmkms", "cluster", "remove", *self.replicas), self.me)
 
 
 class ListOutdated(SharesWait, frozen=True):
-    message = "the shares are not renewed: {differences}"
+    message = "the shares cannot be renewed: {differences}"
 
     differences: tuple[Problem, ...]
 
@@ -82,7 +83,7 @@ class ListOutdated(SharesWait, frozen=True):
 
 
 class PublicKeyNeeded(SharesWait, frozen=True):
-    message = "type it on {me}: {command_line}"
+    message = "run this on {me}: {command_line}"
     command = "cmkms init --shares --chain-id {chain_id} --public-key KEY"
     run_on = "{me}"
 
@@ -95,33 +96,33 @@ class PublicKeyNeeded(SharesWait, frozen=True):
 
 
 class KeyExistsElsewhere(SharesWait, frozen=True):
-    message = "the others have a key already: {how_to_join}"
+    message = "the other replicas already have a key; {how_to_join}"
 
     how_to_join: Problem
 
 
 class FoundersOffline(SharesWait, frozen=True):
-    message = "the key is made when all who are to hold it have met; not connected: {replicas}"
+    message = "the key will be generated once all holders are connected; still missing: {replicas}"
 
     replicas: tuple[str, ...]
 
 
 class RecipientsOffline(SharesWait, frozen=True):
-    message = "the shares are not renewed: {replicas} not connected"
+    message = "the shares cannot be renewed while these replicas are offline: {replicas}"
 
     replicas: tuple[str, ...]
 
 
 class HoldersOffline(SharesWait, frozen=True):
-    message = "too few holders of a share are connected; missing: {replicas}"
+    message = "too few share holders are connected; missing: {replicas}"
 
     replicas: tuple[str, ...]
 
 
 class TooFewDealers(SharesWait, frozen=True):
     message = (
-        "{threshold} holders of a share are needed, and {count} are connected ({connected}): with fewer the key is "
-        "lost. Bring back others of {holders}"
+        "{threshold} share holders are needed, but only {count} are connected ({connected}). The key is lost unless "
+        "you bring back more of {holders}"
     )
 
     threshold: int
@@ -134,104 +135,104 @@ class TooFewDealers(SharesWait, frozen=True):
 
 
 class NoLocalShare(SharesWait, frozen=True):
-    message = "this replica has no share to deal from: run this on another one"
+    message = "this replica has no share to reshare; run this on another replica"
 
 
 class NotAParty(SharesWait, frozen=True):
-    message = "those who stay make new shares"
+    message = "the remaining members are generating new shares"
 
 
 # ---------------------------------------------------------------------------------------------- objections to a session
 
 
 class RecipientsNotListed(SharesWait, frozen=True):
-    message = "its list is {listed}, not {proposed}: run the same command there"
+    message = "its peer list is {listed}, not {proposed}; run the same command there"
 
     listed: tuple[str, ...]
     proposed: tuple[str, ...]
 
 
 class ThresholdDiffers(SharesWait, frozen=True):
-    message = "{typed} sign together by what was typed there, not {proposed}: run the same command there"
+    message = "its approved threshold is {typed}, not {proposed}; run the same command there"
 
     typed: int
     proposed: int
 
 
 class RecipientsLeftOut(SharesWait, frozen=True):
-    message = "{replicas} would get no share"
+    message = "{replicas} would not receive a share"
 
     replicas: tuple[str, ...]
 
 
 class SplitNotOrdered(SharesWait, frozen=True):
-    message = "it keeps the whole key: run {run} there, too"
+    message = "it is keeping the whole key; run {run} there too"
     command = "cmkms cluster change --shares"
 
 
 class SharesAreNewer(SharesWait, frozen=True):
-    message = "it has newer shares already"
+    message = "it already has newer shares"
 
 
 class TooManyUnconfirmed(SharesWait, frozen=True):
-    message = "too many new shares were made that not all have stored; {run} there takes others"
+    message = "too many share sets were generated that not every holder has stored; run {run} there to accept more"
     command = "cmkms shares renew"
 
 
 class DifferentKey(SharesWait, frozen=True):
-    message = "it has another key"
+    message = "it has a different key"
 
 
 class UnknownPublicKey(SharesWait, frozen=True):
-    message = "it does not know this public key: {how_to_join}"
+    message = "it does not know this public key; {how_to_join}"
 
     how_to_join: Problem
 
 
 class SourceSharesMissing(SharesWait, frozen=True):
-    message = "it does not have the shares that are to be renewed"
+    message = "it does not have the share set to be renewed"
 
 
 class LeavingDealers(SharesWait, frozen=True):
-    message = "those who stay deal"
+    message = "only the remaining members may act as dealers"
 
 
 class UnexpectedPlan(SharesWait, frozen=True):
-    message = "the plan does not fit what it knows"
+    message = "the plan does not match its own state"
 
 
 # ----------------------------------------------------------------------------------------------------- during a session
 
 
 class DealingUnderWay(SharesWait, frozen=True):
-    message = "new shares are being made"
+    message = "new shares are being generated"
 
 
 class PartyRefused(SharesWait, frozen=True):
-    message = "{replica} takes no part: {quoted_reason}"
+    message = "{replica} declined to take part: {quoted_reason}"
 
     replica: str
     quoted_reason: str
 
 
 class PartyReportsFailure(SharesWait, frozen=True):
-    message = "{replica} says: {quoted_reason}"
+    message = "{replica} reports: {quoted_reason}"
 
     replica: str
     quoted_reason: str
 
 
 class PartyReplaced(SharesWait, frozen=True):
-    message = "{replica} is another machine than a moment ago"
+    message = "{replica}'s identity changed during the session"
 
     replica: str
 
 
 class PartiesTimedOut(SharesWait, frozen=True):
-    message = "nothing was heard in time from {replicas}"
+    message = "timed out waiting for {replicas}"
 
     replicas: tuple[str, ...]
 
 
 class ListChanged(SharesWait, frozen=True):
-    message = "another list was typed here"
+    message = "the operator changed this replica's peer list"

@@ -1,4 +1,4 @@
-"""Why a chain cannot sign, or is in danger. Each of these codes is a value of `code` in the status."""
+"""Reasons that a chain cannot sign or is at risk of double-signing. Each code can appear as `code` in the status."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cmkms.problems.problem import EVERY_REPLICA, Problem
 class RivalCluster(Problem, frozen=True):
     code = "another-signer"
     message = (
-        "another signer uses this key: {replicas:and}, which does not belong to this cluster. Stop that signer "
+        "another signer is using this key: {replicas:and}, which is not part of this cluster. Stop that signer "
         "permanently"
     )
 
@@ -20,8 +20,8 @@ class RivalCluster(Problem, frozen=True):
 class SignedElsewhere(Problem, frozen=True):
     code = "another-signer"
     message = (
-        "another signer uses this key: the chain has its signature at height {height}, which no replica has made. "
-        "Stop that signer permanently"
+        "another signer is using this key: the chain has a signature at height {height} that no replica issued. Stop "
+        "that signer permanently"
     )
 
     height: int
@@ -30,8 +30,8 @@ class SignedElsewhere(Problem, frozen=True):
 class NodeTaken(Problem, frozen=True):
     code = "node-taken"
     message = (
-        "the node at {address} uses another signer, or does not respond. Stop that signer permanently, or restart the"
-        " node"
+        "the node at {address} is using another signer or is not responding. Stop that signer permanently, or "
+        "restart the node"
     )
 
     address: str
@@ -40,8 +40,8 @@ class NodeTaken(Problem, frozen=True):
 class NodePerhapsTaken(Problem, frozen=True):
     code = "node-taken"
     message = (
-        "the node at {address} uses another signer, or does not respond, unless {offline:or} serves it. Stop that "
-        "signer permanently, or restart the node"
+        "the node at {address} is using another signer or is not responding, unless {offline:or} is serving it. Stop "
+        "that signer permanently, or restart the node"
     )
 
     address: str
@@ -50,15 +50,13 @@ class NodePerhapsTaken(Problem, frozen=True):
 
 class OldSignerSigns(Problem, frozen=True):
     code = "not-ready"
-    message = (
-        "the old signer is still signing with this key. Stop that signer first, and make sure that it cannot restart"
-    )
+    message = "the old signer is still signing with this key. Stop it first, and make sure it cannot restart"
 
 
 class NodeUsesOldSigner(Problem, frozen=True):
     code = "not-ready"
     message = (
-        "the node at {address} still uses the old signer. Stop that signer first, and make sure that it cannot restart"
+        "the node at {address} is still using the old signer. Stop that signer first, and make sure it cannot restart"
     )
 
     address: str
@@ -83,7 +81,7 @@ class KeyFails(Problem, frozen=True):
 
 class LeaderKeyFails(Problem, frozen=True):
     code = "key-fails"
-    message = "{leader} is the leader, and its key does not sign: {cause}"
+    message = "{leader} is the leader, but its key cannot sign: {cause}"
 
     leader: str
     cause: Problem
@@ -99,7 +97,7 @@ class AtReplica(Problem, frozen=True):
 
 class TooFew(Problem, frozen=True):
     code = "too-few"
-    message = "{needed} of {members} replicas must sign together; {lacking}"
+    message = "{needed} of {members} replicas are needed to sign; {lacking}"
 
     needed: int
     members: int
@@ -108,7 +106,7 @@ class TooFew(Problem, frozen=True):
 
 class CutOff(Problem, frozen=True):
     code = "no-leader"
-    message = "cut off: {heard} of {voters} replicas are heard"
+    message = "partitioned: only {heard} of {voters} replicas are reachable"
 
     heard: int
     voters: int
@@ -116,26 +114,26 @@ class CutOff(Problem, frozen=True):
 
 class Electing(Problem, frozen=True):
     code = "no-leader"
-    message = "no replica is the leader: an election is under way"
+    message = "there is no leader; an election is in progress"
 
 
 class LeaderCutOff(Problem, frozen=True):
     code = "leader-cut-off"
-    message = "{leader} is the leader, and does not reach enough replicas"
+    message = "{leader} is the leader, but cannot reach a quorum"
 
     leader: str
 
 
 class Unanswered(Problem, frozen=True):
     code = "no-answer"
-    message = "a node has waited {seconds:.0f} s for a signature: see the log of the leader"
+    message = "a node has been waiting {seconds:.0f} s for a signature; check the leader's log"
 
     seconds: float
 
 
 class UnansweredWithoutReplica(Problem, frozen=True):
     code = "no-answer"
-    message = "a node has waited {seconds:.0f} s for a signature: a missing replica may be needed for it ({lacking})"
+    message = "a node has been waiting {seconds:.0f} s for a signature, which may require a missing replica ({lacking})"
 
     seconds: float
     lacking: tuple[Problem, ...]
@@ -143,7 +141,7 @@ class UnansweredWithoutReplica(Problem, frozen=True):
 
 class ReachesNoNode(Problem, frozen=True):
     code = "reaches-no-node"
-    message = "it reaches no node, so it cannot replace another replica: run {run} there"
+    message = "it cannot reach any node, so it could not take over from another replica; run {run} there"
     command = "cmkms doctor"
     run_on = "{replica}"
 
@@ -153,11 +151,11 @@ class ReachesNoNode(Problem, frozen=True):
 class NotListed(Problem, frozen=True):
     code = "not-listed"
     message = (
-        "this machine is not known to {peers}. If others sign already, run {run} there, with the line that `cmkms "
-        "identity show` prints here"
+        "this host is not known to {peers}. If the cluster is already active, run {run} there, with the line that "
+        "`cmkms identity show` prints here"
     )
     command = "cmkms cluster add LINE"
-    run_on = "a replica that signs"
+    run_on = "an active member"
 
     peers: tuple[str, ...]
 
@@ -165,8 +163,8 @@ class NotListed(Problem, frozen=True):
 class TurnedAway(Problem, frozen=True):
     code = "turned-away"
     message = (
-        "this machine was replaced by another one, or removed: {peers} run, and do not accept it. Then stop it "
-        "permanently: {run}"
+        "this host has been replaced or removed: it is being rejected by {peers}. If that was intended, stop it "
+        "permanently with {run}"
     )
     command = "sudo systemctl disable --now cmkms"
 
@@ -175,7 +173,7 @@ class TurnedAway(Problem, frozen=True):
 
 class Removed(Problem, frozen=True):
     code = "removed"
-    message = "{replica} was removed from {chains} and does not sign for it: stop it, and remove its key"
+    message = "{replica} was removed from {chains} and no longer signs for it; stop it and delete its key"
 
     replica: str
     chains: str
@@ -187,8 +185,8 @@ class Removed(Problem, frozen=True):
 class NodeHangs(Problem, frozen=True):
     code = "node-hangs"
     message = (
-        "the node at {address} does not respond: it asks no replica, and no other signer uses this key. Restart the "
-        "node"
+        "the node at {address} is not responding: it sends no requests to any replica, and no other signer is using "
+        "this key. Restart the node"
     )
 
     address: str
@@ -197,8 +195,8 @@ class NodeHangs(Problem, frozen=True):
 class NodeVotesNil(Problem, frozen=True):
     code = "node-votes-nil"
     message = (
-        "the node voted for no block (nil) at the last {heights} heights: it is too slow, or has lost its peers. "
-        "Check its log, CPU, disk and peers"
+        "the node voted nil at the last {heights} heights, so it is too slow or has lost its peers. Check its log, "
+        "CPU, disk and peers"
     )
 
     heights: int
@@ -207,8 +205,8 @@ class NodeVotesNil(Problem, frozen=True):
 class NodeQuiet(Problem, frozen=True):
     code = "node-quiet"
     message = (
-        "its node is connected, and has asked for nothing for {minutes:.0f} minutes: the chain stands still, the node"
-        " hangs, or the validator is jailed"
+        "its node is connected but has not requested a signature for {minutes:.0f} minutes: the chain is halted, the "
+        "node is hung, or the validator is jailed"
     )
 
     minutes: float
@@ -217,10 +215,11 @@ class NodeQuiet(Problem, frozen=True):
 class HeightSkipped(Problem, frozen=True):
     code = "height-skipped"
     message = (
-        "height {height} is skipped, because this key may have signed it, before a restore or in another signer, and "
-        "the chain seems to wait there. If it has signed nothing there: run {run}, then restart the node"
+        "height {height} is being skipped because this key may have signed it, before a restore or through another "
+        "signer, and the chain appears to be waiting there. If the key has not signed at that height, run {run}, "
+        "then restart the node"
     )
-    command = "cmkms cluster begin"
+    command = "cmkms cluster activate"
 
     height: int
 
@@ -228,12 +227,12 @@ class HeightSkipped(Problem, frozen=True):
 class NodeTooHigh(Problem, frozen=True):
     code = "node-too-high"
     message = (
-        "the node asks for height {asked}, too far above {signed}, where the key signed last. If the chain is really "
-        "there, stop each replica in turn and run {run}"
+        "the node is requesting height {asked}, which is too far above the last signed height, {signed}. If the "
+        "chain really is at that height, stop each replica in turn and run {run}"
     )
     command = "cmkms chain allow-height {chain} {asked}"
     run_on = EVERY_REPLICA
-    first = "only if the chain is really at that height: stop the replica"
+    first = "check that the chain really is at that height and stop the replica"
 
     chain: str
     asked: int
@@ -242,7 +241,7 @@ class NodeTooHigh(Problem, frozen=True):
 
 class StartsLater(Problem, frozen=True):
     code = "starts-later"
-    message = "signing starts at height {first_height}, as you set with `--above`; the node is at {asked}"
+    message = "signing starts at height {first_height}, as set by `--above`; the node is at {asked}"
 
     first_height: int
     asked: int
@@ -251,8 +250,8 @@ class StartsLater(Problem, frozen=True):
 class RoundBehind(Problem, frozen=True):
     code = "round-behind"
     message = (
-        "the node asks for round {asked} of height {height}, and the key has signed up to round {signed}. Nothing has"
-        " to be done: signing continues in round {next_round}"
+        "the node is requesting round {asked} of height {height}, but the key has signed up to round {signed}. No "
+        "action is needed; signing resumes in round {next_round}"
     )
 
     height: int
@@ -264,8 +263,8 @@ class RoundBehind(Problem, frozen=True):
 class NodeBehind(Problem, frozen=True):
     code = "node-behind"
     message = (
-        "the node asks for height {asked}, and the key has signed up to {signed}: the node is behind, or was restored"
-        " from a backup"
+        "the node is requesting height {asked}, but the key has signed up to {signed}, so the node is behind or was "
+        "restored from a backup"
     )
 
     asked: int
@@ -275,12 +274,12 @@ class NodeBehind(Problem, frozen=True):
 class ChainReset(Problem, frozen=True):
     code = "chain-reset"
     message = (
-        "the node asks for height 1, and the key has signed up to {signed}: the chain has begun again. Only if this "
-        "is a test network that was reset, run on every replica {run}"
+        "the node is requesting height 1, but the key has signed up to {signed}, so the chain has restarted. Only if "
+        "this is a testnet that was reset, run {run} on every replica"
     )
-    command = "cmkms cluster lower --to 0 {chain}"
+    command = "cmkms cluster reset-watermark --to 0 {chain}"
     run_on = EVERY_REPLICA
-    first = "make sure that this is a test network that was reset"
+    first = "make sure that this is a testnet that was reset"
 
     chain: str
     signed: int
@@ -289,11 +288,11 @@ class ChainReset(Problem, frozen=True):
 class StandaloneChainReset(Problem, frozen=True):
     code = "chain-reset"
     message = (
-        "the node asks for height 1, and the key has signed up to {signed}: the chain has begun again. Only if this "
-        "is a test network that was reset, stop this replica, and run {run}"
+        "the node is requesting height 1, but the key has signed up to {signed}, so the chain has restarted. Only if "
+        "this is a testnet that was reset, stop this replica and run {run}"
     )
     command = "cmkms guard replace --lower --above 0 {chain}"
-    first = "only if this is a test network that was reset: stop this replica"
+    first = "make sure that this is a testnet that was reset and stop this replica"
 
     chain: str
     signed: int
@@ -305,8 +304,8 @@ class StandaloneChainReset(Problem, frozen=True):
 class NoValidator(Problem, frozen=True):
     code = "no-validator"
     message = (
-        "this key is not among the validators of the chain, so its votes do not count: the validator is not created "
-        "yet, has too little stake, or has another key (`cmkms key show`)"
+        "this key is not in the chain's validator set, so its votes do not count: the validator has not been "
+        "created, has too little stake, or uses a different key (see `cmkms key show`)"
     )
 
 
@@ -317,11 +316,11 @@ class Jailed(Problem, frozen=True):
 
 class JailedUntil(Problem, frozen=True):
     code = "jailed"
-    message = "this validator is jailed, so its votes do not count. It can unjail from {time} UTC"
+    message = "this validator is jailed, so its votes do not count. It can be unjailed after {time} UTC"
 
     time: str
 
 
 class Tombstoned(Problem, frozen=True):
     code = "tombstoned"
-    message = "this validator is tombstoned for a double-sign, and can never return to the validator set"
+    message = "this validator was tombstoned for double-signing and can never rejoin the validator set"
