@@ -49,7 +49,7 @@ _NO_OP: Final = b"\x01"
 
 def _check_command(command: bytes) -> bytes:
     if command != _NO_OP and command[:1] != REGULAR:
-        raise ValueError("a command of a kind that is not used")
+        raise ValueError("unsupported command type")
     return command
 
 
@@ -166,7 +166,7 @@ Message = TermMessage | ShareView
 def _check_terms(*terms: int) -> None:
     """Check that terms never decrease along a log or exceed the leader's term."""
     if any(later < earlier for earlier, later in pairwise(terms)):
-        raise ValueError("the terms in it do not rise")
+        raise ValueError("its terms are out of order")
 
 
 def _check_append(message: AppendEntries) -> None:
@@ -177,7 +177,9 @@ def _check_install(message: InstallView) -> None:
     _check_terms(message.first.term, message.second.term, message.term)
     if message.first_index > message.commit_index:
         # pysyncobj would count up to this index one step at a time.
-        raise ValueError(f"it begins at {message.first_index}, above what is committed ({message.commit_index})")
+        raise ValueError(
+            f"it starts at index {message.first_index}, which is above the commit index ({message.commit_index})"
+        )
 
 
 MESSAGES: Final = OneOf[Message](
@@ -200,12 +202,12 @@ def encode(message: Message) -> bytes:
     """Encode a message. Any exception indicates a bug."""
     data = _VERSION + MESSAGES.write(message)
     if len(data) > MAX_MESSAGE_BYTES:
-        raise ValueError(f"a message of {len(data)} bytes, at most {MAX_MESSAGE_BYTES} are possible")
+        raise ValueError(f"the message is {len(data)} bytes long, but the limit is {MAX_MESSAGE_BYTES}")
     return data
 
 
 def decode(data: bytes) -> Message:
     """Decode a message. Raises `PeerError` for anything that `encode` could not have produced."""
     if len(data) > MAX_MESSAGE_BYTES or data[:1] != _VERSION:
-        raise PeerProtocolError(f"a message of the election: {len(data)} bytes of version {data[:1].hex() or 'none'}")
-    return MESSAGES.unpack(data, "a message of the election", len(_VERSION))
+        raise PeerProtocolError(f"invalid election message: {len(data)} bytes, version {data[:1].hex() or 'none'}")
+    return MESSAGES.unpack(data, "an election message", len(_VERSION))

@@ -89,7 +89,7 @@ class Leadership:
         check_audited()
         self._wall = wall
         if me not in members or len(set(members)) != len(members):
-            raise BrokenInvariantError(f"{me} is not once among the members {members}")
+            raise BrokenInvariantError(f"the members {members} must be unique and include {me}")
         self.members = frozenset(members)
         """The voting members."""
         self._connected: set[str] = set()
@@ -212,7 +212,7 @@ class Leadership:
     def _run(self, call: Callable[[], None]) -> None:
         """Run a call now, or queue it behind the current one, because pysyncobj is not re-entrant."""
         if len(self._calls) >= _MAX_CALLS:
-            raise BrokenInvariantError("calls come from inside of calls, without end")
+            raise BrokenInvariantError("re-entrant call queue overflowed")
         self._calls.append(call)
         if self._running:
             return
@@ -315,14 +315,14 @@ class Leadership:
         if isinstance(message, InstallView):
             View.decode(message.view)
         if isinstance(message, AppendEntries) and not self._raft.has_room_for(message):
-            raise PeerError(f"{member}: fills the log with what it never commits")
+            raise PeerError(f"{member}: is filling the log with entries that it never commits")
         newest = message.term
         if isinstance(message, AnswerPreVote):
             newest = max(newest, message.own_term)
         if isinstance(message, InstallView) and message.first_index > _ENTRIES_A_SECOND * self._wall():
-            raise PeerError(f"{member}: has a log of {message.first_index} entries, more than anybody can have written")
+            raise PeerError(f"{member}: reports an impossibly long log of {message.first_index} entries")
         if newest > max(self.term + _MAX_TERMS_AHEAD, _TERMS_A_SECOND * self._wall()):
-            raise PeerError(f"{member}: sent term {newest}, but the newest known one is {self.term}")
+            raise PeerError(f"{member}: sent term {newest}, but the latest known term is {self.term}")
 
     def _send_message(self, member: str, message: Message) -> bool:
         return self._send(member, encode(message))

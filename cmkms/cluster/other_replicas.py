@@ -128,7 +128,7 @@ class OtherReplicas(Struct):
     def absent(self) -> dict[str, str]:
         """Return the members that are not connected, each with a reason."""
         missing = [member for member in self.members if member != self.me and member not in self._connected]
-        return {member: "not connected any more" if member in self._seen else "never seen" for member in missing}
+        return {member: "no longer connected" if member in self._seen else "never seen" for member in missing}
 
     @property
     def heard(self) -> int:
@@ -257,10 +257,13 @@ def differences(other: OtherReplica, ours: Mapping[KeyId, bytes]) -> tuple[str, 
     """Describe how a peer's chains differ from ours. `ours` maps each key ID to its key hash."""
     theirs = {claim.chain_id: claim.key_hash for claim in other.guards.values()}
     here, there = {*map(chain_of, ours)}, {*map(chain_of, theirs)}
-    found = [f"chain {chain} is not configured at {other.member}" for chain in here - there]
-    found += [f"chain {quoted(chain)} is configured only at {other.member}" for chain in there - here]
+    found = [f"chain {chain} is not configured on {other.member}" for chain in here - there]
+    found += [f"chain {quoted(chain)} is configured only on {other.member}" for chain in there - here]
     found += [
-        f"chain {chain_of(key_id)} has another consensus key at {other.member}: every replica needs the same key file"
+        (
+            f"chain {chain_of(key_id)} has a different consensus key on {other.member}; every replica needs the "
+            "same key file"
+        )
         for key_id in ours.keys() & theirs.keys()
         if ours[key_id] != theirs[key_id]
     ]

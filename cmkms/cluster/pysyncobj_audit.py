@@ -34,4 +34,6 @@ def check_audited() -> None:
         raise OperatorError(f"pysyncobj is not installed; {_INSTALL}")
     package = Path(spec.origin).parent
     if source_digest(package) != AUDITED_SHA256:
-        raise OperatorError(f"{package}: this pysyncobj is not the one that cmkms was made and tested with; {_INSTALL}")
+        raise OperatorError(
+            f"the pysyncobj in {package} is not the version that cmkms was developed and tested with; {_INSTALL}"
+        )

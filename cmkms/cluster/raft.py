@@ -295,14 +295,14 @@ class Raft(SyncObj):
                 return AppendEntries(term, self._clock(), commit, previous, previous_term, included)
             case {"type": "next_node_idx", "next_node_idx": index, "reset": reset, "success": success}:
                 if self._acknowledging is None:
-                    raise BrokenInvariantError("pysyncobj acknowledges a message that was not sent")
+                    raise BrokenInvariantError("pysyncobj acknowledged a message that was never sent")
                 return Acknowledge(self._acknowledging.term, self._acknowledging.sent, index, reset, success)
             case {"type": "request_vote", "term": term}:
                 return RequestVote(term, self.end, self._transfer)
             case {"type": "response_vote", "term": term}:
                 return GrantVote(term)
             case _:
-                raise BrokenInvariantError(f"pysyncobj sends {message.get('type')}, which cannot be encoded")
+                raise BrokenInvariantError(f"pysyncobj tried to send {message.get('type')}, which cannot be encoded")
 
     def _changed(self, before: int, after: int) -> None:
         if _RAFT_STATE.LEADER in {before, after}:

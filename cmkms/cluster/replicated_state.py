@@ -62,7 +62,7 @@ class _Content(NamedTuple):
 
 def _check_signed(data: bytes) -> bytes:
     if not data:
-        raise ValueError("nothing is signed in it")
+        raise ValueError("it has empty sign-bytes or an empty signature")
     return data
 
 
@@ -117,7 +117,7 @@ class View:
     def decode(data: bytes) -> View:
         """Decode the output of `encode`. Raises `PeerError` if the data is invalid."""
         if len(data) > MAX_VIEW_BYTES or data[:1] != _VERSION:
-            raise PeerProtocolError(f"a view: {len(data)} bytes of version {data[:1].hex() or 'none'}")
+            raise PeerProtocolError(f"invalid view: {len(data)} bytes, version {data[:1].hex() or 'none'}")
         content = _CONTENT.unpack(data, "a view", len(_VERSION))
         return View({chain.chain_id: chain.state for chain in content.chains}, max(content.leases, default=None))
 

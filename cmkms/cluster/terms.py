@@ -57,7 +57,7 @@ class FileTermStore:
             return TermVote(0, None)
         except CmkmsError as error:
             self._warn(
-                f"{self._path} is ignored. Elections start from term 0, and signatures do not depend on it: {error}"
+                f"ignoring {self._path}; elections restart from term 0, which does not affect signatures: {error}"
             )
             return TermVote(0, None)
 
@@ -67,7 +67,8 @@ class FileTermStore:
             write_durably(self._path, _encode(vote))
         except DiskError as error:
             self._warn(
-                f"a restart may forget the election of term {vote.term}. Signatures do not depend on it: {error}"
+                f"cannot save the election state for term {vote.term}, so a restart may lose it; this does not affect "
+                f"signatures: {error}"
             )
 
 
@@ -80,6 +81,6 @@ def _decode(data: bytes) -> TermVote:
     """Decode the output of `_encode`. Raises `PeerProtocolError` if the data is invalid."""
     body = data[:-4]
     if not body.startswith(_HEAD) or data[-4:] != U32.write(zlib.crc32(body)):
-        raise PeerProtocolError("it is damaged")
+        raise PeerProtocolError("the file is corrupt")
     vote = _TERM_VOTE.unpack(body, "term and vote", len(_HEAD))
     return TermVote(vote.term, vote.voted_for or None)

@@ -37,8 +37,9 @@ def fitting_ttl(round_trip: float) -> str:
 def too_short(ttl: float, round_trip: float) -> str:
     """Return the warning that `default_ttl` is too short for a round-trip time. Both arguments are in seconds."""
     return (
-        f"default_ttl, {ttl:g} s, is too short for replicas that are {round_trip:.2g} s apart, so votes may take two "
-        f'round trips. Write default_ttl = "{fitting_ttl(round_trip)}" on all replicas, and restart them together'
+        f"default_ttl ({ttl:g} s) is too short for a round-trip time of {round_trip:.2g} s between replicas, so votes "
+        f'may take two round trips; set default_ttl = "{fitting_ttl(round_trip)}" on all replicas and restart them '
+        "together"
     )
 
 

@@ -39,16 +39,16 @@ class Form(Generic[T]):
         try:
             value, end = self.read(data, start)
         except KeyError as error:
-            raise PeerProtocolError(f"{what}: {error} is not defined at this place") from None
+            raise PeerProtocolError(f"{what}: {error} is not a valid value for this field") from None
         except (struct.error, IndexError):
-            raise PeerProtocolError(f"{what}: it ends early, after {len(data)} bytes") from None
+            raise PeerProtocolError(f"{what}: truncated after {len(data)} bytes") from None
         except ValueError as error:
             raise PeerProtocolError(f"{what}: {error}") from None
         if end == (size := len(data)):
             return value
         if end > size:
-            raise PeerProtocolError(f"{what}: it ends early, after {size} bytes of {end}")
-        raise PeerProtocolError(f"{what}: {size - end} bytes too many")
+            raise PeerProtocolError(f"{what}: truncated after {size} of {end} bytes")
+        raise PeerProtocolError(f"{what}: {size - end} unexpected trailing bytes")
 
 
 class Fixed(Form[T]):
@@ -68,7 +68,7 @@ class Fixed(Form[T]):
     def write(self, value: T) -> bytes:
         packed: Any = value if self.put is None else self.put(value)
         if self._size and len(packed) != self._size:
-            raise ValueError(f"{len(packed)} bytes in a place for {self._size}")
+            raise ValueError(f"got {len(packed)} bytes, expected {self._size}")
         return self._struct.pack(packed)
 
     def read(self, data: bytes, at: int) -> tuple[T, int]:
@@ -154,7 +154,7 @@ def plain(limit: int, *, least: int = 0) -> Sized[str]:
 
     def check(data: bytes) -> str:
         if not _PLAIN.fullmatch(data) or len(data) < least:
-            raise ValueError("a name that is none of a replica or host")
+            raise ValueError("invalid replica or host name")
         return data.decode()
 
     return Sized("B", limit, str.encode, check)
@@ -197,7 +197,7 @@ def of_length(*lengths: int, as_hex: bool = False) -> Sized[Any]:
 
     def check(data: bytes) -> bytes:
         if len(data) not in lengths:
-            raise ValueError(f"{len(data)} bytes in a place for {' or '.join(map(str, lengths))}")
+            raise ValueError(f"got {len(data)} bytes, expected {' or '.join(map(str, lengths))}")
         return data
 
     if as_hex:
@@ -236,7 +236,7 @@ class OrNone(Form[T | None]):
         if data.startswith(self._none, at):
             return None, at + len(self._none)
         if not data.startswith(self._some, at):
-            raise ValueError("what may be missing is neither there nor missing")
+            raise ValueError("invalid presence marker for an optional value")
         return self._form.read(data, at + len(self._some))
 
 
@@ -322,10 +322,10 @@ class OneOf(Form[T]):
         if kind in self._values:
             return self._values[kind], at + 1
         if kind < self._optional_from:
-            raise ValueError(f"kind {kind} is not known")
+            raise ValueError(f"unknown kind {kind}")
         return cast("T", None), len(data)
 
 
 def _check_limit(number: int, limit: int) -> None:
     if number > limit:
-        raise ValueError(f"{number} in a place for {limit}")
+        raise ValueError(f"a length of {number} exceeds the limit of {limit}")

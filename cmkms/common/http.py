@@ -68,8 +68,8 @@ class TlsFailure(Enum):
     """The TLS errors for which we can suggest a fix."""
 
     UNTRUSTED = "its certificate is not trusted ({}); {}"
-    CLIENT_CERTIFICATE = "it needs a client certificate that it trusts; {}"
-    PLAINTEXT = "it does not speak TLS; check the port, or whether the address should begin with http://"
+    CLIENT_CERTIFICATE = "it requires a trusted client certificate; {}"
+    PLAINTEXT = "it does not speak TLS; check the port, and whether the URL should start with http://"
 
 
 def explain_tls(cause: Exception, remedies: TlsRemedies) -> Defect | None:

@@ -114,7 +114,7 @@ class Host:
 
 async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable[_Connection]]) -> _Connection:
     """Connect to the first address that accepts, retrying any that refused while another has yet to respond."""
-    failed: OSError = ConnectionRefusedError(errno.ECONNREFUSED, "nothing listens there")
+    failed: OSError = ConnectionRefusedError(errno.ECONNREFUSED, "nothing is listening there")
     untried, refused = [*hosts], list[str]()
     trying: dict[asyncio.Future[_Connection], str] = {}
     try:
@@ -201,9 +201,11 @@ async def _writable(sock: socket.socket, seconds: float | None) -> None:
 
 
 _ADVICE: Final = {
-    errno.EADDRINUSE: "another process listens there (see `ss -ltnp`); stop it, or choose another address",
-    errno.EACCES: "ports below 1024 need a privilege that a signer should not have; choose a higher port",
-    errno.EADDRNOTAVAIL: "no interface of this machine has that address, as behind a cloud's NAT",
+    errno.EADDRINUSE: (
+        "another process is listening on it (see `ss -ltnp`); stop that process or choose another address"
+    ),
+    errno.EACCES: "ports below 1024 require a privilege that a signer should not have; choose a higher port",
+    errno.EADDRNOTAVAIL: "no interface on this host has that address, which is common behind a cloud provider's NAT",
 }
 
 
@@ -225,7 +227,7 @@ async def listen(address: HostPort) -> socket.socket:
         why = _ADVICE.get(error.errno or 0, f"{error.strerror}; choose another address")
         if error.errno == errno.EADDRNOTAVAIL:
             why += _everywhere(address)
-    raise UnavailableError(f"{address}: cannot listen: {why}")
+    raise UnavailableError(f"cannot listen on {address}: {why}")
 
 
 def loopback_problem(address: HostPort, sock: socket.socket, others: Iterable[Iterable[str]] = ()) -> Problem | None:
@@ -242,7 +244,7 @@ def loopback_problem(address: HostPort, sock: socket.socket, others: Iterable[It
 
 
 def _everywhere(address: HostPort) -> str:
-    return f". Write `:{address.port}` there, which is all interfaces, and restart"
+    return f". Change the address to `:{address.port}` to listen on all interfaces, then restart"
 
 
 def _listen_everywhere(address: HostPort) -> socket.socket:

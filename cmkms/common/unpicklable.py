@@ -11,4 +11,4 @@ class Unpicklable:
     __slots__ = ()
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError(f"{type(self).__name__}: holds a secret, and is not pickled or copied")
+        raise TypeError(f"{type(self).__name__} holds a secret and cannot be pickled or copied")

@@ -39,8 +39,8 @@ class AlreadyThereError(OperatorError):
     """A key, or another file that must never be overwritten, already exists."""
 
     def __init__(self, place: object) -> None:
-        message = f"{place}: is there already, and is never overwritten"
-        super().__init__(f"{message}; move it away yourself if it is to be replaced")
+        message = f"{place} already exists and will not be overwritten"
+        super().__init__(f"{message}; move it out of the way if you want to replace it")
 
 
 class UnavailableError(CmkmsError):

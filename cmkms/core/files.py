@@ -46,7 +46,7 @@ def read_bounded(path: Path, max_bytes: int) -> bytes:
     try:
         found = os.fstat(descriptor)
         if not stat.S_ISREG(found.st_mode):
-            raise OperatorError(f"{path}: is not a regular file")
+            raise OperatorError(f"{path} is not a regular file")
         if found.st_size > max_bytes:
             raise OperatorError(too_long(path, found, max_bytes))
         return read_at_most(descriptor, path, max_bytes)
@@ -63,9 +63,12 @@ def read_at_most(descriptor: int, path: Path, max_bytes: int) -> bytes:
             chunks.append(chunk)
             room -= len(chunk)
     except OSError as error:
-        raise DiskError(f"{path}: reading failed: {error.strerror}") from error
+        raise DiskError(f"cannot read {path}: {error.strerror}") from error
     if room <= 0:
-        raise OperatorError(f"{path}: grew past {max_bytes} bytes while it was read; is something writing to it?")
+        raise OperatorError(
+            f"{path} grew past {max_bytes} bytes while it was being read; check whether another process is writing to "
+            "it"
+        )
     return b"".join(chunks)
 
 
@@ -102,7 +105,7 @@ def _written_beside(path: Path, data: bytes, mode: int) -> Generator[Path]:
     except FileExistsError:
         raise AlreadyThereError(path) from None
     except OSError as error:
-        raise DiskError(f"{path}: could not be written{why_denied(error)}") from error
+        raise DiskError(f"{path} could not be written{why_denied(error)}") from error
 
 
 def _write_synced(path: Path, data: bytes, mode: int) -> None:
@@ -123,7 +126,7 @@ def rename_durably(old: Path, new: Path) -> None:
         old.rename(new)
         _sync_directory(new.parent)
     except OSError as error:
-        raise DiskError(f"{old}: could not be renamed to {new.name}: {error.strerror}") from error
+        raise DiskError(f"cannot rename {old} to {new.name}: {error.strerror}") from error
 
 
 def remove_durably(path: Path) -> None:
@@ -132,7 +135,7 @@ def remove_durably(path: Path) -> None:
         path.unlink()
         _sync_directory(path.parent)
     except OSError as error:
-        raise DiskError(f"{path}: could not be removed{why_denied(error)}") from error
+        raise DiskError(f"{path} could not be removed{why_denied(error)}") from error
 
 
 def make_private_dir(path: Path, *, parents: bool = False) -> bool:
@@ -146,9 +149,9 @@ def make_private_dir(path: Path, *, parents: bool = False) -> bool:
     except FileExistsError:
         if path.is_dir():
             return False
-        raise DiskError(f"{path}: is in the way: a directory is needed here") from None
+        raise DiskError(f"{path} exists but is not a directory") from None
     except OSError as error:
-        raise DiskError(f"{path}: could not be made{why_denied(error)}") from error
+        raise DiskError(f"{path} could not be created{why_denied(error)}") from error
     return True
 
 
@@ -174,8 +177,8 @@ def why_denied(error: OSError) -> str:
     if not isinstance(error, PermissionError):
         return f": {error.strerror}{explain_limit(error)}"
     return (
-        f" by user {user_name(os.geteuid())}: {error.strerror}. All of a home has to belong to the user that cmkms "
-        f"runs as: run the command as that user, or `sudo chown -R USER HOME`"
+        f" by user {user_name(os.geteuid())}: {error.strerror}. Everything in the home directory must be owned by the "
+        "user that cmkms runs as: run the command as that user, or run `sudo chown -R USER HOME`"
     )
 
 
@@ -184,9 +187,12 @@ def why_unreadable(path: Path, error: OSError) -> str:
     if error.errno == errno.ENOENT:
         return f"{path}: no such file{hint_if_hidden(str(path)) if is_service() else ''}"
     if error.errno == errno.ELOOP:
-        return f"{path}: is a symbolic link; a secret is only read from a regular file, put the file itself there"
-    return f"{path}: cannot be read{why_denied(error)}"
+        return (
+            f"{path} is a symbolic link, but secrets are read only from regular files; replace the link with the "
+            "file itself"
+        )
+    return f"{path} cannot be read{why_denied(error)}"
 
 
 def too_long(path: Path, found: os.stat_result, max_bytes: int) -> str:
-    return f"{path}: {found.st_size} bytes long, expected at most {max_bytes}; is it the right file?"
+    return f"{path} is {found.st_size} bytes long, but the limit is {max_bytes}; check that it is the right file"

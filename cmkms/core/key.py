@@ -76,11 +76,11 @@ class GuardedKey:
     def sign_vote(self, granted: Granted, on_signature: OnSignature) -> None:
         """Sign a vote or proposal. Raises `BrokenInvariantError` unless a quorum has accepted it."""
         if not granted.has_quorum(self._key_hash):
-            raise BrokenInvariantError("a vote is to be signed that no majority of the guards has accepted")
+            raise BrokenInvariantError("attempt to sign a vote that a majority of guards has not accepted")
         self._sign(granted.sign_bytes, on_signature)
 
     def sign_other(self, message: bytes, on_signature: OnSignature) -> None:
         """Sign a message that is not a vote or proposal. Raises `BrokenInvariantError` if it may be one."""
         if is_vote(message):
-            raise BrokenInvariantError("a vote is to be signed without the guards")
+            raise BrokenInvariantError("attempt to sign a vote without the guards")
         self._sign(message, on_signature)

@@ -33,7 +33,10 @@ class Electorate(Protocol):
 
     @property
     def elected(self) -> bytes:
-        """The hash that every share is bound to, so that shares from two rosters cannot form a signature."""
+        """The hash that shares are bound to, so that shares from two elected rosters cannot form a signature.
+
+        It is empty if the guard has no proof that its roster was elected, as for the first roster.
+        """
 
 
 class GuardedShare(Generic[_With]):
@@ -61,7 +64,7 @@ class GuardedShare(Generic[_With]):
         self._follow(self._service.sequence)
         accepted = self._accepted.values()
         if any(message not in accepted and is_vote(message) for message in messages):
-            raise BrokenInvariantError("a vote is to be signed that the guard has not accepted")
+            raise BrokenInvariantError("attempt to sign a vote that the guard has not accepted")
         members = len(self._guards.members)
         return self._sign(messages, self._guards.elected, using) if 2 * needed > members > 0 else ()
 

@@ -36,12 +36,12 @@ _HEX_KEY: Final = re.compile(r"[0-9A-Fa-f]{128}")
 _HEX_SEED: Final = re.compile(rb"[0-9A-Fa-f]{64}")
 """32 bytes in hex, which is ambiguous: it could be a private key of any type, or a public key."""
 
-_RESTORE: Final = "it was damaged or edited: restore the file from its backup, as it was made"
+_RESTORE: Final = "the file was corrupted or edited; restore an unmodified copy from your backup"
 
 _BARE_FORMS: Final = {
-    32: "a bare base64 32-byte seed (the form of tmkms' softsign and identity files)",
-    64: "a bare base64 64-byte key (the form of cosmos/kms, or an expanded key of tmkms)",
-    96: "a bare base64 96-byte key (an export of a YubiHSM)",
+    32: "a bare 32-byte seed in base64 (the format of tmkms softsign and identity files)",
+    64: "a bare 64-byte key in base64 (the cosmos/kms format, or an expanded tmkms key)",
+    96: "a bare 96-byte key in base64 (a YubiHSM export)",
 }
 """Descriptions of bare key formats by size (see `src/keyring/ed25519/signing_key.rs` in tmkms)."""
 
@@ -53,14 +53,16 @@ def parse_key_document(content: bytes, path: Path, expected: str) -> dict[str, o
     """
     text = normalise_utf8(content).decode(errors="replace")
     if not text.lstrip().startswith("{"):
-        raise SecretFileError(f"{path}: is {_describe_bare(content)}, expected {expected}")
+        raise SecretFileError(f"{path} is {_describe_bare(content)}, expected {expected}")
     try:
         document: object = read_json(text, object_pairs_hook=_without_repetition)
     except _RepeatedFieldError:
-        raise SecretFileError(f"{path}: has a field twice, expected {expected}") from None
+        raise SecretFileError(f"{path} has a duplicate field, expected {expected}") from None
     except ValueError:
         # Suppress the decoder's own error, which contains the file's contents.
-        raise SecretFileError(f"{path}: is not valid JSON, expected {expected}; is the file whole?") from None
+        raise SecretFileError(
+            f"{path} is not valid JSON, expected {expected}; check whether the file is truncated"
+        ) from None
     # Valid JSON that starts with a brace is always an object.
     return cast("dict[str, object]", document)
 
@@ -85,7 +87,7 @@ def _describe_bare(content: bytes) -> str:
     if decoded is not None and len(decoded) in _BARE_FORMS:
         return _BARE_FORMS[len(decoded)]
     if _HEX_SEED.fullmatch(text):
-        return "32 bytes in hex (if they are an Ed25519 seed: xxd -r -p FILE | base64)"
+        return "32 bytes in hex (if this is an Ed25519 seed, convert it with: xxd -r -p FILE | base64)"
     if len(content) in {SEED_BYTES, GO_PRIVATE_BYTES}:
         return f"{len(content)} raw bytes"
     return "not a JSON object"
@@ -119,7 +121,7 @@ def decode_entry(entry: object, field: str, forms: Forms[T], path: Path) -> T:
         raise SecretFileError(f"{path}: {field}.type is {_describe_type(found)}, expected {expected}")
     value = _decode_base64(encoded)
     if value is None:
-        raise SecretFileError(f"{path}: {field}.value is not base64; {_RESTORE}")
+        raise SecretFileError(f"{path}: {field}.value is not valid base64: {_RESTORE}")
     return _load_value(value, forms[found], f"{field}.value", path)
 
 
@@ -131,10 +133,10 @@ def _load_value(value: bytes, read: Callable[[bytes], T], name: str, path: Path)
 
 
 def _describe_type(found: str) -> str:
-    shown = f"'{found}'" if _TYPE_NAME.fullmatch(found) else "no type of a key"
+    shown = f"'{found}'" if _TYPE_NAME.fullmatch(found) else "not a key type"
     plain = found.lower().replace("ml_dsa_65", "mldsa65")
     if any(other in plain for other in _OTHER_KEY_TYPES):
-        return f"{shown}, which is not in this release"
+        return f"{shown}, which this release does not support"
     return shown
 
 

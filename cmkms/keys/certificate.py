@@ -28,7 +28,7 @@ _PUBLIC_KEY_BYTES: Final = 32
 _LEAVES_ONLY: Final = 0
 """The path length constraint for an identity's certificate, which permits no CA below it (RFC 5280, 4.2.1.9)."""
 _IDENTITIES_AND_LEAVES: Final = 1
-_FOREIGN: Final = "the certificate is none of a cmkms replica"
+_FOREIGN: Final = "the certificate does not belong to a cmkms replica"
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,11 +80,11 @@ def issuer_of(certificate: bytes) -> bytes:
         issuer = _named_key(leaf)
         Ed25519PublicKey.from_public_bytes(issuer).verify(leaf.signature, leaf.tbs_certificate_bytes)
     except InvalidSignature:
-        raise PeerError(f"{_FOREIGN}: its signature is not the issuer's") from None
+        raise PeerError(f"{_FOREIGN}: it was not signed by its issuer") from None
     except (ValueError, TypeError, x509.InvalidVersion, Warning):
         # The parser's errors are not meant for operators. It raises `TypeError` for an unexpected name, and warns about
         # a serial number below 1.
-        raise PeerError(f"{_FOREIGN}: it is damaged, or its issuer's name is no public key") from None
+        raise PeerError(f"{_FOREIGN}: it is corrupt, or its issuer name is not a public key") from None
     return issuer
 
 
@@ -92,7 +92,7 @@ def _named_key(leaf: x509.Certificate) -> bytes:
     names = leaf.issuer.get_attributes_for_oid(NameOID.COMMON_NAME)
     key = bytes.fromhex(str(names[0].value)) if names else b""
     if len(key) != _PUBLIC_KEY_BYTES:
-        raise ValueError("the issuer's name is no public key")
+        raise ValueError("the issuer name is not a public key")
     return key
 
 

@@ -87,4 +87,4 @@ class KeyInShares:
         object.__setattr__(self, "address", address_of(self.pub_key))
 
     def sign(self, sign_bytes: bytes) -> bytes:  # noqa: ARG002 - required by `ConsensusKey`
-        raise BrokenInvariantError("a key in shares is asked for a signature of its own")
+        raise BrokenInvariantError("attempt to sign directly with a key that is split into shares")

@@ -42,8 +42,9 @@ def identity_for_nodes(home: Home, key_id: KeyId, key: ConsensusKey) -> Identity
     identity = _derive(key, _FOR_NODES) if is_missing(file) else load_identity(file)
     if identity is None:
         raise UnavailableError(
-            f"{file}: no such file, and the whole consensus key, which would do as well, is not here; at noise:// all "
-            f"replicas are one signer: copy the file from another one, or put the same new node_key.json there on each"
+            f"{file}: no such file, and this replica has no whole consensus key to derive it from. Over noise://, all "
+            "replicas must share one identity: copy the file from another replica, or put the same new node_key.json "
+            "at that path on each"
         )
     return identity
 

@@ -38,7 +38,7 @@ class Ed25519Key(Unpicklable):
 
     def __init__(self, seed: bytes) -> None:
         if len(seed) != SEED_BYTES:
-            raise ValueError(f"an Ed25519 seed is {SEED_BYTES} bytes long, not {len(seed)}")
+            raise ValueError(f"an Ed25519 seed must be {SEED_BYTES} bytes long, not {len(seed)}")
         self.type_name: Final = "ed25519"
         public, secret = crypto_sign_seed_keypair(seed)
         self.pub_key: Final[bytes] = public
@@ -81,15 +81,17 @@ def seed_of(value: bytes) -> bytes:
     Raises `ValueError` with a message that reveals nothing about the value.
     """
     if len(value) == SEED_BYTES:
-        raise ValueError("is a 32-byte seed alone, expected 64 bytes: the seed, then its public key")
+        raise ValueError("is only a 32-byte seed, expected 64 bytes (the seed followed by its public key)")
     if len(value) == _YUBIHSM_EXPORT_BYTES:
-        raise ValueError("is a 96-byte YubiHSM export, which is not in this release")
+        raise ValueError("is a 96-byte YubiHSM export, which this release does not support")
     if len(value) != GO_PRIVATE_BYTES:
-        raise ValueError(f"has {len(value)} bytes, expected {GO_PRIVATE_BYTES}; restore the file from its backup")
+        raise ValueError(f"is {len(value)} bytes long, expected {GO_PRIVATE_BYTES}; restore the file from your backup")
     seed, public_half = value[:SEED_BYTES], value[SEED_BYTES:]
     if bytes(SigningKey(seed).verify_key) != public_half:
-        reason = "is not a seed followed by its public key: it is an expanded key (scalar and prefix), or damaged"
-        raise ValueError(f"{reason}; loading it would make another validator of it")
+        reason = (
+            "is not a seed followed by its public key, so it is either an expanded key (scalar and prefix) or corrupt"
+        )
+        raise ValueError(f"{reason}; loading it would produce a different validator's key")
     return seed
 
 

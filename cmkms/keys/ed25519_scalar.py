@@ -32,7 +32,7 @@ class Ed25519ScalarKey(Unpicklable):
     def __init__(self, expanded: bytes) -> None:
         """Load an expanded key. The prefix is secret too: together with one signature, it reveals the key."""
         if len(expanded) != EXPANDED_BYTES:
-            raise ValueError(f"has {len(expanded)} bytes, expected {EXPANDED_BYTES}: scalar and prefix")
+            raise ValueError(f"is {len(expanded)} bytes long, expected {EXPANDED_BYTES} (a scalar and a prefix)")
         self.type_name: Final = "ed25519"
         self._scalar: Final[bytes] = crypto_core_ed25519_scalar_reduce(expanded[:SEED_BYTES] + bytes(SEED_BYTES))
         self._prefix: Final[bytes] = expanded[SEED_BYTES:]
@@ -61,4 +61,4 @@ class Ed25519ScalarKey(Unpicklable):
         return self._scalar + self._prefix
 
     def __repr__(self) -> str:
-        return f"ExpandedKey(address={self.address})"
+        return f"Ed25519ScalarKey(address={self.address})"

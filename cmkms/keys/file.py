@@ -62,8 +62,8 @@ def parse_key(content: bytes, path: Path, bare: KeyType = ED25519) -> WholeKey:
     key = decode_entry(document.get("priv_key"), "priv_key", _PRIVATE, path)
     if not {"pub_key", "address"} & document.keys():
         raise SecretFileError(
-            f"{path}: has neither an address nor a public key. Is it the node's own key for P2P, node_key.json? "
-            f"The validator's key is in priv_validator_key.json"
+            f"{path} has neither an address nor a public key, so it may be the node's P2P key (node_key.json); the "
+            "validator's key is in priv_validator_key.json"
         )
     if "pub_key" in document:
         stated = decode_entry(document["pub_key"], "pub_key", _PUBLIC, path)
@@ -73,14 +73,14 @@ def parse_key(content: bytes, path: Path, bare: KeyType = ED25519) -> WholeKey:
         address = document["address"]
         in_bech32 = bech32(_GNO_ADDRESS_PREFIX, bytes.fromhex(key.address))
         if not isinstance(address, str) or address.upper() not in {key.address, in_bech32.upper()}:
-            shown = address if isinstance(address, str) and _ADDRESS.fullmatch(address) else "no address at all"
+            shown = address if isinstance(address, str) and _ADDRESS.fullmatch(address) else "not a valid address"
             raise SecretFileError(_mismatch(path, "address", shown, key.address))
     return key
 
 
 def _mismatch(path: Path, field: str, stated: str, derived: str) -> str:
-    message = f"{path}: {field} says {stated}, but the private key in the same file belongs to {derived}"
-    return f"{message}; two keys were mixed up: restore the file as the node had it"
+    message = f"{path}: {field} is {stated}, but the private key in the same file belongs to {derived}"
+    return f"{message}; two keys have been mixed up, so restore the node's original file"
 
 
 def write_key_file(path: Path, key: WholeKey) -> None:

@@ -171,7 +171,7 @@ class UnknownSignature(Enum):
     """The ways in which a state file can hold a signature that a guard does not have."""
 
     ABOVE = "above the guard's {}"
-    OTHER_SIGN_BYTES = "where the guard holds other sign-bytes"
+    OTHER_SIGN_BYTES = "where the guard holds different sign-bytes"
 
 
 def knows_more(state: SignState, record: GuardRecord) -> Defect | None:
@@ -203,8 +203,8 @@ class ImportedState(Struct, frozen=True):
 
     def __str__(self) -> str:
         if self.error is not None:
-            return f"the state file is in the guard now, but could not be renamed ({self.error}): take it away"
-        return f"the state file is in the guard now and was renamed to {self.renamed_to.name}"
+            return f"the state file was imported into the guard but could not be renamed ({self.error}); remove it"
+        return f"the state file was imported into the guard and renamed to {self.renamed_to.name}"
 
 
 def set_state_file_aside(files: GuardFiles, disk: Disk, record: GuardRecord) -> ImportedState | None:

@@ -54,8 +54,9 @@ def load_identity(path: Path) -> Identity:
     """Load the identity key. Raises `SecretFileError` on failure."""
     if is_missing(path):
         raise SecretFileError(
-            f"{path}: no such file; `cmkms init --home {quote(str(path.parent.parent))}` makes one, and touches "
-            f"nothing else. If this home had one before, take that from the backup: the other replicas know it"
+            f"{path}: no such file; `cmkms init --home {quote(str(path.parent.parent))}` creates one without changing "
+            "anything else. If this home had an identity before, restore it from your backup instead, because the "
+            "other replicas expect it"
         )
     document = parse_key_document(read_secret(path, MAX_KEY_FILE_BYTES), path, _EXPECTED)
     return Identity.from_seed(decode_entry(document.get("priv_key"), "priv_key", {_KEY_TYPE: seed_of}, path))

@@ -82,8 +82,8 @@ class KeyStores:
         key = self._read(reference, owner)
         if reference.pub_key not in {"", key.pub_key.hex()}:
             raise OperatorError(
-                f"{reference.place}: holds another key: its public key is {key.pub_key.hex()}, and this replica signs "
-                f"with {reference.pub_key}; correct the name, or put the right key there"
+                f"{reference.place} holds the wrong key: its public key is {key.pub_key.hex()}, but this replica "
+                f"signs with {reference.pub_key}; correct the name, or store the right key there"
             )
         seconds = round(time.monotonic() - began, 3)
         self._log.info(
@@ -107,8 +107,8 @@ class KeyStores:
             # Do not fall back if the store denied access, because the key may have been revoked.
             if copy is not None and has_copy and not isinstance(error, RefusedError):
                 notice = (
-                    f"FALL-BACK: {reference.place} was not reached at the start, and the key is from {copy.place}. "
-                    f"Restart this replica when `cmkms key check` reaches it"
+                    f"FALL-BACK: {reference.place} was unreachable at startup, so the key was loaded from "
+                    f"{copy.place}. Restart this replica once `cmkms key check` can reach it"
                 )
                 try:
                     key = self.load(copy, owner)
@@ -169,8 +169,8 @@ class KeyStores:
         passphrase = self._tables.get("encrypted-file", {}).get("passphrase", "")
         store = passphrase.partition(":")[0]
         if self.fallback(reference, owner) and KEY_STORE_ALIASES.get(store, store) == reference.store:
-            why = f"the passphrase of the copy is {passphrase}, and away whenever the key is"
-            raise ConfigError(f"[{reference.store}] fallback: {why}; keep it elsewhere: {FORMS}")
+            why = f"the fallback copy's passphrase is in {passphrase}, so it is unavailable whenever the key is"
+            raise ConfigError(f"[{reference.store}] fallback: {why}; keep it somewhere else: {FORMS}")
         return self.load(reference, owner)
 
     def fallback(self, reference: KeyReference, owner: Owner) -> KeyReference | None:
@@ -227,7 +227,9 @@ class KeyStores:
         if write_error is not None and found.pub_key != key.pub_key:
             raise write_error
         if found.sign(PROBE) != key.sign(PROBE):
-            raise OperatorError(f"{reference.place}: contains another key than was written; nothing else was changed")
+            raise OperatorError(
+                f"{reference.place} contains a different key than the one that was written; nothing else was changed"
+            )
 
     def _read_back(self, reference: KeyReference, owner: Owner, write_error: CmkmsError | None) -> ConsensusKey:
         """Read back the key at `reference` after a write, allowing time for it to replicate to a standby."""
@@ -313,7 +315,9 @@ class KeyStores:
             return store.read(name).strip()
         passphrase = read_source(source, self._home, "passphrase of encrypted-file", again=again)
         if passphrase is None:
-            raise ConfigError(f"[encrypted-file] passphrase: expected where it comes from: {FORMS}, or a store")
+            raise ConfigError(
+                f"[encrypted-file] passphrase: expected a source for the passphrase: {FORMS}, or a key store"
+            )
         return passphrase
 
     def _store_of(self, source: str, owner: Owner) -> tuple[TextStore | None, str]:

@@ -81,8 +81,8 @@ class Sealer(Unpicklable):
         header, derivation, owner, sealed = _parse(content, path)
         for name in sorted(bound_to.keys() | owner.keys()):
             if (found := owner.get(name)) != (wanted := bound_to.get(name)):
-                reason = f"is encrypted for the {name} {found!r}, and this is {wanted!r}"
-                raise SecretFileError(f"{path}: {reason}; an encrypted file works where it was made, and nowhere else")
+                reason = f"it was encrypted for {name} {found!r}, not {wanted!r}"
+                raise SecretFileError(f"{path}: {reason}; an encrypted file works only where it was created")
         for passphrase in (self._passphrase, *_legacy_forms(self._passphrase)):
             with suppress(InvalidTag, ValueError):
                 key = self._key(derivation, passphrase)
@@ -90,11 +90,9 @@ class Sealer(Unpicklable):
                 # Reuse this derivation for later files to save time.
                 self._derivation = derivation
                 return secret
-        message = f"{path}: does not open: another passphrase, or the file is damaged"
+        message = f"cannot decrypt {path}: the passphrase is wrong or the file is corrupt"
         if self._passphrase != self._passphrase.strip():
-            message += (
-                "; the passphrase that was read begins or ends with spaces, remove them if they are not part of it"
-            )
+            message += "; the passphrase starts or ends with whitespace, so remove that if it is unintended"
         raise SecretFileError(message)
 
     def _key(self, derivation: _Derivation, passphrase: bytes) -> bytes:
@@ -202,4 +200,4 @@ def _parse(content: bytes, path: Path) -> tuple[bytes, _Derivation, dict[str, st
                 "for": dict(bound_to),
             } if form == _FORMAT and kdf == _KDF and passes <= _MAX_PASSES and memory <= _MAX_MEMORY_BYTES:
                 return header, _Derivation(b64decode(salt, validate=True), passes, memory), bound_to, sealed
-    raise SecretFileError(f"{path}: is no file that cmkms has encrypted, or it is damaged")
+    raise SecretFileError(f"{path} was not encrypted by cmkms, or is corrupt")

@@ -38,7 +38,7 @@ class Secp256k1Key(Unpicklable):
     def __init__(self, secret: bytes) -> None:
         """Load a 32-byte big-endian scalar. Raises `ValueError` if it is not a valid private key."""
         if len(secret) != _SCALAR_BYTES or not 0 < int.from_bytes(secret) < _ORDER:
-            raise ValueError("is no private key of secp256k1, which is a number of 32 bytes; restore the file")
+            raise ValueError("is not a valid 32-byte secp256k1 private key; restore the file from your backup")
         self.type_name: Final = "secp256k1"
         self._secret: Final = secret
         self._key: Final = ec.derive_private_key(int.from_bytes(secret), ec.SECP256K1())
@@ -72,8 +72,8 @@ def address_of(pub_key: bytes) -> str:
         ripemd160 = hashlib.new("ripemd160", usedforsecurity=False)
     except ValueError:
         raise OperatorError(
-            "the address of a secp256k1 key needs RIPEMD-160, which this Python's OpenSSL leaves out; "
-            "use a Python with OpenSSL 3.0.7 or later"
+            "computing the address of a secp256k1 key requires RIPEMD-160, which this Python's OpenSSL does not "
+            "provide; use a Python built with OpenSSL 3.0.7 or later"
         ) from None
     ripemd160.update(hashlib.sha256(pub_key).digest())
     return ripemd160.hexdigest().upper()

@@ -90,13 +90,13 @@ def parse_state(
         exact = _TMKMS_FIELD in fields
         return SignState(hrs if exact else HRS(hrs.height, hrs.round, Step.PRECOMMIT), roster_number=roster_number)
     if sign_bytes is None or signature is None:
-        _refuse(source, f"it has only one of `signature` and `signbytes`, so it is damaged; {_COPY_AGAIN}")
+        _refuse(source, f"it is corrupt, because it has only one of `signature` and `signbytes`; {_COPY_AGAIN}")
     _check_sign_bytes(sign_bytes, hrs, key_id, source)
     if not verify(sign_bytes, signature):
         _refuse(
             source,
-            "its signature was not made by this chain's key; is it another validator's state, or that of a Horcrux "
-            "cosigner's share, beside which the state of the validator lies?",
+            "its signature was not made by this chain's key; it may belong to another validator, or be a Horcrux "
+            "cosigner's share state, in which case the validator's state file is next to it",
         )
     return SignState(hrs, sign_bytes, signature, roster_number)
 
@@ -111,7 +111,9 @@ def initial_watermark(state: SignState) -> InitialWatermark:
         return UNKNOWN
     if state.sign_bytes is not None and len(state.sign_bytes) > MAX_SIGN_BYTES:
         size = len(state.sign_bytes)
-        raise RecordTooLargeError(f"sign-bytes of {size} bytes do not fit a guard (at most {MAX_SIGN_BYTES})")
+        raise RecordTooLargeError(
+            f"the sign-bytes are {size} bytes long, but a guard can store at most {MAX_SIGN_BYTES}"
+        )
     return InitialWatermark(WatermarkKind.STATE, state.hrs, state.sign_bytes, max(state.timestamp_seconds or 0, 0))
 
 
@@ -132,18 +134,20 @@ def render_state(state: SignState, *, ours: bool = False) -> bytes:
 
 def _load(data: bytes, source: str) -> dict[str, Any]:
     if len(data) > MAX_STATE_FILE_BYTES:
-        _refuse(source, f"it has {len(data)} bytes, more than any state file")
+        _refuse(source, f"it is {len(data)} bytes long, which is too large for a state file")
     try:
         # Pass bytes so that byte order marks and UTF-16 are handled too.
         loaded: object = read_json(data, object_pairs_hook=_refuse_repeated_fields)
     except ValueError:
-        _refuse(source, f"it is empty, torn or no state file, and does not say what was signed; {_COPY_AGAIN}")
+        _refuse(
+            source, f"it is empty, truncated or not a state file, so it does not show what was signed; {_COPY_AGAIN}"
+        )
     if not isinstance(loaded, dict):
-        _refuse(source, "it is no state file: expected a JSON object")
+        _refuse(source, "it is not a state file: expected a JSON object")
     fields = cast("dict[str, Any]", loaded)
     missing = sorted({"height", "round", "step"} - fields.keys())
     if missing:
-        _refuse(source, f"it is no state file, or not all of it: it lacks {', '.join(missing)}")
+        _refuse(source, f"it is incomplete or not a state file: missing {', '.join(missing)}")
     return fields
 
 
@@ -155,7 +159,7 @@ def _hrs(fields: dict[str, Any], source: str) -> HRS:
     try:
         return HRS(height, round_, Step(step))
     except ValueError:
-        _refuse(source, f"it says {height}/{round_}/{step}, which no chain can reach; {_COPY_AGAIN}")
+        _refuse(source, f"it contains {height}/{round_}/{step}, which is not a valid height/round/step; {_COPY_AGAIN}")
 
 
 def _number(value: object, name: str, source: str) -> int:
@@ -172,11 +176,11 @@ def _check_sign_bytes(sign_bytes: bytes, hrs: HRS, key_id: KeyId, source: str) -
         parse_sign_bytes(sign_bytes)
         signed_on, signed = place_of(sign_bytes)
     except SignBytesError as error:
-        _refuse(source, f"its signbytes are not those of a vote or proposal ({error})")
+        _refuse(source, f"its signbytes are not a vote or proposal ({error})")
     if not signs_for(key_id, signed_on):
-        _refuse(source, f"it is of chain {_shown(signed_on)}, this is {key_id!r}")
+        _refuse(source, f"it is for chain {_shown(signed_on)}, not {key_id!r}")
     if signed != hrs:
-        _refuse(source, f"it says {hrs}, but its signbytes are of {signed}; {_COPY_AGAIN}")
+        _refuse(source, f"it claims to be at {hrs}, but its signbytes are for {signed}; {_COPY_AGAIN}")
 
 
 def _optional(fields: dict[str, Any], name: str, source: str, decode: Callable[[str], bytes]) -> bytes | None:
@@ -204,7 +208,7 @@ def _hex_or_base64(text: str) -> bytes:
 def _refuse_repeated_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     fields = dict(pairs)
     if len(fields) != len(pairs):
-        raise ValueError("a repeated field")
+        raise ValueError("duplicate field")
     return fields
 
 

@@ -42,8 +42,8 @@ class KeyType(Struct, frozen=True):
     def check_pub_key(self, pub_key: bytes) -> bytes:
         """Return `pub_key` if it has the right length for this type, and raise `ValueError` otherwise."""
         if len(pub_key) != self.pub_key_bytes:
-            reason = f"has {len(pub_key)} bytes, expected {self.pub_key_bytes}"
-            raise ValueError(f"{reason}; restore the file from its backup")
+            reason = f"is {len(pub_key)} bytes long, expected {self.pub_key_bytes}"
+            raise ValueError(f"{reason}; restore the file from your backup")
         return pub_key
 
 
@@ -67,7 +67,7 @@ SECP256K1: Final = KeyType(
     verify=secp256k1.verify,
     make=Secp256k1Key,
     load=Secp256k1Key,
-    why_not_in_shares="a secp256k1 key cannot be in shares: each replica has the whole key",
+    why_not_in_shares="a secp256k1 key cannot be split into shares, so every replica holds the whole key",
 )
 
 KEY_TYPES: Final = {kind.name: kind for kind in (ED25519, SECP256K1)}
@@ -78,7 +78,7 @@ def type_of(pub_key: bytes) -> KeyType:
     for kind in KEY_TYPES.values():
         if kind.pub_key_bytes == len(pub_key):
             return kind
-    raise ValueError(f"no type of key has public keys of {len(pub_key)} bytes")
+    raise ValueError(f"no supported key type has {len(pub_key)}-byte public keys")
 
 
 def address_of(pub_key: bytes) -> str:

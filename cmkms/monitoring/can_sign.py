@@ -245,14 +245,14 @@ class Verdict(Struct, frozen=True, kw_only=True):
     def prospects(self) -> str:
         """A phrase that gives the fault tolerance and, before the first signature, the starting height."""
         is_unused = self.next.height > 0 and (self.next.round, self.next.step) == (0, Step.PROPOSE)
-        starts = f"from height {self.next.height} on, " if is_unused else ""
+        starts = f"starting at height {self.next.height}, " if is_unused else ""
         if self.spare is None:
-            return f"{starts}as this replica sees it"
+            return f"{starts}as far as this replica can tell"
         if len(self.parts) == 1:
-            return f"{starts}with {self.parts[0].replica} alone"
+            return f"{starts}with {self.parts[0].replica} as the only replica"
         if self.spare > 0:
             return f"{starts}and {self.spare} more replica{'s' if self.spare > 1 else ''} can fail"
-        return f"{starts}but if one more replica fails, signing stops"
+        return f"{starts}but signing will stop if one more replica fails"
 
     @property
     def lacking(self) -> tuple[str, ...]:

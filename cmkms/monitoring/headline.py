@@ -51,7 +51,7 @@ _COUNTS: Final[Mapping[Outcome, str]] = {
     Outcome.JAILED: "on {} of {} chains",
     Outcome.CANNOT_SIGN: "for any of {1} chains",
     Outcome.NO_NODE: "for any of {1} chains",
-    Outcome.CAN_SIGN: "{} of {} chains",
+    Outcome.CAN_SIGN: "for {} of {} chains",
 }
 
 
@@ -172,12 +172,12 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
     if not chain.can_sign:
         # The other replicas may be signing without this one.
         reached = sum(not part.away for part in chain.parts)
-        sees = f"as far as {status.id} can see: it reaches {reached} of {len(chain.parts)} replicas"
+        sees = f"as far as {status.id} can tell: it can reach {reached} of {len(chain.parts)} replicas"
         is_cut_off = bool(chain.parts) and len(chain.parts) - reached >= chain.needed
         prospects = sees if is_cut_off else ""
         return Headline("bad", Outcome.CANNOT_SIGN, prospects, unable + notices, chain.since, codes)
     missing = (
-        f"{status.id} has no connection to {peer.id}, but {peer.reported_by} has: {peer.detail}"
+        f"{status.id} is not connected to {peer.id}, although {peer.reported_by} is: {peer.detail}"
         for peer in status.peers
         if peer.reported_by
     )
@@ -186,7 +186,7 @@ def _chain_headline(status: NodeStatus, chain: ChainStatus) -> Headline:
         return Headline("bad", Outcome.CAN_SIGN, chain.prospects, alarms + lines, chain.since, codes)
     if not status.served(chain):
         why = tuple(f"{link.address}: {link.detail}" for link in chain.connections if link.detail)
-        ready = "the replicas are ready, but no node sends requests"
+        ready = "the replicas are ready, but no node is sending requests"
         code = Code.OTHER_CHAIN if chain.foreign_nodes else Code.NO_NODE
         return Headline("bad", Outcome.NO_NODE, ready, why + lines, "", {code: ""})
     lines += chain.foreign_nodes
@@ -282,9 +282,9 @@ def _row(status: NodeStatus, replica: PeerStatus, shown: str, *, reaches_node: b
     states += ["missing"] * (len(status.chains) - len(states)) if states else []
     troubles = {*states} - {"armed"}
     reasons = group_by_text((guard.reason, guard.chain_id) for guard in replica.guards if guard.reason not in shown)
-    notes = [f"its guard of {name_some(chains)}: {reason}" for reason, chains in reasons.items()]
+    notes = [f"guard for {name_some(chains)}: {reason}" for reason, chains in reasons.items()]
     if replica.release not in {"", status.version}:
-        notes.append(f"runs cmkms {replica.release}, and {status.id} runs {status.version}. Upgrade the older one")
+        notes.append(f"runs cmkms {replica.release}, while {status.id} runs {status.version}; upgrade the older one")
     if replica.connected and replica.detail:
         notes.append(replica.detail)
     if replica.reported_by:
@@ -295,7 +295,7 @@ def _row(status: NodeStatus, replica: PeerStatus, shown: str, *, reaches_node: b
         _describe_guards(states)
         + (f" at {height}" if len(states) == 1 and (height := replica.guards[0].height) else ""),
         "bad" if troubles - _TRANSIENT_STATES else "soft" if troubles else "",
-        _describe_nodes(status, replica) if reaches_node else "reaches no node",
+        _describe_nodes(status, replica) if reaches_node else "cannot reach a node",
         tuple(notes),
         replica.reported_by,
     )

@@ -72,9 +72,11 @@ _NO_NODE_CHECKS: Final = 5
 """Consecutive checks before a missing node is recorded, enough for it to restart or switch replicas."""
 
 _REFUSALS: Final = {
-    "conflict": "cmkms has signed another block there. Do two nodes disagree?",
-    "regression": "the key has signed later heights. Is that node behind, or restored from a backup?",
-    "held": "cmkms has signed it with another time",
+    "conflict": "cmkms already signed a different block there; check whether two nodes disagree",
+    "regression": (
+        "the key has already signed later heights; check whether the node is behind or was restored from a backup"
+    ),
+    "held": "cmkms already signed it with a different timestamp",
 }
 
 
@@ -167,7 +169,7 @@ class History:
         if window <= self.maintenance or self._is_future(window) or window.until > window.said + MAINTENANCE_SECONDS:
             return
         self._announced = window
-        ends = f"until {to_minute(rfc3339(window.until))} UTC" if window.until > window.said else "is over"
+        ends = f"until {to_minute(rfc3339(window.until))} UTC" if window.until > window.said else "ended"
         self.note("note", f"Maintenance {ends}", window.said, window.until)
 
     @property
@@ -187,10 +189,10 @@ class History:
         for member, seconds in disks.items():
             if seconds >= SLOW_SYNC_SECONDS and member not in self._slow:
                 self._slow.add(member)
-                self.note("doubt", f"The disk of {member} is slow: a write takes {short_duration(seconds)}")
+                self.note("doubt", f"The disk on {member} is slow: writes take {short_duration(seconds)}")
             elif seconds < SLOW_SYNC_SECONDS / 2 and member in self._slow:
                 self._slow.remove(member)
-                self.note("good", f"The disk of {member} is fast again: a write takes {short_duration(seconds)}")
+                self.note("good", f"The disk on {member} has recovered: writes take {short_duration(seconds)}")
 
     def record_changes(self, status: NodeStatus, disks: Mapping[str, float]) -> None:
         """Record the differences from the previous status. `disks` is as for `check_disks`."""
@@ -216,21 +218,21 @@ class History:
         if chain.jail:
             self._note_chain(name, "bad", f"{chain.jail.upper()} on ", f": {chain.notice}")
         else:
-            self._note_chain(name, "good", "No longer jailed on ")
+            self._note_chain(name, "good", "Unjailed on ")
 
     def _check_chain(self, chain: ChainStatus, *, served: int) -> None:
         """Add an entry when a signing outage or the lack of a node persists for several checks, and when it ends."""
         name = chain.chain_id
         checks = 0 if chain.can_sign else self._unable.get(name, 0) + 1
         if checks == _UNABLE_CHECKS:
-            self._note_chain(name, "bad", "Nothing can be signed for ", f": {chain.waiting_for}")
+            self._note_chain(name, "bad", "Cannot sign for ", f": {chain.waiting_for}")
         elif not checks and self._unable.get(name, 0) >= _UNABLE_CHECKS:
-            self._note_chain(name, "good", "Signing works again for ")
+            self._note_chain(name, "good", "Signing resumed for ")
         self._unable[name] = checks
         # A partitioned replica cannot sign or see its peers' nodes, so do not report a missing node as well.
         without_node = 0 if served or not chain.can_sign else self._no_node.get(name, 0) + 1
         if without_node == _NO_NODE_CHECKS:
-            self._note_chain(name, "doubt", "No node is connected, so nothing is signed for ")
+            self._note_chain(name, "doubt", "No node is connected, so nothing is being signed for ")
         elif served and self._no_node.get(name, 0) >= _NO_NODE_CHECKS:
             self._note_chain(name, "good", "A node is connected for ")
         self._no_node[name] = without_node
@@ -244,7 +246,7 @@ class History:
                     why = f": {guard.reason}" if guard.reason else ""
                     state = describe_guard(guard.state)
                     kind = _KINDS.get(guard.state, "doubt")
-                    self._note_chain(guard.chain_id, kind, f"The guard of {replica.id} for ", f": {state}{why}")
+                    self._note_chain(guard.chain_id, kind, f"Guard on {replica.id} for ", f": {state}{why}")
         chains = {chain.chain_id: chain for chain in before.chains}
         for chain in after.chains:
             self._compare_chain(chains.get(chain.chain_id, chain), chain)
@@ -256,17 +258,17 @@ class History:
         elif after.notice and not before.notice:
             self._note_chain(name, "doubt", "", f": {after.notice}")
         elif before.notice and not after.notice:
-            self._note_chain(name, "good", "", f": this is over: {before.notice}")
+            self._note_chain(name, "good", "", f": resolved: {before.notice}")
         if after.guard.generation > before.guard.generation:
-            signers = f"{', '.join(after.guard.members)} (member list {after.guard.generation})"
-            self._note_chain(name, "note", "", f": now signed by {signers}")
+            signers = f"{', '.join(after.guard.members)} (membership version {after.guard.generation})"
+            self._note_chain(name, "note", "", f": the members are now {signers}")
 
     def request(self, request: Request) -> None:
         """Add an entry for a request, on any replica, that was refused, answered late or not answered."""
         event = request.event
         if event.label == "proposal" or (event.is_signed and request.waited < _LATE_SECONDS):
             return
-        name, what = event.chain_id, f"{event.kind} {event.height}/{event.round} of {event.chain_id}"
+        name, what = event.chain_id, f"{event.kind} {event.height}/{event.round} on {event.chain_id}"
         kind: Kind = "bad"
         if event.result == "refused" and event.reason == "sealed":
             # The operator has blocked these heights.
@@ -281,7 +283,7 @@ class History:
                 kind = "doubt"
         elif event.result == "gone":
             before, after = "No signature: ", f": {event.detail or 'the node hung up'}"
-            what += f" in {event.seconds:.1f} s"
+            what += f" within {event.seconds:.1f} s"
         else:
             kind, before, after = "doubt", "Late: ", ""
             what += f" was signed after {duration(request.waited)}"
@@ -320,7 +322,7 @@ def read_history(path: Path) -> list[Entry]:
         with suppress(ValueError):
             found.append(read_json_as(line, Entry))
     if lines and not found:
-        raise OperatorError(f"{path}: is damaged. It only has the history, so you can delete it")
+        raise OperatorError(f"{path} is corrupt; it holds only the event history, so it is safe to delete")
     return found
 
 
@@ -333,7 +335,7 @@ def _changes(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str]
     for replica in after.replicas:
         was_connected = replicas.get(replica.id, replica).connected
         if was_connected and not replica.connected:
-            yield "doubt", f"{replica.id} is offline: {replica.detail or 'the connection ended'}"
+            yield "doubt", f"{replica.id} is offline: {replica.detail or 'the connection was closed'}"
         elif replica.connected and not was_connected:
             yield "good", f"{replica.id} is connected"
 
@@ -345,18 +347,18 @@ def _leader_change(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind
     if not old:
         yield "note", f"{new} is the leader (term {after.term})"
     elif old == new:
-        yield "note", f"{new} is the leader again (term {after.term}, before {before.term})"
+        yield "note", f"{new} was re-elected leader (term {after.term}, previously {before.term})"
     else:
-        yield "note", f"{new} is the leader (term {after.term}), {_why_leader_changed(old, new, after)}"
+        yield "note", f"{new} is the leader (term {after.term}) {_why_leader_changed(old, new, after)}"
 
 
 def _why_leader_changed(old: str, new: str, after: NodeStatus) -> str:
     replicas = {replica.id: replica for replica in after.replicas}
     former, leader = replicas.get(old), replicas.get(new)
     if former is not None and not former.connected:
-        return f"because {old} is offline: {former.detail or 'the connection ended'}"
+        return f"because {old} is offline: {former.detail or 'the connection was closed'}"
     if former is not None and any(guard.state != "armed" for guard in former.guards):
-        return f"because the guard of {old} is not ready"
+        return f"because the guard on {old} is not ready"
     if former is not None and leader is not None and leader.nodes > former.nodes:
-        return f"because the node uses {new}. Before, {old} was the leader"
-    return f"because {old} did not answer in time, or handed over"
+        return f"because the node is connected to it; the previous leader was {old}"
+    return f"because {old} timed out or transferred leadership"

@@ -64,41 +64,41 @@ class Metrics:
         self._leader = ""
         self._registry = new_registry()
         counter, histogram = partial(Counter, registry=self._registry), partial(Histogram, registry=self._registry)
-        self._requests = counter(
-            "cmkms_sign_requests", "Sign requests by how they ended.", ["chain_id", "type", "result"]
-        )
+        self._requests = counter("cmkms_sign_requests", "Sign requests, by result.", ["chain_id", "type", "result"])
         self._sign_seconds = histogram(
             "cmkms_sign_duration_seconds",
-            "From a sign request to its signature, replayed ones included.",
+            "Latency from a sign request to its signature, including replayed signatures.",
             ["type"],
             buckets=_SIGN_BUCKETS,
         )
         self._raw_bytes = counter(
             "cmkms_raw_bytes_requests",
-            "Requests for signatures over raw bytes, by what they were for and how they ended.",
+            "Requests to sign raw bytes, by unique ID and result.",
             ["chain_id", "unique_id", "result"],
         )
         self._prevented = counter(
-            "cmkms_double_sign_prevented", "Sign requests that the guards refused.", ["chain_id", "reason"]
+            "cmkms_double_sign_prevented",
+            "Sign requests refused by double-sign protection, by reason.",
+            ["chain_id", "reason"],
         )
         self._fsync_seconds = histogram(
-            "cmkms_guard_fsync_seconds", "One durable write of a guard.", ["chain_id"], buckets=_FSYNC_BUCKETS
+            "cmkms_guard_fsync_seconds", "Latency of a guard's durable write.", ["chain_id"], buckets=_FSYNC_BUCKETS
         )
         self._reconnects = counter(
             "cmkms_privval_reconnects",
-            "Validator connections that ended or were not made.",
+            "Validator connections that were lost or could not be established.",
             ["chain_id", "addr", "reason"],
         )
         self._forwarded = counter(
-            "cmkms_forwarded", "Sign requests passed to the leader, by result.", ["chain_id", "result"]
+            "cmkms_forwarded", "Sign requests forwarded to the leader, by result.", ["chain_id", "result"]
         )
         self._quorum_seconds = histogram(
             "cmkms_quorum_seconds",
-            "On the leader: time until a majority of the guards has accepted a vote.",
+            "Time until a quorum of guards accepts a vote, measured on the leader.",
             ["chain_id"],
             buckets=_SIGN_BUCKETS,
         )
-        self._leader_changes = counter("cmkms_raft_leader_changes", "How often this replica saw a new leader.")
+        self._leader_changes = counter("cmkms_raft_leader_changes", "Leader changes seen by this replica.")
         self.begin_at_zero(*chains)
 
     def begin_at_zero(self, *chains: ChainId) -> None:
@@ -175,40 +175,46 @@ class _Scrape(Collector):
 
 
 _GAUGES: Final = {
-    "cmkms_build_info": "What runs here; always 1.",
-    "cmkms_maintenance_until_seconds": "End of the announced maintenance, in Unix seconds; 0 if there is none.",
-    "cmkms_raft_is_leader": "1 while this replica is the leader.",
-    "cmkms_raft_has_leader": "1 while this replica knows a leader.",
-    "cmkms_raft_term": "Number of the election; grows with every attempt.",
-    "cmkms_raft_peers_connected": "How many other replicas are connected to this one.",
-    "cmkms_lease_remaining_seconds": "How long the leader may sign without a new answer from a majority.",
-    "cmkms_last_signed_height": "Height of the last released signature; 0 before the first.",
-    "cmkms_last_signed_round": "Round of the last released signature.",
-    "cmkms_last_signed_step": "Step of it: 1 proposal, 2 prevote, 3 precommit; 0 before the first.",
-    "cmkms_heights_missed": "Of the last 100 heights, those without our precommit, or with one that came late.",
-    "cmkms_slashing_missed": "Blocks that this validator missed, of the chain's slashing window.",
-    "cmkms_slashing_may_miss": "How many of these it may miss before it is jailed.",
-    "cmkms_slashing_misses_left": "How many more blocks it can miss before it is jailed.",
-    "cmkms_jailed": "1 while this validator is jailed or tombstoned; absent where no RPC tells.",
-    "cmkms_jailed_until_seconds": "From when it can unjail, in Unix seconds; 0 if it is not jailed, or never can.",
-    "cmkms_tombstoned": "1 once the chain has removed this validator permanently for a double-sign.",
-    "cmkms_on_chain_timestamp_seconds": "When the on-chain figures were read, in Unix seconds.",
-    "cmkms_in_validator_set": "1 while this validator is in the validator set; absent where no RPC tells.",
-    "cmkms_activated": "1 once this replica's guard was activated.",
-    "cmkms_guard_armed": "1 while the guard is ready; 0 while it is not activated, disabled or cannot be used.",
-    "cmkms_fuse_tripped": "1 while the guard is disabled after a fault.",
-    "cmkms_key_sound": "1 while the consensus key here signs, and is not a fallback copy.",
-    "cmkms_can_sign": "1 while the cluster would sign for this chain, as far as this replica can see.",
-    "cmkms_another_signer": "1 while another signer uses the key, or has a node that no replica serves.",
-    "cmkms_heights_voted_nil": "Heights in a row, up to the last one, at which the node voted for no block (nil).",
-    "cmkms_spare_replicas": "How many more replicas can fail, whichever they are, before signing stops.",
-    "cmkms_guards_answering": "Guards that are ready, as far as this replica can see.",
-    "cmkms_guards_needed": "Guards that a signature needs.",
-    "cmkms_privval_connected": "1 while this replica serves the node at this address.",
-    "cmkms_privval_relay_asks": "1 if the node's relay asks this replica first; absent where there is no relay.",
-    "cmkms_peer_connected": "1 while connected to this replica.",
-    "cmkms_peer_guard_armed": "1 while that replica is connected and its guard is ready.",
-    "cmkms_peer_guard_height": "Height of that replica's guard, as last reported; 0 if not known.",
+    "cmkms_build_info": "Always 1, labeled with the cmkms and Python versions.",
+    "cmkms_maintenance_until_seconds": "Unix time at which the maintenance window ends; 0 if there is none.",
+    "cmkms_raft_is_leader": "1 if this replica is the leader.",
+    "cmkms_raft_has_leader": "1 if this replica knows of a current leader.",
+    "cmkms_raft_term": "Current Raft term, which increases with every election attempt.",
+    "cmkms_raft_peers_connected": "Number of peers connected to this replica.",
+    "cmkms_lease_remaining_seconds": "Time remaining on the leader lease.",
+    "cmkms_last_signed_height": "Height of the last signature; 0 before the first.",
+    "cmkms_last_signed_round": "Round of the last signature.",
+    "cmkms_last_signed_step": "Step of the last signature (1 proposal, 2 prevote, 3 precommit); 0 before the first.",
+    "cmkms_heights_missed": "Number of the last 100 heights at which this validator's precommit was missing or late.",
+    "cmkms_slashing_missed": "Blocks that this validator missed in the chain's slashing window.",
+    "cmkms_slashing_may_miss": (
+        "Maximum number of blocks that this validator can miss per slashing window without being jailed."
+    ),
+    "cmkms_slashing_misses_left": "Additional blocks that this validator can miss without being jailed.",
+    "cmkms_jailed": "1 if this validator is jailed or tombstoned; absent if RPC does not report it.",
+    "cmkms_jailed_until_seconds": (
+        "Unix time from which this validator can unjail; 0 if it is not jailed or can never unjail."
+    ),
+    "cmkms_tombstoned": "1 if this validator has been tombstoned (permanently removed for double-signing).",
+    "cmkms_on_chain_timestamp_seconds": "Unix time at which the on-chain statistics were last read.",
+    "cmkms_in_validator_set": "1 if this validator is in the validator set; absent if RPC does not report it.",
+    "cmkms_activated": "1 if this replica's guard has been activated.",
+    "cmkms_guard_armed": "1 if the guard is ready; 0 if it is inactive, disabled or unusable.",
+    "cmkms_fuse_tripped": "1 if the guard has been disabled after a fault.",
+    "cmkms_key_sound": "1 if this replica's consensus key can sign and is not a fallback copy.",
+    "cmkms_can_sign": "1 if the cluster can sign for this chain, as far as this replica can tell.",
+    "cmkms_another_signer": "1 if another signer is using the key, or is connected to a node that no replica serves.",
+    "cmkms_heights_voted_nil": "Consecutive heights, up to the latest, at which the node voted nil.",
+    "cmkms_spare_replicas": (
+        "Fault tolerance: how many more replicas can fail, in any combination, before signing stops."
+    ),
+    "cmkms_guards_answering": "Number of guards that are ready, as far as this replica can tell.",
+    "cmkms_guards_needed": "Quorum size: the number of guards needed for a signature.",
+    "cmkms_privval_connected": "1 if this replica is serving the node at this address.",
+    "cmkms_privval_relay_asks": "1 if the node's relay prefers this replica; absent if there is no relay.",
+    "cmkms_peer_connected": "1 if the peer is connected to this replica.",
+    "cmkms_peer_guard_armed": "1 if the peer is connected and its guard is ready.",
+    "cmkms_peer_guard_height": "Last reported height of the peer's guard; 0 if unknown.",
 }
 
 

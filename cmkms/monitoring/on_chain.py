@@ -65,7 +65,10 @@ class OnChain(Struct, frozen=True):
         """Describe the chain's count of missed blocks, or return an empty string if it keeps none."""
         if not self.window or self.is_jailed:
             return ""
-        return f"missed {self.missed} of the last {self.window} blocks, can miss {self.misses_left} more before jail"
+        return (
+            f"missed {self.missed} of the last {self.window} blocks, and can miss {self.misses_left} more without "
+            "being jailed"
+        )
 
     def describe_age(self, now: float) -> str:
         """Describe the report's age at Unix time `now`. Empty for earlier releases, which do not report it."""

@@ -68,7 +68,7 @@ def summarise_troubles(troubles: Iterable[tuple[str, str]], total: int = 0) -> I
                 yield about + (text if len(chains) > 1 else text.replace("CHAIN", chains[0]))
         else:
             first, *others = (chain for _, chains in similar for chain in chains)
-            yield f"{first}: {similar[0][0].replace('CHAIN', first)}. Similar: {name_some(others)}"
+            yield f"{first}: {similar[0][0].replace('CHAIN', first)}. Similar problems on {name_some(others)}"
 
 
 Tone = Literal["good", "doubt", "bad"]
@@ -164,11 +164,11 @@ class RosterStatus(Struct, frozen=True):
 
     @property
     def summary(self) -> str:
-        together = f"{self.together} sign together, " if len(self.members) > 1 else ""
+        together = f"quorum {self.together}, " if len(self.members) > 1 else ""
         since = f"since {to_second(self.since)} UTC" if self.since else ""
         approved = f"approved on {', '.join(self.approved_by)}" if self.approved_by else ""
         return ", ".join(
-            filter(None, (f"{', '.join(self.members)}; {together}member list {self.number}", since, approved))
+            filter(None, (f"{', '.join(self.members)}; {together}membership version {self.number}", since, approved))
         )
 
 
@@ -302,9 +302,9 @@ _GUARD_STATES: Final = {
     "armed": "ready",
     "unborn": "not activated",
     "bound": "activating",
-    "moved": "changing members",
+    "moved": "changing membership",
     "fused": "disabled",
-    "refused": "cannot be used",
+    "refused": "unusable",
 }
 
 
@@ -357,7 +357,7 @@ class NodeStatus(Struct, frozen=True):
         if chain_id not in self.chain_ids and chain_named(chain_id) in self.chain_ids:
             chain_id = chain_named(chain_id)
         if chain_id not in self.chain_ids:
-            raise OperatorError(f"no chain {chain_id!r} here; there are {', '.join(self.chain_ids) or 'none'}")
+            raise OperatorError(f"unknown chain {chain_id!r}; configured chains: {', '.join(self.chain_ids) or 'none'}")
         peers = (
             replace(peer, guards=tuple(guard for guard in peer.guards if guard.chain_id == chain_id))
             for peer in self.peers
@@ -403,19 +403,19 @@ class NodeStatus(Struct, frozen=True):
 
     def describe(self, node: ConnectionStatus, chain: ChainStatus) -> tuple[Tone, str]:
         if node.state == "connected":
-            relay = f" through a relay, which asks {node.relay} first" if node.relay else ""
-            return "good", f"uses this replica{relay}, {node.requests} requests"
+            relay = f" through a relay that prefers {node.relay}" if node.relay else ""
+            return "good", f"served by this replica{relay}, {node.requests} requests"
         if node.state != "waiting":
-            return "bad" if node.detail else "doubt", node.detail or "no request yet"
+            return "bad" if node.detail else "doubt", node.detail or "no requests yet"
         if self.served(chain) and node.address != chain.elsewhere:
-            return "good", "uses another replica"
-        why = "uses none of the replicas: it uses another signer, or does not respond"
+            return "good", "served by another replica"
+        why = "not served by any replica; it is using another signer or is unresponsive"
         return "bad" if node.address == chain.elsewhere else "doubt", why
 
     def obstacles(self) -> list[str]:
         """Return the reasons why the cluster cannot sign or is in danger of double-signing, if any."""
         if not self.chains:
-            return ["no chain is configured"]
+            return ["no chains are configured"]
         unable = ((chain.chain_id, chain.waiting_for) for chain in self.chains if not chain.can_sign)
         return [*dict.fromkeys((*self.dangers, *summarise_troubles(unable)))]
 
@@ -424,16 +424,18 @@ class NodeStatus(Struct, frozen=True):
         offline = [f"{peer.id}: {peer.absence}" for peer in self.peers if not peer.connected]
         unarmed: list[str] = []
         for replica in filter(lambda replica: replica.connected, self.replicas):
-            states: dict[str, str] = {chain.chain_id: "not known" for chain in self.chains}
+            states: dict[str, str] = {chain.chain_id: "unknown" for chain in self.chains}
             states |= {guard.chain_id: guard.state for guard in replica.guards}
             unarmed += [
-                f"{replica.id}: its guard of {name_some(chains)}: {describe_guard(state)}"
+                f"{replica.id}: guard for {name_some(chains)}: {describe_guard(state)}"
                 for state, chains in group_by_text((state, chain_id) for chain_id, state in states.items()).items()
                 if state != "armed"
             ]
         starting = [chain.chain_id for chain in self.chains if chain.awaits_block]
         if starting:
-            unarmed.append(f"{self.id}: its guard of {name_some(starting)} waits for the first block since its start")
+            unarmed.append(
+                f"{self.id}: guard for {name_some(starting)} is waiting for the first block since it started"
+            )
         return offline + unarmed + self.left_to_do()
 
     def unserved(self) -> list[str]:
@@ -443,13 +445,13 @@ class NodeStatus(Struct, frozen=True):
             for chain in self.chains
             if (chain.last_signed or chain.foreign_nodes) and chain.can_sign and not self.served(chain)
         )
-        why = "no node is connected, so nothing is signed"
+        why = "no node is connected, so nothing is being signed"
         return [*summarise_troubles((chain.chain_id, "; ".join((why, *chain.foreign_nodes))) for chain in silent)]
 
     def left_to_do(self) -> list[str]:
         """Return the operator's tasks for guards that are ready, such as dealing with a refused state file."""
         return [
-            f"{replica.id}: its guard of {guard.chain_id} is ready, but: {guard.reason}"
+            f"{replica.id}: guard for {guard.chain_id} is ready, but needs attention: {guard.reason}"
             for replica in self.replicas
             for guard in replica.guards
             if guard.state == "armed" and guard.reason

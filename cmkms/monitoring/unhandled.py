@@ -37,7 +37,7 @@ def loop_exception_handler(
             fatal(error)
         elif isinstance(error, OSError):
             # This includes TLS errors. The connection's owner logs the reason.
-            logger.debug("a connection broke", what=what, reason=str(error) or type(error).__name__)
+            logger.debug("a connection failed", what=what, reason=str(error) or type(error).__name__)
         else:
             logger.error("an error in a library", what=what, source=source, exc_info=error)
 
@@ -77,7 +77,7 @@ def log_unraisable(logger: Log) -> None:
     """Log exceptions raised in destructors, which Python would otherwise print to standard error."""
 
     def log(unraisable: sys.UnraisableHookArgs) -> None:
-        what = unraisable.err_msg or "an object could not be taken apart"
+        what = unraisable.err_msg or "error while finalizing an object"
         logger.error(what, source=repr(unraisable.object)[:MAX_SOURCE_CHARS], exc_info=unraisable.exc_value)
 
     sys.unraisablehook = log

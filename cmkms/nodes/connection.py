@@ -151,11 +151,11 @@ class NodeConnection(asyncio.Protocol):
         except PeerError as error:
             self._end(Trouble(TroubleKind.PROTOCOL, str(error)))
         except Exception as error:  # noqa: BLE001 - the event loop would swallow it
-            self._end(Trouble(TroubleKind.PROTOCOL, "an error in cmkms itself"))
+            self._end(Trouble(TroubleKind.PROTOCOL, "internal error in cmkms"))
             self._caller.fatal(error)
 
     def pause_writing(self) -> None:
-        self._end(Trouble(TroubleKind.NOT_READING, "the node sends requests, but does not read the answers"))
+        self._end(Trouble(TroubleKind.NOT_READING, "the node is sending requests but not reading the responses"))
 
     def connection_lost(self, exc: Exception | None) -> None:
         if not self.ended.done():
@@ -169,7 +169,7 @@ class NodeConnection(asyncio.Protocol):
 
     def hang_up(self) -> None:
         """Reset the connection. The node then tries its next signer after 0.1 s, compared with 0.2 s after a FIN."""
-        self._end(Trouble(TroubleKind.CLOSED, "closed by us"))
+        self._end(Trouble(TroubleKind.CLOSED, "closed by cmkms"))
 
     # --------------------------------------------------------------------------------------------------- for subclasses
 
@@ -210,7 +210,9 @@ class NodeConnection(asyncio.Protocol):
             case _ if len(self._queue) < MAX_QUEUED_EVENTS:
                 self._queue.append(event)
             case _:
-                self._end(Trouble(TroubleKind.PROTOCOL, "it sent many requests at once; a node sends one at a time"))
+                self._end(
+                    Trouble(TroubleKind.PROTOCOL, "it sent many requests at once, but a node sends only one at a time")
+                )
 
     def _handle_request(self, request: Request | RequestUndecodable) -> None:
         if self._trouble is not None:
@@ -241,7 +243,9 @@ class NodeConnection(asyncio.Protocol):
 
     def _start_handshake_timer(self) -> None:
         self._set_state("handshaking")
-        timeout = Trouble(TroubleKind.HANDSHAKE_TIMEOUT, f"the handshake was not done within {HANDSHAKE_SECONDS:.0f} s")
+        timeout = Trouble(
+            TroubleKind.HANDSHAKE_TIMEOUT, f"the handshake did not complete within {HANDSHAKE_SECONDS:.0f} s"
+        )
         self._timer = self._loop.call_later(HANDSHAKE_SECONDS, self._end, timeout)
 
     def _check_remote_id(self, remote_id: str) -> None:
@@ -255,7 +259,7 @@ class NodeConnection(asyncio.Protocol):
         """Close an established connection that has gone silent. A node that is awaiting a response is not silent."""
         quiet = self._loop.time() - self._last_data_at
         if self._pending is None and quiet >= SILENCE_SECONDS:
-            self._end(Trouble(TroubleKind.SILENT, f"not even a ping for {quiet:.0f} s"))
+            self._end(Trouble(TroubleKind.SILENT, f"nothing received for {quiet:.0f} s, not even a ping"))
             return
         delay = max(1.0, SILENCE_SECONDS - quiet)
         self._timer = self._loop.call_later(delay, self._watch_silence)
@@ -271,7 +275,7 @@ class NodeConnection(asyncio.Protocol):
         if self._address.scheme is Scheme.NOISE and own is not None and self.remote_id and not self.requests:
             # A node rejects an unknown signer only after the handshake.
             named = f"noise://{peer_id(own.public_key)}@"
-            why = f"closed right after the handshake: does the node's priv_validator_laddr begin with {named}?"
+            why = f"closed right after the handshake; check that the node's priv_validator_laddr starts with {named}"
             return Trouble(TroubleKind.WRONG_ID, why)
         return from_lost_connection(error, has_sent=self._received_at > 0)
 
@@ -300,16 +304,21 @@ def _session(address: ValidatorAddress, caller: Caller) -> ValidatorSession:
             return ValidatorSession()
         case Scheme.NOISE:
             if caller.noise is None or address.node_id is None:
-                raise BrokenInvariantError("a noise:// address without the ids of both sides")
+                raise BrokenInvariantError("a noise:// address requires the IDs of both sides")
             return ValidatorSession(NoiseConnection(caller.noise.seed, address.node_id))
         case Scheme.TCP:
             return ValidatorSession(SecretConnection(caller.identity_seed))
 
 
 def _wrong_id(found: str, address: ValidatorAddress) -> Trouble:
-    why = "another program answers there, or the node"
+    why = "either another program is listening there, or the node"
     if address.scheme is Scheme.NOISE:
-        why = f"{why} has another node_key.json now; then correct validator_addr"
+        why = f"{why} has a new node_key.json, in which case update validator_addr"
     else:
-        why = f"{why} was restarted (CometBFT makes a new key for tcp:// at each start; then leave the id out)"
-    return Trouble(TroubleKind.WRONG_ID, f"the node is {found}, the address names {address.node_id}: {why}")
+        why = (
+            f"{why} was restarted (CometBFT generates a new key for tcp:// at every start, so omit the ID from "
+            "the address)"
+        )
+    return Trouble(
+        TroubleKind.WRONG_ID, f"the node's ID is {found}, but the address specifies {address.node_id}: {why}"
+    )

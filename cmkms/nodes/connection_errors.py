@@ -42,9 +42,9 @@ class Trouble(Struct, frozen=True):
 
 
 _WHAT_TO_CHECK: Final = {
-    "unix": "Check that the node runs, with this priv_validator_laddr",
-    "relay": "Start the relay on the node's machine: `sudo systemctl start cmkms-relay`",
-    "tcp": "Check that the node runs, with priv_validator_laddr set; or its relay, if there is one",
+    "unix": "Check that the node is running with this priv_validator_laddr",
+    "relay": "Start the relay on the node's host: `sudo systemctl start cmkms-relay`",
+    "tcp": "Check that the node is running with priv_validator_laddr set, or that its relay is running if it has one",
 }
 """Advice for each kind of listener. A relay's address includes an ID, whereas a node's `tcp://` address does not."""
 
@@ -57,30 +57,42 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> Trouble:
     check = _WHAT_TO_CHECK["unix" if unix else "relay" if relay else "tcp"]
     if isinstance(error, TimeoutError):
         return Trouble(
-            TroubleKind.TIMEOUT, "no answer: the address is wrong, a firewall blocks it, or the machine is down"
+            TroubleKind.TIMEOUT, "no response: the address is wrong, a firewall is blocking it, or the host is down"
         )
     if isinstance(error, ConnectionRefusedError):
         where = (
-            "the socket exists, but nothing listens there" if unix else "the machine is up, but nothing listens there"
+            ("the socket exists, but nothing is listening on it")
+            if unix
+            else ("the host is up, but nothing is listening on that port")
         )
         if HostPort(address.host, address.port).is_loopback and is_contained():
-            check += f". If it runs outside this container, write its address: {address.host} is the container itself"
+            check += (
+                f". If it runs outside this container, use its external address, because {address.host} is the "
+                "container itself"
+            )
         return Trouble(TroubleKind.REFUSED, f"{where}. {check}")
     if isinstance(error, FileNotFoundError):
         return Trouble(TroubleKind.ABSENT, f"no such socket. {check}{hint_if_hidden(address.path or '')}")
     if isinstance(error, PermissionError):
         if not unix:
             return Trouble(TroubleKind.PERMISSION, f"permission denied: {error.strerror}")
-        group = ", or a group that has it (SupplementaryGroups= in the unit)" if is_service() else ""
+        group = (
+            (", or add it to a group that has that permission (SupplementaryGroups= in the unit)")
+            if is_service()
+            else ""
+        )
         user = f"user {user_name(os.geteuid())}"
-        why = f"permission denied for {address.path}: give {user} write permission on the socket and its folders{group}"
+        why = (
+            f"permission denied for {address.path}: give {user} write permission on the socket and its "
+            f"directories{group}"
+        )
         return Trouble(TroubleKind.PERMISSION, why)
     if isinstance(error, ConnectionResetError):
-        return Trouble(TroubleKind.RESET, "the connection broke before it was ready")
+        return Trouble(TroubleKind.RESET, "the connection was reset before it was established")
     if error.errno in _NO_ROUTE:
         return Trouble(TroubleKind.UNREACHABLE, f"{error.strerror}. Check the route, tunnel or interface")
     if type(error).__name__ == "gaierror":
-        return Trouble(TroubleKind.UNRESOLVED, f"the name {address.host} does not resolve: {error.strerror}")
+        return Trouble(TroubleKind.UNRESOLVED, f"cannot resolve {address.host}: {error.strerror}")
     return Trouble(TroubleKind.UNREACHABLE, (error.strerror or str(error)) + explain_limit(error))
 
 
@@ -89,11 +101,11 @@ def from_lost_connection(error: Exception | None, *, has_sent: bool) -> Trouble:
     # If a peer closes without having read our first bytes, its kernel sends a reset.
     if error is not None and (has_sent or not isinstance(error, ConnectionError)):
         why = getattr(error, "strerror", None) or str(error) or type(error).__name__
-        return Trouble(TroubleKind.RESET, f"the connection broke: {why}")
+        return Trouble(TroubleKind.RESET, f"the connection was lost: {why}")
     if has_sent:
         return Trouble(TroubleKind.CLOSED, "the node closed the connection")
     return Trouble(
         TroubleKind.CLOSED_EARLY,
-        "accepted, then closed at once: the node stopped, or this is not its priv_validator_laddr (but a proxy or web "
-        "server), or its priv_validator_laddr begins with noise://",
+        "the connection was accepted and then closed immediately: the node stopped, this address is a proxy or "
+        "web server rather than its priv_validator_laddr, or its priv_validator_laddr starts with noise://",
     )

@@ -121,8 +121,8 @@ class Link:
             # Python's IDNA codec fails before any lookup, for example on a label longer than 63 characters.
             return Trouble(
                 TroubleKind.UNRESOLVED,
-                f"{self._address.host} is no host name: a part of it is empty or longer than 63 characters; "
-                f"correct validator_addr, or write an IP address",
+                f"{self._address.host} is not a valid host name, because one of its labels is empty or longer "
+                "than 63 characters; correct validator_addr, or use an IP address",
             )
         self._connection, self._dial_error = connection, None
         # If this is canceled, `run` closes `_connection`.

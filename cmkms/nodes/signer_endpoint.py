@@ -81,7 +81,7 @@ class ChainKeys:
         before = self._sent.get(node, "")
         self._sent[node] = address
         if before != address and (before or len(self.all) > 1):
-            self._log.info("the node receives a key", chain=chain_id, node=node, address=address, before=before)
+            self._log.info("offering a key to the node", chain=chain_id, node=node, address=address, before=before)
 
 
 class ConnectionContext(Caller, frozen=True):
@@ -171,14 +171,19 @@ class SignerEndpoint(NodeConnection):
     def _drop_pending(self) -> None:
         pending, self._pending = self._pending, None
         if isinstance(pending, SignRawBytesRequest):
-            why = "not signed in time; with a key in shares, raw_bytes has to be the same at every replica"
+            why = "not signed in time; with key shares, raw_bytes must be configured identically on every replica"
             self._report_raw_bytes(pending, "gone", why)
         elif isinstance(pending, PendingRequest):
             self._signing.signer.withdraw(pending)
             self._signing.observer.signed(self._sign_event(pending, None))
 
     def _close_because_cut_off(self) -> None:
-        self._end(Trouble(TroubleKind.CUT_OFF, "cut off from the other replicas: one of them may serve the node"))
+        self._end(
+            Trouble(
+                TroubleKind.CUT_OFF,
+                "partitioned from the other replicas; disconnecting so that one of them can serve the node",
+            )
+        )
 
     def _check_chain(self, chain_id: str) -> None:
         """Update `complaint`. Votes are checked too, because a node that already has the key may not request it."""
@@ -189,7 +194,9 @@ class SignerEndpoint(NodeConnection):
         self._check_chain(chain_id)
         if self.complaint:
             self._report_refusal(RejectedBecause.UNKNOWN_CHAIN.value, self.complaint)
-            answer = encode_error_response(RequestKind.PUB_KEY, ERROR_CODE, "this connection signs for another chain")
+            answer = encode_error_response(
+                RequestKind.PUB_KEY, ERROR_CODE, "this connection signs for a different chain"
+            )
         else:
             answer = encode_pub_key_response(self._signing.key.type_name, self._signing.key.pub_key)
             self._keys.log_if_changed(self._chain_id, self._name, self._signing.key.address)
@@ -197,7 +204,7 @@ class SignerEndpoint(NodeConnection):
 
     def _send_answer(self, pending: PendingRequest, answer: Answer) -> None:
         if self._pending is not pending:
-            raise BrokenInvariantError("an answer to a request that is not the one in hand")
+            raise BrokenInvariantError("received an answer to a request that is not pending")
         self._answer_pending(encode_answer(pending.request, pending.sign_bytes, answer))
         # The loop sends the response before it runs this callback, so the node never waits for logging.
         self._loop.call_soon(self._signing.observer.signed, self._sign_event(pending, answer))

@@ -149,8 +149,8 @@ class Witness:
         self._voted = max([self._voted, *(vote for vote in self._own_votes(state) if vote.height == observed.height)])
         if not _is_understood(state):
             raise RpcError(
-                f"{self._node.name}: it prints votes in an unknown form, so it cannot serve as a sentry; remove it "
-                f"from `rpc`, and report the chain to the cmkms maintainers"
+                f"{self._node.name}: it reports votes in an unknown format, so it cannot be used as a sentry; remove "
+                "it from `rpc`, and report the chain to the cmkms maintainers"
             )
         position = state.height, max(state.round, 0)
         peers = [peer.peer_state.round_state.height for peer in dump.peers or ()]

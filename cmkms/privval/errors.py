@@ -29,7 +29,7 @@ class WrongNodeError(HandshakeError):
     """The peer authenticated as `remote_id`, which is not the expected identity."""
 
     def __init__(self, remote_id: str) -> None:
-        super().__init__(f"the node is {remote_id}")
+        super().__init__(f"the node's ID is {remote_id}")
         self.remote_id = remote_id
 
 

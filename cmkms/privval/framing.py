@@ -63,11 +63,11 @@ class MessageReader:
         for position, byte in enumerate(self._buffer):
             length |= (byte & 0x7F) << (7 * position)
             if length > UINT64_MASK or (byte & 0x80 and position + 1 == MAX_UVARINT_BYTES):
-                raise FramingError("the length before a message is longer than 64 bits")
+                raise FramingError("a message's length prefix is longer than 64 bits")
             if byte & 0x80:
                 continue
             if length > self._limit:
-                raise FramingError(f"a message of {length} bytes was announced; at most {self._limit} are accepted")
+                raise FramingError(f"a message of {length} bytes exceeds the limit of {self._limit}")
             del self._buffer[: position + 1]
             return length
         return None

@@ -193,7 +193,7 @@ def decode_request(message: bytes) -> Request:
                 return _ping_request(body)
     except (DecodeError, WireFormatError) as error:
         raise UndecodableRequestError(
-            kind, f"the {_describe(kind)} is not valid protobuf, or its text not UTF-8"
+            kind, f"the {_describe(kind)} is not valid protobuf, or contains a string that is not UTF-8"
         ) from error
 
 
@@ -235,7 +235,7 @@ def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
             value = reader.value(tag & 7)
             if tag == _NODE_INFO_ID and isinstance(value, bytes) and _NODE_ID.fullmatch(value):
                 raise UndecodableRequestError(
-                    None, "this is the node's port for its peers (P2P): give the one of its priv_validator_laddr"
+                    None, "this is the node's P2P port; use the port from its priv_validator_laddr instead"
                 )
             if tag & 7 == WireType.CHUNK and tag >> 3 & 1:
                 unknown = tag >> 3
@@ -244,9 +244,9 @@ def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
         answerable = None if kind is RequestKind.PING else kind
         raise UndecodableRequestError(answerable, f"the {_describe(kind)} is not valid protobuf: {error}") from error
     if kind is None:
-        what = "the message holds none of the requests that a node makes of its signer"
+        what = "the message does not contain a privval request"
         if unknown is not None:
-            what = f"a request of a new kind ({unknown}) was made; this release signs votes and proposals only"
+            what = f"unknown request type {unknown}; this release signs only votes and proposals"
         raise UndecodableRequestError(unknown, what)
     return kind, body
 
@@ -257,16 +257,16 @@ def _describe(kind: RequestKind | None) -> str:
 
 def _sign_vote_request(wire: privval_pb2.SignVoteRequest) -> SignVoteRequest:
     if not wire.HasField("vote"):
-        raise UndecodableRequestError(RequestKind.SIGN_VOTE, "the request holds no vote")
+        raise UndecodableRequestError(RequestKind.SIGN_VOTE, "the request contains no vote")
     sent = wire.vote
     if len(address := sent.validator_address) > _MAX_ADDRESS_BYTES:
-        raise UndecodableRequestError(_SIGN_VOTE, f"the validator's address has {len(address)} bytes, not 20")
+        raise UndecodableRequestError(_SIGN_VOTE, f"the validator address is {len(address)} bytes long, expected 20")
     return SignVoteRequest(wire.chain_id, _vote(sent), wire.skip_extension_signing, address, sent.validator_index)
 
 
 def _sign_proposal_request(wire: privval_pb2.SignProposalRequest, body: bytes) -> SignProposalRequest:
     if not wire.HasField("proposal"):
-        raise UndecodableRequestError(RequestKind.SIGN_PROPOSAL, "the request holds no proposal")
+        raise UndecodableRequestError(RequestKind.SIGN_PROPOSAL, "the request contains no proposal")
     return SignProposalRequest(wire.chain_id, _proposal(wire.proposal), _chunks(body).get(_VALIDATOR, b""))
 
 
@@ -278,7 +278,7 @@ def _vote(wire: types_pb2.Vote) -> Vote:
     block_id, timestamp = _block_id(_SIGN_VOTE, wire.block_id), _timestamp(_SIGN_VOTE, wire)
     extension = wire.extension
     if extension and (vote_type is SignedMsgType.PREVOTE or block_id.is_nil):
-        raise UndecodableRequestError(_SIGN_VOTE, "a vote extension is legal only on a precommit for a block")
+        raise UndecodableRequestError(_SIGN_VOTE, "a vote extension is allowed only on a precommit for a block")
     return Vote(vote_type, height, round_, block_id, timestamp, extension)
 
 
@@ -286,7 +286,7 @@ def _proposal(wire: types_pb2.Proposal) -> Proposal:
     height, round_ = _height_and_round(_SIGN_PROPOSAL, wire)
     pol_round = wire.pol_round
     if pol_round < NO_POL_ROUND:
-        why = f"proof-of-lock round {pol_round} is below -1, which means none"
+        why = f"proof-of-lock round {pol_round} is below the minimum of -1, which means none"
         raise UndecodableRequestError(_SIGN_PROPOSAL, why)
     block_id, timestamp = _block_id(_SIGN_PROPOSAL, wire.block_id), _timestamp(_SIGN_PROPOSAL, wire)
     return Proposal(height, round_, pol_round, block_id, timestamp)
@@ -295,7 +295,7 @@ def _proposal(wire: types_pb2.Proposal) -> Proposal:
 def _height_and_round(kind: RequestKind, wire: types_pb2.Vote | types_pb2.Proposal) -> tuple[int, int]:
     height, round_ = wire.height, wire.round
     if height < 1:
-        raise UndecodableRequestError(kind, f"height {height} is below 1, the first height of a chain")
+        raise UndecodableRequestError(kind, f"height {height} is invalid; heights start at 1")
     if round_ < 0:
         raise UndecodableRequestError(kind, f"round {round_} is negative")
     return height, round_
@@ -307,7 +307,9 @@ def _block_id(kind: RequestKind, wire: types_pb2.BlockID) -> BlockID:
     parts_hash = parts.hash
     for name, found in (("block", block_hash), ("parts", parts_hash)):
         if found and len(found) != HASH_BYTES:
-            raise UndecodableRequestError(kind, f"the {name} hash has {len(found)} bytes, not 0 or {HASH_BYTES}")
+            raise UndecodableRequestError(
+                kind, f"the {name} hash is {len(found)} bytes long, expected 0 or {HASH_BYTES}"
+            )
     return BlockID(block_hash, PartSetHeader(parts.total, parts_hash))
 
 
@@ -317,9 +319,9 @@ def _timestamp(kind: RequestKind, wire: types_pb2.Vote | types_pb2.Proposal) -> 
     time = wire.timestamp
     seconds, nanos = time.seconds, time.nanos
     if not MIN_SECONDS <= seconds <= MAX_SECONDS:
-        raise UndecodableRequestError(kind, f"the timestamp ({seconds} s) lies outside of the years 1 to 9999")
+        raise UndecodableRequestError(kind, f"the timestamp ({seconds} s) is outside the years 1 to 9999")
     if not 0 <= nanos <= MAX_NANOS:
-        raise UndecodableRequestError(kind, f"the timestamp has {nanos} nanoseconds, not 0 to {MAX_NANOS}")
+        raise UndecodableRequestError(kind, f"the timestamp has {nanos} nanoseconds, expected 0 to {MAX_NANOS}")
     return Timestamp(seconds, nanos)
 
 
@@ -333,7 +335,7 @@ def encode_pub_key_response(key_type: str, pub_key: bytes) -> bytes:
     """
     field = _PUBLIC_KEY_FIELDS.get(key_type)
     if field is None:
-        raise BrokenInvariantError(f"no node knows a key of type {key_type!r}")
+        raise BrokenInvariantError(f"no node supports keys of type {key_type!r}")
     message = types_pb2.PublicKey()
     setattr(message, field, pub_key)
     response = privval_pb2.PubKeyResponse(pub_key=message, pub_key_bytes=pub_key, pub_key_type=key_type)
@@ -423,7 +425,7 @@ def decode_response(kind: RequestKind, message: bytes) -> Response:
     """Decode a signer's response to a request of this kind, without its length prefix. Raises `WireFormatError`."""
     found = _chunks(message).get(kind + 1)
     if found is None:
-        raise WireFormatError(f"it is no answer to a {_describe(kind)}")
+        raise WireFormatError(f"it is not a response to a {_describe(kind)}")
     try:
         body = _chunks(found)
         if (error := body.get(2)) is not None:
@@ -445,7 +447,7 @@ def decode_response(kind: RequestKind, message: bytes) -> Response:
             case RequestKind.PING:
                 return Response()
     except DecodeError as error:
-        raise WireFormatError(f"the answer to a {_describe(kind)} is not valid protobuf") from error
+        raise WireFormatError(f"the response to a {_describe(kind)} is not valid protobuf") from error
 
 
 def _chunks(message: bytes) -> dict[int, bytes]:
@@ -464,7 +466,7 @@ def encode_error_response(kind: int, code: int, description: str) -> bytes:
     Nodes only log the code, and Go's signer always sends 0 ("unknown").
     """
     if kind == RequestKind.PING:
-        raise BrokenInvariantError("the answer to a ping has no room for an error")
+        raise BrokenInvariantError("a ping response cannot carry an error")
     text = description.encode(errors="replace")[:MAX_DESCRIPTION_BYTES].decode(errors="ignore")
     error = privval_pb2.RemoteSignerError(code=code, description=text).SerializeToString()
     return message_field(kind + 1, message_field(2, error))

@@ -69,7 +69,7 @@ def parse_peer_id(text: str) -> str:
     # The key is at the end, and the text is valid if that key encodes to the same ID.
     if peer_id((number % (1 << 8 * _KEY_BYTES)).to_bytes(_KEY_BYTES)) != text:
         raise ValueError(
-            "expected the node's id, as its command `show-node-id` prints it: 40 hex digits, or 12D3KooW..."
+            "expected the node's ID as printed by its `show-node-id` command: 40 hex digits, or 12D3KooW..."
         )
     return text
 
@@ -91,7 +91,7 @@ class _Handshake:
         try:
             shared = private.exchange(X25519PublicKey.from_public_bytes(public))
         except ValueError:
-            raise HandshakeError("one of the node's keys is a point of low order") from None
+            raise HandshakeError("one of the node's keys is a low-order point") from None
         self._chaining, key = self._derive(shared)
         self._cipher = CountingCipher(key)
 
@@ -110,7 +110,7 @@ class _Handshake:
 
     def _with_key(self) -> CountingCipher:
         if self._cipher is None:
-            raise BrokenInvariantError("something was to be encrypted before there was a key")
+            raise BrokenInvariantError("attempt to encrypt before a key was established")
         return self._cipher
 
     def _derive(self, secret: bytes) -> tuple[bytes, bytes]:
@@ -176,7 +176,7 @@ class NoiseConnection:
     def seal(self, plaintext: bytes) -> bytes:
         sealer = self._sealer
         if sealer is None:
-            raise BrokenInvariantError("something was to be sent before the handshake was done")
+            raise BrokenInvariantError("attempt to send before the handshake completed")
         return b"".join(
             _framed(sealer.encrypt(plaintext[start : start + _MAX_PLAINTEXT_BYTES]))
             for start in range(0, len(plaintext), _MAX_PLAINTEXT_BYTES)
@@ -187,7 +187,8 @@ class NoiseConnection:
         # No Noise handshake starts with these bytes, which would mean a length of 8,714.
         if self._opener is None and incoming.startswith(EPHEMERAL_PREFIX):
             raise HandshakeError(
-                "the node speaks tcp:// there: write tcp:// into validator_addr, or noise:// into priv_validator_laddr"
+                "the node is using tcp:// at that address; use tcp:// in validator_addr, or noise:// in "
+                "priv_validator_laddr"
             )
         if len(incoming) < _LENGTH.size:
             return None
@@ -203,7 +204,9 @@ class NoiseConnection:
         handshake, ephemeral = self._handshake, message[:_KEY_BYTES]
         payload_at = 2 * _KEY_BYTES + _TAG_BYTES
         if len(message) < payload_at + _TAG_BYTES:
-            raise HandshakeError("what answers there is no node; validator_addr has to name its priv_validator_laddr")
+            raise HandshakeError(
+                "the service at that address is not a node; validator_addr must match the node's priv_validator_laddr"
+            )
         try:
             handshake.mix_hash(ephemeral)
             handshake.mix_secret(self._ephemeral, ephemeral)
@@ -211,7 +214,9 @@ class NoiseConnection:
             handshake.mix_secret(self._ephemeral, static)
             payload = handshake.open(message[payload_at:])
         except CipherError:
-            raise HandshakeError("the node's first message does not open: is this its priv_validator_laddr?") from None
+            raise HandshakeError(
+                "cannot decrypt the node's first message; check that this is its priv_validator_laddr"
+            ) from None
         public_key = _proven_key(payload, static)
         usual_id = sha256(public_key).hexdigest()[:_NODE_ID_DIGITS]  # p2p/key.go
         if self.remote_id not in {peer_id(public_key), usual_id}:
@@ -236,14 +241,14 @@ def _proven_key(payload: bytes, static: bytes) -> bytes:
     try:
         fields = read_fields(payload)
     except WireFormatError as error:
-        raise HandshakeError("the node's proof of its identity is not valid protobuf") from error
+        raise HandshakeError("the node's proof of identity is not valid protobuf") from error
     key, signature = fields.get(1, b""), fields.get(2, b"")
     if not isinstance(key, bytes) or not isinstance(signature, bytes) or key[: len(_ED25519)] != _ED25519:
-        raise HandshakeError("the node's identity, its node_key.json, is no Ed25519 key")
+        raise HandshakeError("the node's identity (its node_key.json) is not an Ed25519 key")
     try:
         Ed25519PublicKey.from_public_bytes(key[len(_ED25519) :]).verify(signature, _STATIC_KEY + static)
     except (InvalidSignature, ValueError):
-        raise HandshakeError("the node did not prove its identity: its signature is wrong") from None
+        raise HandshakeError("the node failed to prove its identity: its signature is invalid") from None
     return key[len(_ED25519) :]
 
 

@@ -88,11 +88,11 @@ class CountingCipher:
         try:
             return self._cipher.decrypt(self._nonce(), frame, associated_data)
         except InvalidTag:
-            raise CipherError("an encrypted frame did not open: it was altered, or is out of order") from None
+            raise CipherError("cannot decrypt a frame: it was modified or is out of order") from None
 
     def _nonce(self) -> bytes:
         if self._frames >= MAX_FRAMES:
-            raise CipherError("this direction of the connection has used up its nonces")
+            raise CipherError("this direction of the connection has exhausted its nonces")
         self._frames += 1
         return bytes(4) + (self._frames - 1).to_bytes(8, "little")
 
@@ -128,7 +128,7 @@ class FrameOpener(CountingCipher):
         plaintext = self.decrypt(frame)
         length: int = _LENGTH.unpack_from(plaintext)[0]
         if length > DATA_BYTES:
-            raise CipherError(f"an encrypted frame announces {length} bytes of data; {DATA_BYTES} fit")
+            raise CipherError(f"an encrypted frame claims to hold {length} bytes, but the limit is {DATA_BYTES}")
         return plaintext[_LENGTH.size : _LENGTH.size + length]
 
 
@@ -157,7 +157,7 @@ class SecretConnection:
     def remote_id(self) -> str:
         """The peer's node ID: the first 20 bytes of its key's SHA-256, in hex (see `p2p/key.go`)."""
         if self.remote_public_key is None:
-            raise BrokenInvariantError("the peer's id was asked for before the handshake was done")
+            raise BrokenInvariantError("the peer's ID was requested before the handshake completed")
         return sha256(self.remote_public_key).digest()[:_NODE_ID_BYTES].hex()
 
     def start(self) -> bytes:
@@ -197,7 +197,7 @@ class SecretConnection:
 
     def seal(self, plaintext: bytes) -> bytes:
         if self._sealer is None or self.remote_public_key is None:
-            raise BrokenInvariantError("something was to be sent before the handshake was done")
+            raise BrokenInvariantError("attempt to send before the handshake completed")
         return self._sealer.seal(plaintext)
 
     def _open_frames(self, opener: FrameOpener, data: bytes) -> bytes:
@@ -219,9 +219,13 @@ class SecretConnection:
         if not EPHEMERAL_PREFIX.startswith(prefix):
             http = b"HTTP".startswith(prefix)
             what = (
-                "a web server, such as the node's RPC port," if http else f"something that begins with {prefix.hex()}"
+                "a web server, such as the node's RPC port,"
+                if http
+                else (f"an unknown service, whose response starts with {prefix.hex()},")
             )
-            raise HandshakeError(f"{what} answers there; validator_addr has to name the node's priv_validator_laddr")
+            raise HandshakeError(
+                f"{what} is listening at that address; validator_addr must match the node's priv_validator_laddr"
+            )
         if len(self._incoming) < _EPHEMERAL_MESSAGE_BYTES:
             return None
         remote = bytes(self._incoming[len(EPHEMERAL_PREFIX) : _EPHEMERAL_MESSAGE_BYTES])
@@ -234,13 +238,15 @@ class SecretConnection:
             raise BrokenInvariantError("an ephemeral key was used twice")
         local = self._ephemeral_public
         if remote == local:
-            raise HandshakeError("the peer sent our own ephemeral key back: is this an echo of ourselves?")
+            raise HandshakeError(
+                "the peer echoed our own ephemeral key; the connection may be looping back to this process"
+            )
         try:
             shared = self._ephemeral.exchange(X25519PublicKey.from_public_bytes(remote))
         except ValueError:
             shared = _ALL_ZERO
         if shared == _ALL_ZERO:
-            raise HandshakeError("the peer's ephemeral key is a point of low order")
+            raise HandshakeError("the peer's ephemeral key is a low-order point")
         self._ephemeral = None
         least, greatest = min(local, remote), max(local, remote)
         transcript = Transcript(_TRANSCRIPT_LABEL)
@@ -262,15 +268,15 @@ class SecretConnection:
         try:
             proof = conn_pb2.AuthSigMessage.FromString(message)
         except DecodeError as error:
-            raise HandshakeError("the peer's proof of its identity is not valid protobuf") from error
+            raise HandshakeError("the peer's proof of identity is not valid protobuf") from error
         kind = proof.pub_key.WhichOneof("sum")
         if kind != "ed25519":
-            raise HandshakeError(f"the peer's identity is a key of type {kind or 'unknown'}, not ed25519")
+            raise HandshakeError(f"the peer's identity key has type {kind or 'unknown'}, expected ed25519")
         public_key = proof.pub_key.ed25519
         try:
             Ed25519PublicKey.from_public_bytes(public_key).verify(proof.sig, self._challenge)
         except (InvalidSignature, ValueError):  # also covers a key or signature of the wrong length
             raise HandshakeError(
-                "the peer did not prove its identity: its signature over the challenge is wrong"
+                "the peer failed to prove its identity: its signature over the challenge is invalid"
             ) from None
         return public_key

@@ -90,7 +90,7 @@ class ValidatorSession:
         while (message := self._reader.next_message()) is not None:
             requests += 1
             if requests > MAX_REQUESTS_AT_ONCE:
-                raise FramingError("it sent many requests at once; a node sends one at a time")
+                raise FramingError("it sent many requests at once, but a node sends only one at a time")
             events.append(_decode(message))
         return events
 

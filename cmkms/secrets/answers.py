@@ -191,7 +191,7 @@ class Joining:
         self._unseal, self._fits, self._decrypt = cache(unseal), cache(fits), cache(decrypt)
         self.wrong: dict[str, str] = {}
         """An error message for each server whose response contradicts the others, by URL."""
-        self.why = "no key server gave a part of the key"
+        self.why = "no key server returned a partial key"
         self.holders: Mapping[str, Holder] = {}
         """The shareholders, once enough servers agree on them."""
 
@@ -201,33 +201,35 @@ class Joining:
         if self._master_key:
             expected = self._master_key.hex()
             others = {url: part for url, part in answers.items() if part.master_public_key.lower() != expected}
-            self._blame(others, "gave a part that is wrong: of another master key")
+            self._blame(others, "returned a partial key for a different master key")
             answers = {url: part for url, part in answers.items() if url not in others}
         same = most_common_answer(answers, lambda part: part.about_key)
-        if not self._is_enough(same, "about the master key"):
+        if not self._is_enough(same, "on the master key"):
             return None
         agreed = next(iter(same.values()))
         self.holders = agreed.holders
         self._blame(
             {url: part for url, part in answers.items() if url not in same and part.version == agreed.version},
-            "reports another master key than the others",
+            "reports a different master key from the others",
         )
         parts = {url: self._checked_part(part) for url, part in same.items()}
-        self._blame({url: part for url, part in same.items() if not parts[url]}, "gave a part that is wrong")
+        self._blame({url: part for url, part in same.items() if not parts[url]}, "returned an invalid partial key")
         good = {agreed.holders[same[url].operator].index: part for url, part in parts.items() if part}
-        self.why = f"{len(good)} key servers gave a part that fits, and {agreed.threshold} are needed"
+        self.why = f"only {len(good)} key servers returned a valid partial key; {agreed.threshold} are needed"
         if len(good) < max(1, agreed.threshold):
             return None
         key = combine(good)
         if not self._fits(key, self._app_id, decoded(from_hex, agreed.master_public_key)):
-            self.why = "the parts of the key servers do not give the key"
+            self.why = "the key servers' partial keys do not combine into a valid key"
             return None
         same_release = most_common_answer(
             same, lambda part: (part.image_digest, part.public_env, self._decrypted(key, part.encrypted_env))
         )
-        if not self._is_enough(same_release, f"about the release of {self._app_id} (do their files differ?)"):
+        if not self._is_enough(
+            same_release, f"on the release of {self._app_id} (their configuration files may differ)"
+        ):
             return None
-        self._blame({url: part for url, part in same.items() if url not in same_release}, "has another release")
+        self._blame({url: part for url, part in same.items() if url not in same_release}, "has a different release")
         release = next(iter(same_release.values()))
         return Joined(key, release.encrypted_env, release.public_env, release.image_digest)
 

@@ -118,7 +118,7 @@ class KMSClient:
         try:
             urls = [http_address(url) for url in urls]
         except ValueError as error:
-            raise OperatorError(f"the address of a key server: {error}") from None
+            raise OperatorError(f"invalid key server URL: {error}") from None
         self._ca_file = Path(ca_file) if ca_file else None
         self._public_keys: dict[str, bytes] = {}
         """The key servers' public keys, by ID."""
@@ -137,7 +137,9 @@ class KMSClient:
             self._public_keys = {server.id: server.public_key for server in operators.values()}
             urls = urls or [server.url for server in operators.values()]
         elif not pubkey:
-            raise OperatorError("which key servers? Give config, the file with their addresses and keys, or pubkey")
+            raise OperatorError(
+                "cannot authenticate the key servers; pass config (the file with their URLs and public keys) or pubkey"
+            )
         self._urls, self._attest, self._key = urls, attest, SigningKey(key) if key else None
         self._pubkey = _master_key(pubkey) if pubkey else b""
         self._needed = usual_threshold(len(self._public_keys or urls))
@@ -153,7 +155,7 @@ class KMSClient:
         found, polling = _run(self._agreed("GET", "/pubkey", KeyAnswer, key))
         if found is None:
             count = servers(most_common_answer(polling.answers, key))
-            few = f"only {count} of the key servers agree about the master public key; {self._needed} are needed"
+            few = f"only {count} of the key servers agree on the master public key; {self._needed} are needed"
             raise _refusal(few, polling)
         return _master_key(found[0].master_public_key)
 
@@ -166,8 +168,8 @@ class KMSClient:
         _check_name(app_id)
         if self._is_trial:
             _log.warning(
-                "Encrypted for the trial on this machine, whose keys are public. For a real secret, name the servers "
-                "of your service: --config kms.toml"
+                "Encrypted for the local development servers, whose keys are public. For a real secret, specify your "
+                "own key servers with --config kms.toml"
             )
         return to_base64(encrypt(app_id, self.get_pubkey(), data))
 
@@ -197,7 +199,7 @@ class KMSClient:
         found = _run(self._find_key("/secrets", app_id, proof))
         if image_digest and found.image_digest not in {"", as_digest(image_digest)}:
             raise OperatorError(
-                f"{app_id}: the attestation is of the image {found.image_digest}, not of the expected {image_digest}"
+                f"{app_id}: the attestation is for image {found.image_digest}, not the expected {image_digest}"
             )
         env = self.open(app_id, found.key, found.encrypted_env) if found.encrypted_env else b""
         return Secrets(found.key, found.encrypted_env, found.public_env, env)
@@ -218,7 +220,7 @@ class KMSClient:
         # Every acceptance counts, so treat all responses as one group.
         same, polling = _run(self._agreed("POST", "/releases", Accepted, lambda _: None, msgspec.json.encode(new)))
         if not same:
-            few = f"only {servers(polling.answers)} key servers accepted it; {self._needed} are needed"
+            few = f"only {servers(polling.answers)} key servers accepted the releases; {self._needed} are needed"
             raise _refusal(few, polling)
         return len({answer.operator for answer in same})
 
@@ -228,13 +230,13 @@ class KMSClient:
         path = f"/history/{quote(app_id, safe='')}"
         found, polling = _run(self._agreed("GET", path, History, lambda answer: answer.changes))
         if found is None:
-            raise _refusal("too few key servers report the same history", polling)
+            raise _refusal("too few key servers agree on the history", polling)
         return found[0].changes
 
     def get_app_key(self, app_id: str) -> bytes:
         caller = self._key
         if caller is None:
-            raise OperatorError("/app/sign needs a private key that the release names")
+            raise OperatorError("/app/sign requires a private key whose public key is listed in the release")
 
         def proof(digest: str) -> dict[str, Any]:
             now = int(time.time())
@@ -248,7 +250,7 @@ class KMSClient:
         try:
             ciphertext = from_base64(encrypted)
         except ValueError:
-            raise OperatorError("the encrypted data is not base64. Is it complete?") from None
+            raise OperatorError("the encrypted data is not valid base64; check that it is complete") from None
         return decrypt(app_id, app_key, ciphertext)
 
     # -------------------------------------------------------------------------------------------------------- internals
@@ -302,7 +304,7 @@ class KMSClient:
                 return part
             key_answer = await self._ask(http, "GET", f"{url}/pubkey", KeyAnswer)
             if (key_answer.operator, key_answer.version) != (part.operator, part.version):
-                raise UnavailableError(f"{url}: is just renewing its share")
+                raise UnavailableError(f"{url}: a resharing is in progress")
             return part.with_key(key_answer)
 
         async with new_http(self._ca_file, proxies=True) as http:
@@ -317,7 +319,7 @@ class KMSClient:
             *joining.wrong.values(),
             *(error for error in polling.errors.values() if isinstance(error, PeerError)),
         ):
-            _log.warning("%s; the other key servers were enough", wrong)
+            _log.warning("%s; the remaining key servers were sufficient", wrong)
         return found
 
     async def _follow_new_servers(self) -> None:
@@ -325,8 +327,13 @@ class KMSClient:
         found, polling = await self._agreed("GET", "/pubkey", KeyAnswer, lambda answer: answer.servers)
         addresses = found[0].servers if found else {}
         if not addresses or addresses.keys() <= self._public_keys.keys():
-            raise _refusal("other key servers have the key now, and too few report the same addresses", polling)
-        _log.warning("the key servers are others than in the file, which must be replaced: %s", ", ".join(addresses))
+            raise _refusal(
+                "the master key has moved to other key servers, and too few servers agree on their URLs", polling
+            )
+        _log.warning(
+            "the configuration file is out of date and must be replaced; the key servers are now: %s",
+            ", ".join(addresses),
+        )
         self._public_keys = {number: from_base64(address.public_key) for number, address in addresses.items()}
         self._urls = [http_address(address.url) for address in addresses.values()]
         self._needed = usual_threshold(len(addresses))
@@ -353,9 +360,9 @@ class KMSClient:
         except (ValueError, KeyError):
             if answer.is_temporary:
                 raise answer.retry_error(f"{url}: HTTP status {answer.status}") from None
-            raise PeerError(f"{url}: does not answer as a key server does (HTTP status {answer.status})") from None
+            raise PeerError(f"{url}: not a valid key server response (HTTP status {answer.status})") from None
         if self._public_keys and not self._has_signed(parsed.operator, answer, digest):
-            why = f"its answer is not signed with the key that the file has for key server {parsed.operator}"
+            why = f"the response is not signed with the configured key for key server {parsed.operator}"
             raise PeerError(f"{url}: {why}")
         return parsed
 
@@ -375,11 +382,11 @@ def _sign(key: SigningKey, message: bytes) -> dict[str, str]:
 
 def _check_name(app_id: str) -> None:
     if not 0 < len(app_id) <= MAX_NAME:
-        raise OperatorError(f"the application {app_id[:MAX_NAME]!a}: expected a name of 1 to {MAX_NAME} characters")
+        raise OperatorError(f"invalid application ID {app_id[:MAX_NAME]!a}: must be 1 to {MAX_NAME} characters long")
     try:
         app_id.encode()
     except UnicodeEncodeError:
-        raise OperatorError(f"the application {app_id!a}: its name is not UTF-8 text") from None
+        raise OperatorError(f"invalid application ID {app_id!a}: not valid UTF-8") from None
 
 
 def _run(job: Coroutine[Any, Any, _R]) -> _R:
@@ -411,7 +418,7 @@ def _master_key(text: str) -> bytes:
         G2.check_element(key)
     except ValueError:
         raise OperatorError(
-            f"expected a master public key, {MASTER_KEY_BYTES} bytes in hex, as `get-pubkey` prints it"
+            f"expected a master public key of {MASTER_KEY_BYTES} hex-encoded bytes, as printed by `get-pubkey`"
         ) from None
     return key
 
@@ -425,6 +432,6 @@ def confidential_space(audience: str, socket: str = _LAUNCHER) -> Callable[[str]
             try:
                 return launcher.post("http://localhost/v1/token", json=wanted).raise_for_status().text
             except httpx.HTTPError as error:
-                raise UnavailableError(f"{socket}: no attestation: {error}") from None
+                raise UnavailableError(f"{socket}: cannot get an attestation token: {error}") from None
 
     return attest

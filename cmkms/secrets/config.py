@@ -77,7 +77,7 @@ def http_address(text: str) -> str:
     except ValueError:
         is_valid = False
     if not is_valid:
-        raise ValueError("expected http://HOST:PORT, or https")
+        raise ValueError("expected http://HOST:PORT or https://HOST:PORT")
     return text.rstrip("/")
 
 
@@ -90,7 +90,7 @@ class _Operator(Table):
 class _File(Table):
     renew_seconds: int = Field(0, ge=10, le=366 * 86400)
     trusted_proxies: tuple[IPvAnyNetwork, ...] = ()
-    recovery: Annotated[bytes, key_of(from_hex, "the 64 hex digits that `cmkms shares recovery-key` prints")] = b""
+    recovery: Annotated[bytes, key_of(from_hex, "the 64 hex digits printed by `cmkms shares recovery-key`")] = b""
     releases: str = ""
     developers: dict[str, PublicKey] = Field(default_factory=dict)
     handed_over: dict[str, Signature] = Field(default_factory=dict)
@@ -172,11 +172,13 @@ def read_service(path: Path | None, chain_id: int) -> Service:
     for server in content.operator:
         name = str(server.id)
         if server.public_key is None and not (chain_id == TRIAL_CHAIN and is_local(server.url)):
-            raise ConfigError(f"{path}: operator {name} has no public_key; `cmkms kms-server entry` prints it there")
+            raise ConfigError(
+                f"{path}: operator {name} has no public_key; `cmkms kms-server entry` prints it on that key server"
+            )
         key = server.public_key or bytes(SigningKey(trial_seed(server.id)).verify_key)
         operators[name] = Operator(name, server.url, key)
     if len(operators) < len(content.operator):
-        raise ConfigError(f"{path}: two entries have the same id")
+        raise ConfigError(f"{path}: two operators have the same id")
     tokens = content.jwt
     if tokens is not None and path is not None and "://" not in tokens.jwks:
         tokens = tokens.model_copy(update={"jwks": str(path.parent / tokens.jwks)})
@@ -207,9 +209,9 @@ def _warn_without_claims(releases: Iterable[Release]) -> Iterator[str]:
     for release in releases:
         if "claims" not in release.model_fields_set:
             yield (
-                f"{release.app_id}: the release of {release.image_digest} has no claims, so anybody who runs this "
-                'image gets its secrets. Write claims = { "submods.gce.project_id" = "YOUR-PROJECT" }, or claims = {} '
-                "if this is meant. The next version of cmkms refuses this file"
+                f"{release.app_id}: the release for {release.image_digest} has no claims, so anyone who runs this "
+                'image gets its secrets. Add claims = { "submods.gce.project_id" = "YOUR-PROJECT" }, or claims '
+                "= {} if this is intended. The next version of cmkms will reject this file"
             )
 
 

@@ -145,9 +145,9 @@ def _point_of_g1(element: bytes) -> G1Point:
     try:
         point = G1Point.from_compressed_bytes(element)
     except ValueError:
-        raise ValueError("not a key of an application") from None
+        raise ValueError("not a valid application key") from None
     if point == G1Point.identity():
-        raise ValueError("not a key of an application")
+        raise ValueError("not a valid application key")
     return point
 
 

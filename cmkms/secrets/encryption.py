@@ -41,15 +41,15 @@ def encrypt(app_id: str, master_key: bytes, data: bytes) -> bytes:
 def decrypt(app_id: str, app_key: bytes, ciphertext: bytes) -> bytes:
     """Decrypt an application's data. Raises `OperatorError` if the key or the ciphertext is wrong."""
     if not ciphertext.startswith(_MAGIC):
-        raise OperatorError("this is not a ciphertext of `cmkms kms-client encrypt`")
+        raise OperatorError("this is not a ciphertext produced by `cmkms kms-client encrypt`")
     point, rest = ciphertext[len(_MAGIC) : _POINT_END], ciphertext[_POINT_END:]
     try:
         key = _key(agreed(app_key, point), app_id)
         return AESGCM(key).decrypt(rest[:_NONCE_BYTES], rest[_NONCE_BYTES:], app_id.encode() + _MAGIC + point)
     except (ValueError, InvalidTag):
         raise OperatorError(
-            f"the key of {app_id} cannot decrypt this: it was encrypted for another application or master key, or was "
-            f"changed"
+            f"cannot decrypt with the key for {app_id}: the data was encrypted for another application or master key, "
+            "or has been modified"
         ) from None
 
 

@@ -21,11 +21,12 @@ def read_environment(data: bytes) -> dict[str, str]:
         text = normalise_utf8(data).decode()
     except ValueError:
         raise OperatorError(
-            "the secrets are not text, so they cannot be an environment. Get them with `kms-client decrypt`"
+            "the secrets are not text, so they cannot be used as environment variables; fetch them with `kms-client "
+            "decrypt`"
         ) from None
     found = _from_json(text) if text.lstrip().startswith("{") else _from_lines(text)
     if wrong := next((name for name, value in found.items() if "\0" in name + value), None):
-        raise OperatorError(f"the variable {wrong!a} has a zero byte, which no environment can have")
+        raise OperatorError(f"variable {wrong!a} contains a NUL byte, which is not allowed in the environment")
     return found
 
 
@@ -35,7 +36,7 @@ def _from_json(text: str) -> dict[str, str]:
     except ValueError:
         found = None
     if not isinstance(found, dict) or not all(isinstance(value, _PLAIN) for value in found.values()):
-        raise OperatorError("the secrets begin with {, but are not a JSON object of texts")
+        raise OperatorError("the secrets start with { but are not a JSON object of strings")
     return {name: value if isinstance(value, str) else json.dumps(value) for name, value in found.items()}
 
 
@@ -43,7 +44,7 @@ def _from_lines(text: str) -> dict[str, str]:
     found = dict[str, str]()
     for line in parse_stream(StringIO(text)):
         if line.error or (line.key is not None and line.value is None):
-            raise OperatorError(f"line {line.original.line} of the secrets is not NAME=VALUE")
+            raise OperatorError(f"line {line.original.line} of the secrets is not in NAME=VALUE form")
         if line.key:
             found[line.key] = line.value or ""
     return found

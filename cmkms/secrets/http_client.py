@@ -69,8 +69,8 @@ def _tls_context(ca_file: Path | None) -> ssl.SSLContext:
         if ca_file is not None:
             context.load_verify_locations(ca_file)
     except (OSError, ssl.SSLError) as error:
-        why = error.strerror or "it holds no certificate in PEM"
-        raise ConfigError(f"--ca-file {ca_file}: cannot be used: {why}") from None
+        why = error.strerror or "it contains no PEM certificate"
+        raise ConfigError(f"cannot use --ca-file {ca_file}: {why}") from None
     return context
 
 
@@ -93,12 +93,14 @@ async def fetch(
             async for chunk in reply.aiter_raw():
                 body += chunk
                 if len(body) > max_bytes:
-                    raise PeerError(f"{url}: answers more than {max_bytes} bytes")
+                    raise PeerError(f"{url}: the response exceeds {max_bytes} bytes")
             return HttpAnswer(reply.status_code, reply.headers, body)
     except TimeoutError:
-        raise UnavailableError(f"{url}: no answer within {seconds:g} s") from None
+        raise UnavailableError(f"{url}: no response within {seconds:g} s") from None
     except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:
         why = str(error) or type(error).__name__
         if "CERTIFICATE_VERIFY_FAILED" in why:
-            raise PeerError(f"{url}: its certificate is not trusted. Name its authority in --ca-file") from None
+            raise PeerError(
+                f"{url}: the certificate is not trusted; pass its certificate authority with --ca-file"
+            ) from None
         raise UnavailableError(f"{url}: {why}") from None

@@ -48,7 +48,7 @@ class Polling(Generic[_T]):
                     return found
         except TimeoutError:
             silent = {*self._urls} - {*self.answers, *self.errors}
-            why = f"no answer within {self._timeout:g} s"
+            why = f"no response within {self._timeout:g} s"
             self.errors |= {url: UnavailableError(f"{url}: {why}") for url in silent}
             return decide(self.answers)  # The last response may have only just arrived.
         finally:

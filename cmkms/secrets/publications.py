@@ -56,9 +56,9 @@ class Publication(Struct, frozen=True):
 
     def read(self) -> tuple[Release, ...]:
         """Parse and return the releases, or raise `ConfigError`."""
-        found = read_text(self.releases, ReleaseFile, "the releases").release
+        found = read_text(self.releases, ReleaseFile, "releases file").release
         if any(release.app_id != self.app_id for release in found):
-            raise ConfigError(f"the releases: expected those of {self.app_id} alone")
+            raise ConfigError(f"releases file: all releases must be for {self.app_id}")
         return found
 
     def is_signed_by(self, key: bytes) -> bool:
@@ -95,9 +95,11 @@ class _Stored(Struct, frozen=True):
 
 def publish(text: str, number: int, key: bytes) -> Publication:
     """Sign a TOML file that holds one application's releases. Raises `ConfigError` if it is invalid."""
-    names = sorted({release.app_id for release in read_text(text, ReleaseFile, "the releases").release})
+    names = sorted({release.app_id for release in read_text(text, ReleaseFile, "releases file").release})
     if len(names) != 1:
-        raise ConfigError(f"the releases: expected those of one application, and found {', '.join(names) or 'none'}")
+        raise ConfigError(
+            f"releases file: expected releases for exactly one application, but found {', '.join(names) or 'none'}"
+        )
     signature = SigningKey(key).sign(_statement("cmkms releases", names[0], number, text)).signature.hex()
     return Publication(names[0], number, text, signature)
 
@@ -116,7 +118,7 @@ class PublishedReleases:
         except FileNotFoundError:
             self._stored = {}
         except ValueError as error:
-            raise CmkmsError(f"{path}: cannot be read: {error}") from None
+            raise CmkmsError(f"cannot read {path}: {error}") from None
 
     @property
     def newest(self) -> list[Publication]:
@@ -141,20 +143,20 @@ class PublishedReleases:
         """
         developer = service.developers.get(new.app_id)
         if developer is None:
-            raise OperatorError(f"[developers] of the key servers has no key for the releases of {new.app_id}")
+            raise OperatorError(f"the key servers have no [developers] key for {new.app_id}")
         found = new.read()
         if not new.is_signed_by(developer):
-            raise OperatorError(f"the releases of {new.app_id} are not signed by its developer")
+            raise OperatorError(f"the releases for {new.app_id} are not signed by its developer")
         last = self._stored.get(new.app_id)
         if last is not None and new.number <= last.newest.number:
             if new == last.newest:
                 return False
             raise OperatorError(
-                f"the key servers have a newer set of releases of {new.app_id}, number {last.newest.number}"
+                f"the key servers already have newer releases for {new.app_id} (number {last.newest.number})"
             )
         others = service.releases | self.releases(service.developers)
         rest = (release for app, several in others.items() if app != new.app_id for release in several)
-        by_application([*rest, *found], Path("the releases"), unambiguous=service.tokens is not None)
+        by_application([*rest, *found], Path("releases file"), unambiguous=service.tokens is not None)
         before = {release.image_digest: release for release in last.newest.read()} if last else {}
         after = {release.image_digest: release for release in found}
         change = Change(new.number, developer.hex(), tuple(map(str, differences("the release for", before, after))))
@@ -216,7 +218,7 @@ class Developers:
         except FileNotFoundError:
             return {}
         except (OSError, ValueError, TypeError, AttributeError) as error:
-            raise CmkmsError(f"{self.path}: cannot be read: {error}") from None
+            raise CmkmsError(f"cannot read {self.path}: {error}") from None
 
     def _write(self, accepted: Mapping[str, bytes]) -> None:
         write_durably(self.path, json.dumps({app: key.hex() for app, key in accepted.items()}).encode())
@@ -250,15 +252,15 @@ class Difference(Struct, frozen=True):
 def changes(old: Service, new: Service) -> Iterator[Difference]:
     """Yield the differences between two configurations, without revealing any values."""
     yield from differences("key server", old.operators, new.operators)
-    for difference in differences("the developer of", old.developers, new.developers):
+    for difference in differences("the developer key for", old.developers, new.developers):
         yield replace(difference, is_developer_key=True)
     for app in sorted({*old.releases, *new.releases}):
         there, here = ({release.image_digest: release for release in some.releases.get(app, ())} for some in (old, new))
         yield from differences(f"{app}: the release for", there, here)
     settings: tuple[tuple[str, object, object], ...] = (
-        ("who issues tokens", old.tokens, new.tokens),
+        ("the token issuer", old.tokens, new.tokens),
         ("the recovery key", old.recovery_key, new.recovery_key),
-        ("how often shares are renewed", old.interval, new.interval),
+        ("the resharing interval", old.interval, new.interval),
         ("the trusted proxies", old.trusted_proxies, new.trusted_proxies),
     )
     for what, before, after in settings:

@@ -33,7 +33,7 @@ def contract_address(text: str) -> str:
     """Validate and normalize a contract address. Raises `ConfigError` if it is invalid."""
     address = decoded(from_hex, text)
     if len(address) != _ADDRESS_BYTES:
-        raise ConfigError("--registry (KMS_REGISTRY): expected a contract's address, 20 bytes in hex")
+        raise ConfigError("--registry (KMS_REGISTRY): expected a contract address of 20 hex-encoded bytes")
     return f"0x{address.hex()}"
 
 
@@ -52,7 +52,7 @@ async def read_registry(http: httpx.AsyncClient, rpc_urls: str, address: str) ->
             answer = await fetch(http, "POST", url, max_bytes=_MAX_ANSWER_BYTES, seconds=_ANSWER_SECONDS, json=request)
             return read_listing(read_json(answer.body))
         except (CmkmsError, ValueError) as error:
-            why = str(error) if isinstance(error, CmkmsError) else f"{url}: answers no JSON"
+            why = str(error) if isinstance(error, CmkmsError) else f"{url}: the response is not JSON"
             return UnavailableError(why.replace(url, _host(url)))
 
     answers = await asyncio.gather(*map(ask, urls))
@@ -61,7 +61,9 @@ async def read_registry(http: httpx.AsyncClient, rpc_urls: str, address: str) ->
         if 2 * listings.count(listing) > len(urls):
             return listing
     why = Counter(str(answer) for answer in answers if isinstance(answer, UnavailableError)).most_common(1)
-    raise UnavailableError(why[0][0] if why else f"{', '.join(map(_host, urls))}: list different key servers")
+    raise UnavailableError(
+        why[0][0] if why else (f"{', '.join(map(_host, urls))}: the endpoints disagree on the list of key servers")
+    )
 
 
 def _host(url: str) -> str:
@@ -74,22 +76,23 @@ def read_listing(answer: Any) -> Mapping[str, Operator]:
     """Parse a JSON-RPC response into key servers by ID. Raises `UnavailableError` if it is invalid."""
     try:
         if "error" in answer:
-            raise UnavailableError(f"the chain says: {str(answer['error'])[:200]}")
+            raise UnavailableError(f"the chain returned an error: {str(answer['error'])[:200]}")
         data = bytes.fromhex(answer["result"].removeprefix("0x"))
         start = _number(data, 0)
         count = _number(data, start)
         if not 0 < count <= _MAX_SERVERS:
-            raise UnavailableError(f"the registry lists {count} key servers; 1 to {_MAX_SERVERS} are possible")
+            raise UnavailableError(f"the registry lists {count} key servers; expected 1 to {_MAX_SERVERS}")
         # In the Solidity ABI, the count is followed by the entries' offsets, which are relative to this position.
         start += _WORD
         operators = [_operator(data, start + _number(data, start + _WORD * index)) for index in range(count)]
     except (ValueError, KeyError, TypeError, AttributeError):
         raise UnavailableError(
-            "the registry did not return a list of key servers. Is --registry a contract with getNodeInfos()?"
+            "the registry did not return a list of key servers; check that --registry is a contract that implements "
+            "getNodeInfos()"
         ) from None
     listed = {server.id: server for server in operators}
     if len(listed) < count:
-        raise UnavailableError("the registry lists two key servers with the same id")
+        raise UnavailableError("the registry lists two key servers with the same ID")
     return listed
 
 
@@ -98,7 +101,7 @@ def _operator(data: bytes, at: int) -> Operator:
     text = at + _number(data, at + _WORD)
     url = _bytes(data, text + _WORD, _number(data, text)).decode()
     if not url.startswith(("http://", "https://")):
-        raise ValueError("no address")
+        raise ValueError("not an HTTP URL")
     return Operator(str(_number(data, at)), url.rstrip("/"), _bytes(data, at + 2 * _WORD, _WORD))
 
 
@@ -112,5 +115,5 @@ def _number(data: bytes, at: int) -> int:
 def _bytes(data: bytes, at: int, size: int) -> bytes:
     found = data[at : at + size]
     if len(found) != size:
-        raise ValueError("it ends early")
+        raise ValueError("truncated data")
     return found

@@ -64,12 +64,13 @@ def by_application(
     for release in releases:
         others = found.get(release.app_id, ())
         if any(release.image_digest == other.image_digest for other in others):
-            raise ConfigError(f"{path}: two releases of {release.app_id} have one image_digest")
+            raise ConfigError(f"{path}: two releases of {release.app_id} have the same image_digest")
         found[release.app_id] = (*others, release)
         attested = json.dumps([release.image_digest, release.claims], sort_keys=True)
         if unambiguous and owners.setdefault(attested, release.app_id) != release.app_id:
             raise ConfigError(
-                f"{path}: {owners[attested]} and {release.app_id} have one image_digest; their claims have to differ"
+                f"{path}: {owners[attested]} and {release.app_id} have the same image_digest, so their claims must "
+                "differ"
             )
     return found
 
@@ -82,7 +83,7 @@ def check_developers(
         developer, where = developers.get(release.app_id), f"{path}: {release.app_id}"
         if developer is None:
             if all_signed:
-                raise ConfigError(f"{where}: [developers] of --config has no key for its releases")
+                raise ConfigError(f"{where}: the --config file has no [developers] key for this application")
             continue
         if not verify(developer, release.statement(), decoded(from_base64, release.signature)):
             raise ConfigError(f"{where}: the release for {release.image_digest} is not signed by its developer")
@@ -99,7 +100,7 @@ def with_values(text: str, name: str, values: Sequence[str]) -> str:
     """Set the string field `name` of each release in `text` to the corresponding value. May raise `ConfigError`."""
     head, *tables = re.split(r"(?m)^(?=\[\[release\]\])", re.sub(rf"(?m)^{name} *=.*\n", "", text))
     if len(tables) != len(values):
-        raise ConfigError("the releases: expected a line [[release]] before each")
+        raise ConfigError("releases file: each release must start with a [[release]] line")
     for number, value in enumerate(values):
         first, _, rest = tables[number].partition("\n")
         tables[number] = f'{first}\n{name} = "{value}"\n{rest}'

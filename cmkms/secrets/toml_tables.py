@@ -19,9 +19,9 @@ _SIGNATURE_BYTES: Final = 64
 
 
 _WHY: Final = {
-    "extra_forbidden": "there is no such key",
-    "missing": "is missing",
-    "tuple_type": "expected a list in [ ]; tables of one name begin with [[ ]] each",
+    "extra_forbidden": "unknown key",
+    "missing": "required key is missing",
+    "tuple_type": "expected a list in [ ], or repeated tables that each start with [[ ]]",
 }
 """Our replacements for pydantic's error messages, by error type."""
 
@@ -38,8 +38,8 @@ def key_of(decode: Callable[[str], bytes], expected: str, size: int = _KEY_BYTES
     return BeforeValidator(read)
 
 
-PublicKey = Annotated[bytes, key_of(from_base64, "an Ed25519 public key, 32 bytes in base64")]
-Signature = Annotated[bytes, key_of(from_base64, "an Ed25519 signature, 64 bytes in base64", _SIGNATURE_BYTES)]
+PublicKey = Annotated[bytes, key_of(from_base64, "a base64-encoded Ed25519 public key (32 bytes)")]
+Signature = Annotated[bytes, key_of(from_base64, "a base64-encoded Ed25519 signature (64 bytes)", _SIGNATURE_BYTES)]
 
 
 class Table(BaseModel):
@@ -58,8 +58,8 @@ def read_table(path: Path, form: type[_T]) -> _T:
             # A container that bind-mounts a single file keeps the old inode, and most editors replace a file rather
             # than write to it in place.
             raise ConfigError(
-                f"{path}: was replaced outside of this container, which still has the old file. Restart the container, "
-                f"and mount the folder of the file, not the file alone"
+                f"{path} was replaced outside this container, which still sees the old file; restart the container, "
+                "and mount the file's directory rather than the file itself"
             )
         text = read_text_file(path, _MAX_FILE_BYTES)
     except FileNotFoundError:
@@ -75,7 +75,7 @@ def read_text(text: str, form: type[_T], path: str) -> _T:
         return form.model_validate(read_toml(text))
     except ValidationError as error:
         first = error.errors(include_input=False, include_url=False)[0]
-        where = ", ".join(f"number {part + 1}" if isinstance(part, int) else part for part in first["loc"])
+        where = ", ".join(f"entry {part + 1}" if isinstance(part, int) else part for part in first["loc"])
         why = _WHY.get(first["type"], first["msg"].removeprefix("Value error, "))
         raise ConfigError(f"{path}: {where}: {why}") from None
     except ValueError as error:

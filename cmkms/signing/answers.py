@@ -50,7 +50,7 @@ class Rejected(Struct, frozen=True):
 
 Answer = Signed | Rejected
 
-UNSIGNABLE: Final = Rejected(RejectedBecause.INTERNAL, "the signer's key store rejects this message")
+UNSIGNABLE: Final = Rejected(RejectedBecause.INTERNAL, "the signer's key store rejected this message")
 """The error for a message that the key store rejects. The details name the store, so only the status shows them."""
 
 

@@ -194,32 +194,34 @@ def rejection(outcome: Outcome, asked: HRS) -> Rejected:
         case Conflict():
             return Rejected(RejectedBecause.CONFLICT, f"conflicting data: something else was signed at {asked}")
         case Held():
-            because = f"a proposal with another timestamp was signed at {asked}"
+            because = f"a proposal with a different timestamp was signed at {asked}"
             return Rejected(RejectedBecause.HELD, because)
         case Sealed(hrs=hrs):
             return Rejected(RejectedBecause.SEALED, _why_sealed(hrs, asked))
         case Regression(hrs=hrs) if hrs.round == MAX_ROUND:
             return Rejected(
-                RejectedBecause.SEALED, f"its operator decided that this key signs above height {hrs.height}"
+                RejectedBecause.SEALED, f"the operator configured this key to sign only above height {hrs.height}"
             )
         case Regression(hrs=hrs):
-            return Rejected(RejectedBecause.REGRESSION, f"regression: {asked} is below {hrs}, which is signed")
+            return Rejected(
+                RejectedBecause.REGRESSION, f"regression: {asked} is below {hrs}, which has already been signed"
+            )
         case Split(detail=detail):
-            because = f"no variant of this vote can get a majority of the guards any more ({detail})"
+            because = f"no variant of this vote can still reach a majority of the guards ({detail})"
             return Rejected(RejectedBecause.SPLIT, because)
         case Refused(because=RefusedBecause.CEILING, detail=detail):
-            hint = f"{detail}; if the chain is really there, see `cmkms chain allow-height --help`"
+            hint = f"{detail}; if the chain really is at that height, see `cmkms chain allow-height --help`"
             return Rejected(RejectedBecause.CEILING, hint)
         case Refused(because=because, detail=detail):
-            return Rejected(RejectedBecause.INTERNAL, f"the guard refuses: {because.value} {detail}")
+            return Rejected(RejectedBecause.INTERNAL, f"refused by the guard: {because.value} {detail}".rstrip())
         case Granted():
-            raise BrokenInvariantError("a granted vote is not rejected")
+            raise BrokenInvariantError("attempt to reject a vote that was granted")
 
 
 def _why_sealed(hrs: HRS, asked: HRS) -> str:
     if hrs != end_of(asked.height) or hrs == asked:
-        return f"nothing is signed at {hrs} or below any more: the guard is blocked there"
+        return f"the guard is blocked at {hrs}, so nothing more is signed at or below it"
     return (
-        f"height {asked.height} is skipped: this key may have signed there already, before a restore or elsewhere. "
-        f"If the chain waits for this key, run `cmkms cluster begin`"
+        f"height {asked.height} is skipped because this key may already have signed it, before a restore or on "
+        "another signer. If the chain is waiting for this key, run `cmkms cluster activate`"
     )

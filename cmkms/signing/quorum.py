@@ -176,7 +176,7 @@ class MajorityQuorum:
     def distrust(self, member: str) -> None:
         """Discard the responses of a guard that was rolled back."""
         self._peeked.pop(member, None)
-        self._refusals[member] = "went backwards"
+        self._refusals[member] = "was rolled back"
         for vote in self._votes.values():
             vote.forget(member)
 
@@ -186,7 +186,7 @@ class MajorityQuorum:
         if known is None:
             return
         if (known.identity, known.nonce) != (identity, message.nonce):
-            self._refusals[member] = "has another guard than the member list names"
+            self._refusals[member] = "has a different guard than the one in the membership"
             self._start_all()
         elif isinstance(message, Peeked):
             self._handle_peek(member, message)
@@ -214,7 +214,7 @@ class MajorityQuorum:
         if self._peeks.pop(peeked.rpc, None) != member or peeked.term != self.term:
             return
         if not peeked.usable or peeked.roster_id != self._roster_id:
-            self._refusals[member] = "does not answer for this member list"
+            self._refusals[member] = "is not active in this membership"
             self._start_all()
             return
         self._refusals.pop(member, None)
@@ -305,10 +305,10 @@ class MajorityQuorum:
                 vote.forget(member)
                 vote.holds[member] = held
             case Outranked(term=term):
-                self._refusals[member] = f"follows another replica, in term {term}"
+                self._refusals[member] = f"is following another replica in term {term}"
                 return
             case Refused(because=because) as refused if because in _TEMPORARY:
-                self._refusals[member] = f"refuses: {because.value}{': ' if refused.detail else ''}{refused.detail}"
+                self._refusals[member] = f"refused: {because.value}{': ' if refused.detail else ''}{refused.detail}"
                 return
             case verdict:
                 # The guard may have accepted this vote or a variant and then a later vote. Either way, it will never

@@ -47,18 +47,18 @@ class RawBytes:
 
     def _check(self, request: SignRawBytesRequest) -> None:
         if not self.ids:
-            raise RawBytesRefusedError("signatures over raw bytes are off for this chain: see raw_bytes in config.toml")
+            raise RawBytesRefusedError("raw bytes signing is disabled for this chain; see raw_bytes in config.toml")
         if not signs_for(self._key_id, request.chain_id):
-            raise RawBytesRefusedError("this connection signs for another chain")
+            raise RawBytesRefusedError("this connection signs for a different chain")
         if not request.unique_id:
-            raise RawBytesRefusedError("raw bytes are signed with a unique id only, and this request has none")
+            raise RawBytesRefusedError("a raw bytes request must have a unique ID")
         if request.unique_id not in self.ids:
             raise RawBytesRefusedError(
-                f"raw_bytes in config.toml does not list the id {request.unique_id[:_MAX_SHOWN]!r}"
+                f"raw_bytes in config.toml does not list the ID {request.unique_id[:_MAX_SHOWN]!r}"
             )
         if not request.raw_bytes:
             raise RawBytesRefusedError("there is nothing to sign: the raw bytes are empty")
         if len(request.raw_bytes) > MAX_RAW_BYTES:
             raise RawBytesRefusedError(
-                f"{len(request.raw_bytes)} raw bytes are too many: at most {MAX_RAW_BYTES} are signed"
+                f"the raw bytes are {len(request.raw_bytes)} bytes long, but the limit is {MAX_RAW_BYTES}"
             )

@@ -15,7 +15,8 @@ from cmkms.cluster.peers.tls import Credentials
 from cmkms.core.limits import explain_limit
 
 OTHER_KEY: Final = (
-    "another consensus key, or none: compare `cmkms key show` there and here (an older release needs a fingerprint)"
+    "a different consensus key, or none; compare the output of `cmkms key show` there and here (older releases also "
+    "need a fingerprint)"
 )
 """The explanation shown when a peer's identity is not certified by any of this replica's consensus keys."""
 
@@ -73,22 +74,22 @@ def explain_dial_error(error: OSError | UnicodeError, link: PeerLink) -> str:
     match error:
         case ssl.SSLCertVerificationError():
             if not link.pinned:
-                return f"the machine at {address} has {OTHER_KEY}"
+                return f"the host at {address} has {OTHER_KEY}"
             return (
-                f"the machine at {address} does not have the fingerprint that the peer list has for {link.id} "
-                f"({link.peer.pin}). Run `cmkms identity show` on {link.id} for the right one"
+                f"the host at {address} does not match the fingerprint for {link.id} in the peer list "
+                f"({link.peer.pin}); run `cmkms identity show` on {link.id} to get the correct one"
             )
         case ssl.SSLError():
-            return f"the program at {address} is not a replica of this release: {error.reason or error}"
+            return f"the service at {address} is not a compatible cmkms replica: {error.reason or error}"
         case TimeoutError():
-            return f"no answer from {address}: the machine or the network is down, or a firewall blocks it"
+            return f"no response from {address}: the host or network is down, or a firewall is blocking the connection"
         case ConnectionRefusedError():
-            return f"the machine is up, but cmkms is not running there: nothing listens at {address}"
+            return f"the host is up, but cmkms is not running on it: nothing is listening on {address}"
         case ConnectionError():
             return f"{address} closed the connection during the TLS handshake"
         case UnicodeError():
-            return f"{address.host} is not a host name"
+            return f"{address.host} is not a valid host name"
         case socket.gaierror():
-            return f"the name {address.host} does not resolve: {error.strerror}"
+            return f"cannot resolve {address.host}: {error.strerror}"
         case _:
-            return f"{address} cannot be reached: {error.strerror or error}{explain_limit(error)}"
+            return f"cannot reach {address}: {error.strerror or error}{explain_limit(error)}"

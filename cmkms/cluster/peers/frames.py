@@ -50,7 +50,7 @@ class FrameReader:
             return None
         (length,) = _LENGTH.unpack_from(stream, self._offset)
         if not 0 < length <= self.limit:
-            raise PeerProtocolError(f"a frame of {length} bytes was announced; 1 to {self.limit} are accepted")
+            raise PeerProtocolError(f"invalid frame length of {length} bytes, expected 1 to {self.limit}")
         end = start + length
         if end > self._size:
             return None

@@ -21,9 +21,9 @@ def check_versions(ours: Hello, versions: tuple[int, int], member: str) -> None:
     oldest, newest = versions
     if max(oldest, ours.oldest_version) > min(newest, ours.newest_version):
         raise SessionDeclinedError(
-            f"no protocol version in common: {member} speaks {_range(oldest, newest)}, "
-            f"{ours.member_id} speaks {_range(ours.oldest_version, ours.newest_version)}; "
-            f"upgrade one release at a time, one replica after the other"
+            f"no protocol version in common: {member} supports {_range(oldest, newest)}, but {ours.member_id} "
+            f"supports {_range(ours.oldest_version, ours.newest_version)}; upgrade one release at a time, one replica "
+            "after another"
         )
 
 
@@ -40,16 +40,17 @@ def _check_id(ours: Hello, theirs: Hello, member: str) -> None:
         return
     if named == ours.member_id:
         raise SessionDeclinedError(
-            f"the replica with the identity of {member} calls itself {named}, which is this replica's own id"
+            f"the replica with the identity of {member} claims to be {named}, which is this replica's own ID"
         )
     if named not in {member.id for member in ours.members}:
         listed = ", ".join(member.id for member in ours.members)
         raise SessionDeclinedError(
-            f"the replica with the identity of {member} calls itself {named!r}; {ours.member_id} knows {listed}"
+            f"the replica with the identity of {member} claims to be {named!r}, but {ours.member_id} lists only "
+            f"{listed}"
         )
     raise SessionDeclinedError(
-        f"the replica with the identity of {member} calls itself {named}: ids or fingerprints are mixed up in a peer "
-        f"list, or a home was copied"
+        f"the replica with the identity of {member} claims to be {named}: either IDs or fingerprints are mixed up in "
+        "a peer list, or a home directory was copied"
     )
 
 
@@ -62,16 +63,16 @@ def _check_members(ours: Hello, theirs: Hello) -> None:
         return  # they met through announcements and are not being activated together
     if sorted(our_ids) != sorted(their_ids):
         raise SessionDeclinedError(
-            f"the peer lists differ: {theirs.member_id} has {_listed(their_ids)}, "
-            f"{ours.member_id} has {_listed(our_ids)}; make them the same on every replica"
+            f"the peer lists differ: {theirs.member_id} has {_listed(their_ids)}, but {ours.member_id} has "
+            f"{_listed(our_ids)}; use the same list on every replica"
         )
     our_pins = {member.id: member.pin for member in ours.members}
     for member in theirs.members:
         pin = our_pins[member.id]
         if pin and member.pin and pin != member.pin:
             raise SessionDeclinedError(
-                f"the fingerprints of {member.id} differ: {theirs.member_id} has {member.pin}, {ours.member_id} has "
-                f"{pin}; `cmkms identity show` on {member.id} prints the right one"
+                f"the fingerprints for {member.id} differ: {theirs.member_id} has {member.pin}, but {ours.member_id} "
+                f"has {pin}; run `cmkms identity show` on {member.id} to get the correct one"
             )
 
 
@@ -79,8 +80,8 @@ def _check_ttl(ours: Hello, theirs: Hello) -> None:
     if ours.ttl_ms == theirs.ttl_ms:
         return
     raise SessionDeclinedError(
-        f"default_ttl differs: {theirs.member_id} has {theirs.ttl_ms} ms, {ours.member_id} has {ours.ttl_ms} ms; "
-        f"make it the same on every replica"
+        f"default_ttl differs: {theirs.member_id} has {theirs.ttl_ms} ms, but {ours.member_id} has {ours.ttl_ms} ms; "
+        "use the same value on every replica"
     )
 
 

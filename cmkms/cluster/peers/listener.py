@@ -81,7 +81,7 @@ class Listener:
         if len(self._unknown) >= MAX_UNKNOWN_CALLERS:
             oldest = next(iter(self._unknown))
             oldest.cancel()
-            why = f"more than {MAX_UNKNOWN_CALLERS} callers without a hello"
+            why = f"more than {MAX_UNKNOWN_CALLERS} connections have not sent a hello"
             self._on_rejected(self._unknown.pop(oldest).host, why)
         caller = _UnknownCaller(sock, str(address[0]).removeprefix("::ffff:"))
         task = self._loop.create_task(self._admit(caller))
@@ -119,6 +119,6 @@ class Listener:
         if caller.session is None:
             caller.sock.close()
         elif task.cancelled() and not caller.session.up:
-            caller.session.end("it sent no hello, and a new caller needs its place")
+            caller.session.end("it sent no hello and was evicted to make room for a new connection")
         if not task.cancelled() and (error := task.exception()) is not None:
             self._fatal(error)

@@ -453,14 +453,14 @@ class AcceptForm(Form[Accept]):
         roster_id, key, data = value.roster_id, value.key_hash, value.sign_bytes
         chain_id = value.chain_id.encode()
         if not len(roster_id.hash) == len(key) == DIGEST_BYTES:
-            raise ValueError("a hash of another length")
+            raise ValueError("a hash has the wrong length")
         head = _QUESTION.pack(value.rpc, value.term, roster_id.number, roster_id.hash, key, len(chain_id), len(data))
         return head + chain_id + data
 
     def read(self, data: bytes, at: int) -> tuple[Accept, int]:
         rpc, term, number, hash_, key, name_bytes, sign_bytes = _QUESTION.unpack_from(data, at)
         if name_bytes > MAX_CHAIN_ID_BYTES or sign_bytes > MAX_SIGN_BYTES:
-            raise ValueError(f"a chain id of {name_bytes} bytes, and sign-bytes of {sign_bytes}")
+            raise ValueError(f"the chain ID ({name_bytes} bytes) or the sign-bytes ({sign_bytes} bytes) are too long")
         name = at + _QUESTION.size
         asked = name + name_bytes
         end = asked + sign_bytes
@@ -486,7 +486,7 @@ class AnsweredForm(Form[Answered]):
             or len(value.digest) != DIGEST_BYTES
             or len(nonce) not in {0, NONCE_BYTES}
         ):
-            raise ValueError("a hash or nonce of another length")
+            raise ValueError("a hash or nonce has the wrong length")
         head = _ANSWER.pack(
             value.rpc,
             roster_id.number,
@@ -508,10 +508,10 @@ class AnsweredForm(Form[Answered]):
         )
         if nonce_bytes != NONCE_BYTES:
             if nonce_bytes or any(nonce):
-                raise ValueError(f"a nonce of {nonce_bytes} bytes")
+                raise ValueError(f"invalid nonce of {nonce_bytes} bytes")
             nonce = b""
         if name_bytes > MAX_CHAIN_ID_BYTES:
-            raise ValueError(f"a chain id of {name_bytes} bytes")
+            raise ValueError(f"the chain ID is too long ({name_bytes} bytes)")
         name = at + _ANSWER.size
         end = name + name_bytes
         key_id: KeyId = data[name:end].decode()  # type: ignore[assignment]  # as in `AcceptForm`

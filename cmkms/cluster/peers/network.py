@@ -172,7 +172,7 @@ class PeerNetwork:
             task.cancel()
         ending = [link.session for link in self._links.values() if link.session is not None]
         for session in ending:
-            session.end_with(Goodbye(), "this replica stops")
+            session.end_with(Goodbye(), "this replica is shutting down")
         waiting = {*self._tasks, *(session.over for session in ending)}
         if waiting:
             await asyncio.wait(waiting, timeout=STOP_SECONDS)
@@ -237,12 +237,14 @@ class PeerNetwork:
                 return link.id
         if self._trust_on_first_use is not None:
             return None
-        raise PeerError(f"the identity {key.hex()} is pinned for no other member of this cluster")
+        raise PeerError(f"the identity {key.hex()} does not match the fingerprint of any other member of this cluster")
 
     def admit(self, session: Session, hello: Hello) -> None:
         """Raise `SessionDeclinedError` if this process or another one is already using the member's identity."""
         if (link := self._links.get(session.member)) is None:
-            raise SessionDeclinedError(f"{session.member} was forgotten: the replica that announced it is disconnected")
+            raise SessionDeclinedError(
+                f"{session.member} is no longer known, because the replica that announced it has disconnected"
+            )
         if session.called not in {"", hello.member_id} and not link.is_known_by(session.key):
             raise SessionDeclinedError(_wrong_address(session, hello.member_id))
         current = link.session
@@ -250,13 +252,13 @@ class PeerNetwork:
             raise SessionDeclinedError(_duplicate_name(link.id, session))
         if hello.boot == self._boot:
             raise SessionDeclinedError(
-                f"the identity of {link.id} is this replica's own: its fingerprint in the peer list is wrong"
+                f"{link.id} has this replica's own identity; its fingerprint in the peer list is wrong"
             )
         if not link.is_superseded(hello.boot):
             return
         why = (
-            f"two processes have the identity of {link.id}: the one at {session.address} was replaced and "
-            f"is running again. Stop one; never start a copied home"
+            f"two processes have the identity of {link.id}: the one at {session.address} was replaced but is running "
+            "again; stop one of them, and never start a copy of a home directory"
         )
         self.journal.connection(link.id, LinkState.TWIN, why)
         for message in self._handlers.twin(link.id, hello.boot):
@@ -381,11 +383,12 @@ class PeerNetwork:
         who = f"the replica at {session.address}"
         if session.key == self._own_key:
             raise SessionDeclinedError(
-                f"{who} has the identity of {self._me}: the address is its own, or its home was copied. Then make a "
-                f"new home there with `cmkms init`, and copy only the consensus key and config.toml into it"
+                f"{who} has the identity of {self._me}: either that is this replica's own address, or its home was "
+                "copied. If it was copied, create a new home on that host with `cmkms init`, and copy only the "
+                "consensus key and config.toml into it"
             )
         if member == self._me:
-            raise SessionDeclinedError(f"{who} calls itself {member}, too: give each replica an id of its own")
+            raise SessionDeclinedError(f"{who} also claims to be {member}; give each replica a unique ID")
         if signs and {*self._signing} <= {self._me} and member not in {*self._links, *self._removed}:
             # Either this replica is new and has just met its first roster member, or it is running standalone because
             # it has lost its peer list.
@@ -396,12 +399,13 @@ class PeerNetwork:
         link = self._links.get(member)
         if link is None:
             raise SessionDeclinedError(
-                f"{who} calls itself {member!r}; {self._me} knows {', '.join(sorted([self._me, *self._links]))}. A new "
-                f"machine is let in by `cmkms cluster add LINE` at one that signs"
+                f"{who} claims to be {member!r}, but {self._me} lists only "
+                f"{', '.join(sorted([self._me, *self._links]))}. To admit a new host, run `cmkms cluster add LINE` on "
+                "a replica that is signing"
             )
         if link.pinned:
             raise SessionDeclinedError(
-                f"{member} has the identity {session.key.hex()}, and {self._me} has {link.peer.pin} as its fingerprint"
+                f"{member} has the identity {session.key.hex()}, but {self._me} expects the fingerprint {link.peer.pin}"
             )
         if link.session is not None:
             raise SessionDeclinedError(_duplicate_name(member, session))
@@ -416,8 +420,8 @@ class PeerNetwork:
         if stored in {None, key} or link.is_in_roster(key):
             return
         raise SessionDeclinedError(
-            f"{link.id} has another identity than before. If you made a new home for it, run `cmkms "
-            f"identity forget {link.id}` on {self._me}. If not, another person has the consensus key"
+            f"the identity of {link.id} has changed. If you created a new home for it, run `cmkms identity forget "
+            f"{link.id}` on {self._me}. Otherwise, someone else has the consensus key"
         )
 
     def _bind(self, link: PeerLink, key: bytes) -> None:
@@ -429,7 +433,7 @@ class PeerNetwork:
         try:
             self._trust_on_first_use.bind(link.id, key, overwrite=link.is_in_roster(key))
         except DiskError as error:
-            raise PeerError(f"{link.id} is not talked to before its identity is stored: {error}") from None
+            raise PeerError(f"cannot connect to {link.id} until its identity is stored: {error}") from None
         if link.first_use_key != key:
             link.first_use_key, link.tls_context, self._accept_context = key, None, None
 
@@ -466,7 +470,7 @@ class PeerNetwork:
         try:
             await session.over
         finally:
-            session.end("this replica stops")
+            session.end("this replica is shutting down")
 
     def _dialling_context(self, link: PeerLink) -> ssl.SSLContext:
         """Return the TLS context for dialing a peer. Raises `PeerError` if there is no way to authenticate it."""
@@ -475,8 +479,8 @@ class PeerNetwork:
             certified = self._trust_on_first_use is not None and not link.pinned
             if not keys and not certified:
                 raise PeerError(
-                    f"{link.id} needs a fingerprint, since no whole consensus key is here: write the "
-                    f"line into peer that `cmkms identity show` prints there"
+                    f"{link.id} needs a fingerprint because this replica holds no whole consensus key; run `cmkms "
+                    "identity show` there and add the line that it prints to `peer`"
                 )
             link.tls_context = self._credentials.dialling(*keys, certified=certified)
         return link.tls_context
@@ -534,7 +538,7 @@ class PeerNetwork:
             why = self._explain_tls_error(why)
             links = [link for link in self._links.values() if host in link.host.known]
             if len(links) == 1 and links[0].session is None and not ipaddress.ip_address(host).is_loopback:
-                self._report_failure(links[0], LinkState.UNREACHABLE, f"the caller from {host} is refused: {why}")
+                self._report_failure(links[0], LinkState.UNREACHABLE, f"rejected a connection from {host}: {why}")
                 return
         self.journal.stranger(host, why)
 
@@ -542,9 +546,12 @@ class PeerNetwork:
         if isinstance(error, ssl.SSLCertVerificationError):
             if self._trust_on_first_use is not None:
                 return f"it has {OTHER_KEY}"
-            return "its certificate proves no identity that is known: another cluster's replica, or a wrong fingerprint"
+            return (
+                "its certificate does not match any known identity; it belongs to another cluster, or a "
+                "fingerprint is wrong"
+            )
         if error.reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
-            return "it has no certificate, so it is no replica"
+            return "it presented no certificate, so it is not a replica"
         return f"it does not use TLS 1.3: {error.reason or error}"
 
     def _spawn(self, job: Coroutine[Any, Any, None]) -> None:
@@ -554,8 +561,8 @@ class PeerNetwork:
 
 
 def _duplicate_name(member: str, session: Session) -> str:
-    return f"two replicas call themselves {member}: stop the one at {session.address}, or give it another id"
+    return f"two replicas claim to be {member}; stop the one at {session.address}, or give it a different ID"
 
 
 def _wrong_address(session: Session, member: str) -> str:
-    return f"{member} answers at {session.address}, where the peer list has {session.called}"
+    return f"{member} responded at {session.address}, but the peer list has {session.called} at that address"

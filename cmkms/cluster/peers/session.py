@@ -146,7 +146,7 @@ class Session(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         """End the session of a peer that has stopped reading. This is deferred because `write` is on the stack."""
-        self._loop.call_soon(self._run_callback, self.end, "it does not read what it is sent")
+        self._loop.call_soon(self._run_callback, self.end, "it has stopped reading from the connection")
 
     def connection_lost(self, exc: Exception | None) -> None:
         if not self.over.done():
@@ -229,7 +229,7 @@ class Session(asyncio.Protocol):
                 raise
             self._owner.journal.bug(self.member or self.address, error)
             if not was_up:
-                self.end("an error in cmkms itself")
+                self.end("internal error in cmkms")
 
     def _handle_message(self, frame: bytes) -> None:
         message = self._decode(frame)
@@ -237,7 +237,7 @@ class Session(asyncio.Protocol):
             case None:
                 pass  # an optional message from a newer release
             case Hello():
-                raise PeerProtocolError("a second hello in one session")
+                raise PeerProtocolError("received a second hello in the same session")
             case Declined(reason=reason):
                 self._handle_declined(reason)
             case _:
@@ -273,7 +273,7 @@ class Session(asyncio.Protocol):
         check_versions(ours, versions, self.member or f"the replica at {self.address}")
         hello = decode(frame)
         if not isinstance(hello, Hello):
-            raise PeerProtocolError("its first message is no hello")
+            raise PeerProtocolError("its first message was not a hello")
         if not self.member:
             signs = any(claim.phase is GuardPhase.ARMED for claim in hello.guards)
             self._owner.identify(self, hello.member_id, signs=signs)
@@ -293,7 +293,7 @@ class Session(asyncio.Protocol):
             case Declined(reason=reason):
                 self._handle_declined(reason)
             case _:
-                raise PeerProtocolError("its first message is no hello")
+                raise PeerProtocolError("its first message was not a hello")
 
     def _establish(self, hello: Hello) -> None:
         self._send_hello()
@@ -306,7 +306,7 @@ class Session(asyncio.Protocol):
 
     def _handle_declined(self, reason: str) -> None:
         self.declined = True
-        self.end(f"{self.member or self.address} declines: {reason}")
+        self.end(f"{self.member or self.address} declined the session: {reason}")
 
     def _watch_silence(self) -> None:
         """Send heartbeats, and end the session if the peer has gone silent.
@@ -343,16 +343,16 @@ class Session(asyncio.Protocol):
 
     def _why_ended(self, error: Exception | None) -> str:
         if self.departing:
-            return "stopped in good order"
+            return "shut down gracefully"
         if not self.was_established:
             return (
-                "closed the connection before its hello. If this lasts, it does not know this replica. Compare "
-                "`cmkms key show` on both. For a new machine, run `cmkms cluster add LINE` on one that signs, with "
-                "the line that `cmkms identity show` prints here"
+                "closed the connection before sending a hello. If this persists, it does not recognize this replica: "
+                "compare the output of `cmkms key show` on both. If this is a new host, run `cmkms cluster add LINE` "
+                "on a replica that is signing, using the line that `cmkms identity show` prints here"
             )
         if error is None:
             return "closed the connection"
-        return f"the connection broke: {getattr(error, 'strerror', None) or error}"
+        return f"the connection was lost: {getattr(error, 'strerror', None) or error}"
 
     def _run_callback(self, callback: Callable[..., None], *args: object) -> None:
         """Run an event loop callback. A `PeerError` ends this session, and any other error terminates the process."""
@@ -361,5 +361,5 @@ class Session(asyncio.Protocol):
         except PeerError as error:
             self.end(str(error))
         except Exception as error:  # noqa: BLE001 - the event loop would swallow it
-            self.end("an error in cmkms itself")
+            self.end("internal error in cmkms")
             self._owner.fatal(error)

@@ -76,7 +76,7 @@ def proven_key(connection: object) -> bytes:
     """
     certificate = cast("_HasCertificate", connection).getpeercert(True)  # noqa: FBT003 - positional-only
     if certificate is None:
-        raise PeerError("it has shown no certificate")
+        raise PeerError("it presented no certificate")
     return issuer_of(certificate)
 
 

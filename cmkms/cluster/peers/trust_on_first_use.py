@@ -46,8 +46,8 @@ class TrustOnFirstUse:
             return None
         if not _PIN.fullmatch(content):
             raise OperatorError(
-                f"{path}: is damaged, expected the 64 hex digits of {member}'s identity; remove the file, and the next "
-                f"replica of that name that has the consensus key is taken for {member}"
+                f"{path} is corrupt: expected {member}'s identity as 64 hex digits. If you remove the file, the next "
+                f"replica that has that name and the consensus key will be trusted as {member}"
             )
         return bytes.fromhex(content.decode())
 

@@ -42,7 +42,7 @@ class RefusedBecause(Enum):
 
     CHAIN = "other chain"
     KEY = "other key"
-    ROSTER = "another member list"
+    ROSTER = "other membership"
     NOT_READY = "guard not ready"
     FUSE = "guard disabled"
     CEILING = "too far ahead"
@@ -147,7 +147,10 @@ def refusal(state: GuardRecord, request: AcceptRequest) -> Refused | None:
     if request.key_hash != state.key_hash:
         return Refused(RefusedBecause.KEY)
     if request.roster_id != state.roster_id:
-        return Refused(RefusedBecause.ROSTER, f"guard is at {state.roster_id}, asked for {request.roster_id}")
+        return Refused(
+            RefusedBecause.ROSTER,
+            f"the guard is at membership version {state.roster_id}, but the request is for {request.roster_id}",
+        )
     if not state.armed:
         return Refused(RefusedBecause.NOT_READY)
     height = request.hrs.height

@@ -65,6 +65,8 @@ def read_disabled(path: Path) -> DisabledReason | None:
         return None
     except (CmkmsError, ValueError, KeyError, TypeError, OverflowError) as error:
         if isinstance(denied := error.__cause__, PermissionError):
-            message = f"user {os.geteuid()} may not see whether there is a {path}"
-            raise GuardUnopenedError(f"{message}: all of a home belongs to the user that cmkms runs as") from denied
-        return DisabledReason(f"{path} says so, but cannot be read ({error})", 0.0)
+            message = f"user {os.geteuid()} has no permission to check for {path}"
+            raise GuardUnopenedError(
+                f"{message}: everything in the home directory must be owned by the user that cmkms runs as"
+            ) from denied
+        return DisabledReason(f"{path} marks the guard as disabled, but cannot be read ({error})", 0.0)

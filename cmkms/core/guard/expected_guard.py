@@ -66,9 +66,9 @@ class GuardLocation(Protocol):
 class Mismatch(Enum):
     """The ways in which a marker can fail to match a guard."""
 
-    HASH = "its hash does not match its content"
-    ROSTER = "the guard is of member list {}, the file of {}"
-    GUARD_FILE = "the guard's file is not the one that was activated"
+    HASH = "its hash does not match its contents"
+    ROSTER = "the guard belongs to membership version {}, but the file to membership version {}"
+    GUARD_FILE = "the guard file is not the one that was activated"
 
 
 class ExpectedGuard(Struct, frozen=True):
@@ -110,14 +110,14 @@ def read_expected_guard(path: Path) -> ExpectedGuard | None:
     except (ValueError, KeyError, TypeError, OverflowError) as error:
         why = f"{error} is missing" if isinstance(error, KeyError) else error
         raise ExpectedGuardError(
-            f"{path} cannot be read ({why}): put back the one of this home's backup. If this replica always signed "
-            f"alone, you can remove the file instead, and it is written again"
+            f"cannot read {path} ({why}); restore it from this home's backup. If this replica has always been "
+            "standalone, you can remove the file instead and it will be recreated"
         ) from error
 
 
 def _parse(fields: dict[str, Any]) -> ExpectedGuard:
     if fields["format"] != _FORMAT:
-        raise ValueError(f"format {fields['format']!r}, this release reads {_FORMAT}")
+        raise ValueError(f"found format {fields['format']!r}, but this release reads format {_FORMAT}")
     roster_id = RosterId(int(fields["generation"]), bytes.fromhex(fields["generation_hash"]))
     return ExpectedGuard(roster_id, bytes.fromhex(fields["previous_hash"]), parse_members(fields["members"]))
 
@@ -149,7 +149,7 @@ def write_expected_guard(
     A marker asserts that the guard is signing or about to, so `record` must be active. Raises `DiskError` on failure.
     """
     if not record.armed:
-        raise BrokenInvariantError(f"guard {files.path} has not begun, and gets no marker")
+        raise BrokenInvariantError(f"cannot write a marker for guard {files.path}, which is not active")
     disk.make_dir(files.marker_file.parent)
     _write(files.marker_file, files, disk, record, ExpectedGuard(record.roster_id, link, members))
 
@@ -167,7 +167,7 @@ def members_in(path: Path, record: GuardRecord | None) -> tuple[Member, ...]:
 
 def _write(path: Path, files: GuardLocation, disk: Disk, record: GuardRecord, marker: ExpectedGuard) -> None:
     if why := marker.mismatch(record):
-        raise BrokenInvariantError(f"{path} would not fit its guard: {why}")
+        raise BrokenInvariantError(f"{path} would not match its guard: {why}")
     disk.create(path, render_expected_guard(marker, files.key_id))
 
 

@@ -71,7 +71,7 @@ class Guard:
     ) -> None:
         """Raise `BrokenInvariantError` unless the guard has a file, is disabled or is `refused`."""
         if file is None and disabled_state.disabled is None and not refused:
-            raise BrokenInvariantError(f"guard {files.path} has neither a file nor a fault")
+            raise BrokenInvariantError(f"guard {files.path} has no file, but is neither disabled nor refused")
         self._files = files
         self._disk = disabled_state.disk
         self.path: Final = files.path
@@ -126,7 +126,7 @@ class Guard:
                 RefusedBecause.FUSE, self.disabled.reason if self.disabled and not self.refused else str(self.refused)
             )
         if self._is_stopping:
-            return Refused(RefusedBecause.NOT_READY, "the guard is closed: this process is stopping")
+            return Refused(RefusedBecause.NOT_READY, "the guard is closed because this process is shutting down")
         try:
             while isinstance(reported := self.doubts.check_vote(self._file.record, request), Watermark):
                 self.raise_to(reported.hrs, reported.sign_bytes)
@@ -160,7 +160,7 @@ class Guard:
         """
         record = self._usable_record()
         if hrs < record.hrs:
-            raise LowersWatermarkError(f"the guard stands at {record.hrs}, above {hrs}: this would lower it")
+            raise LowersWatermarkError(f"the guard's watermark is at {record.hrs} and cannot be lowered to {hrs}")
         signed = possible(Watermark(hrs, None if record.is_exported else sign_bytes), record.chain_id)
         raised = record.raised(hrs, signed.sign_bytes, int(self._clocks.wall()))
         if raised is record:
@@ -237,16 +237,18 @@ class Guard:
         """
         record, members = self._usable_record(), _in_order(members)
         if record.armed or record.roster_id != NO_ROSTER:
-            raise BrokenInvariantError(f"guard {self.path} has member list {record.roster_id} already")
+            raise BrokenInvariantError(f"guard {self.path} already belongs to membership version {record.roster_id}")
         ids, replicas, files = {member.id for member in members}, self._files.members, self._files
         if files.marker_file.exists() or files.joins_file.exists():
-            raise BrokenInvariantError(f"guard {self.path} is new, and the one before may have signed")
+            raise BrokenInvariantError(f"guard {self.path} is new, but replaces one that may have signed")
         if predecessor is not None:
             is_same_chain = predecessor.record and chain_of(predecessor.record.chain_id) == chain_of(record.chain_id)
             if not is_same_chain or {(member.id, member.identity) for member in members} != predecessor.founders:
-                raise BrokenInvariantError(f"guard {self.path} is to begin without the members of its predecessor")
+                raise BrokenInvariantError(f"attempt to activate guard {self.path} without its predecessor's members")
         elif not ids <= {*replicas} or len(ids) < majority(len(replicas)):
-            raise BrokenInvariantError(f"guard {self.path} is to begin without a majority of {', '.join(replicas)}")
+            raise BrokenInvariantError(
+                f"attempt to activate guard {self.path} without a majority of {', '.join(replicas)}"
+            )
         bound = replace(
             record,
             sequence=record.sequence + 1,
@@ -281,7 +283,7 @@ class Guard:
             for claim in claims
         )
         if not has_begun and not {member.nonce for member in members} <= bound:
-            raise BrokenInvariantError(f"guard {self.path} is to begin before all other members are ready")
+            raise BrokenInvariantError(f"attempt to activate guard {self.path} before all other members are ready")
         beyond = (claim.beyond for claim in claims)
         self._arm(members, above=joined(mark for mark in beyond if not unusable(mark, record.chain_id)))
 
@@ -292,7 +294,9 @@ class Guard:
         """
         record, marker = self._usable_record(), read_expected_guard(self._files.marker_file)
         if marker is None or (why := marker.mismatch(record)):
-            raise BrokenInvariantError(f"guard {self.path} was not about to begin: {why if marker else 'no marker'}")
+            raise BrokenInvariantError(
+                f"guard {self.path} has no activation to resume: {why if marker else 'no marker'}"
+            )
         self._arm(marker.members, link=marker.link, above=above)
 
     def _arm(
@@ -352,9 +356,11 @@ class Guard:
     def _check_members(self, record: GuardRecord, link: bytes, members: tuple[Member, ...]) -> None:
         """Recompute the roster hash and check that the roster includes this guard file. A mismatch is a bug."""
         if record.roster_id.hash != roster_hash(record.chain_id, record.key_hash, link, members):
-            raise BrokenInvariantError(f"guard {self.path}: {record.roster_id} is not that of its members")
+            raise BrokenInvariantError(f"guard {self.path}: membership {record.roster_id} does not match its members")
         if self._member(record) not in members or not can_sign(members, majority(len(members))):
-            raise BrokenInvariantError(f"guard {self.path} is no member of list {record.roster_id}, or that is none")
+            raise BrokenInvariantError(
+                f"guard {self.path}: membership version {record.roster_id} is invalid or does not include this guard"
+            )
 
     def _member(self, record: GuardRecord) -> Member:
         return Member(self._files.member_id, self._files.identity, record.nonce)
@@ -395,7 +401,7 @@ class Guard:
         if self.disabled_state.disabled is not None or self.refused:
             return
         if not self.disabled_state.disable(reason, self._clocks.wall()):
-            reason += " (the marker could not be written either)"
+            reason += " (this could not be recorded on disk either)"
         self._host.disabled(reason, disk_failed=disk_failed)
 
     def close(self) -> None:
@@ -411,10 +417,14 @@ class Guard:
             raise BrokenInvariantError(f"guard {self.path} has no file to write to")
         places = ((record.chain_id, record.hrs), (chain_of(record.chain_id), record.hrs))  # See `signs_for`.
         if record.sign_bytes is not None and place_of(record.sign_bytes) not in places:
-            raise BrokenInvariantError(f"guard {self.path} is to keep a vote of another place at {record.hrs}")
+            raise BrokenInvariantError(
+                f"attempt to store a vote for another chain or height/round/step in guard {self.path} at {record.hrs}"
+            )
         step = _phase_of(file.record), _phase_of(record)
         if step[0] is not step[1] and step not in LIFE:
-            raise BrokenInvariantError(f"guard {self.path} is to go from {step[0].name} to {step[1].name}")
+            raise BrokenInvariantError(
+                f"invalid transition from {step[0].name} to {step[1].name} for guard {self.path}"
+            )
         started = self._clocks.monotonic()
         try:
             file.write(record)
@@ -422,7 +432,7 @@ class Guard:
             self.disable(str(error), disk_failed=not isinstance(error, GuardCorruptError))
             raise
         if file.record != record:
-            raise BrokenInvariantError(f"guard {self.path} wrote {record.hrs} and holds {file.record.hrs}")
+            raise BrokenInvariantError(f"guard {self.path} wrote {record.hrs} but holds {file.record.hrs}")
         self.doubts.written(record.sequence)
         self._host.synced(self._clocks.monotonic() - started)
 

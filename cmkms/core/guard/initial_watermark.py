@@ -67,10 +67,10 @@ def joined(reported: Iterable[InitialWatermark]) -> InitialWatermark:
 class Unusable(Enum):
     """The reasons a reported value is not a valid watermark."""
 
-    NEVER_SIGNED = "{} at {} is no point that a key has signed"
-    TOO_LONG = "its sign-bytes have {} bytes, and a guard holds {}"
-    MALFORMED = "its sign-bytes are not those of a vote or proposal ({})"
-    OTHER_VOTE = "its sign-bytes are of {} on {!r}"
+    NEVER_SIGNED = "{} at time {} cannot have been signed"
+    TOO_LONG = "its sign-bytes are {} bytes long, but a guard can store only {}"
+    MALFORMED = "its sign-bytes are not a vote or proposal ({})"
+    OTHER_VOTE = "its sign-bytes are for {} on chain {!r}"
 
 
 def unusable(reported: InitialWatermark, chain_id: KeyId) -> Defect | None:

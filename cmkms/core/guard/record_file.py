@@ -57,16 +57,16 @@ class GuardCorruptError(DiskError):
 class Rot(Enum):
     """The kinds of corruption that make a guard file untrustworthy."""
 
-    SIZE = "it has {} bytes instead of {}"
-    UNREADABLE_SLOT = "slot {} can be read in neither copy ({})"
-    WRONG_SLOT = "slot {} holds record {}, which belongs to the other slot"
-    LOST_WRITE = "records {} and {} are not successive: a write went missing"
-    LOWERED = "its record went backwards, from {} to {}"
-    OTHER_SIGN_BYTES = "its record has other sign-bytes at {} than before"
-    NO_MEMBERS = "its record is ready, but has no member list"
+    SIZE = "it is {} bytes long instead of {}"
+    UNREADABLE_SLOT = "both copies of slot {} are unreadable ({})"
+    WRONG_SLOT = "slot {} holds record {}, which belongs in the other slot"
+    LOST_WRITE = "records {} and {} are not consecutive, so a write was lost"
+    LOWERED = "its watermark went backwards from {} to {}"
+    OTHER_SIGN_BYTES = "its sign-bytes at {} have changed"
+    NO_MEMBERS = "its record is active but has no membership"
     OTHER_GUARD = "its records belong to different guards"
-    DEACTIVATED = "its record is not ready any more"
-    WRONG_ROSTER = "its record went from member list {} to {}"
+    DEACTIVATED = "its record went from active to inactive"
+    WRONG_ROSTER = "its record went from membership version {} to {}"
 
 
 class Survey(Struct, frozen=True):
@@ -143,9 +143,11 @@ class GuardFile:
         former = readable_record(path)
         if former is not None and former.key_hash == record.key_hash and not lowers:
             if former.hrs > record.hrs:
-                raise LowersWatermarkError(f"the guard stands at {former.hrs}, above {record.hrs}: this would lower it")
+                raise LowersWatermarkError(
+                    f"the guard's watermark is at {former.hrs} and cannot be lowered to {record.hrs}"
+                )
             if former.hrs == record.hrs and record.sign_bytes not in {None, former.sign_bytes}:
-                raise LowersWatermarkError(f"the guard holds another vote at {former.hrs}: this would forget it")
+                raise LowersWatermarkError(f"the guard holds a different vote at {former.hrs}, which would be lost")
         slots = {slot.sequence % SLOTS: _slot(slot) for slot in (record, replace(record, sequence=record.sequence + 1))}
         disk.create(path, slots[0] + slots[1])
 
@@ -165,7 +167,8 @@ class GuardFile:
         except LockHeldError as error:
             holder = f"process {error.pid}" if error.pid else "another process"
             raise GuardBusyError(
-                f"the guard {path} is in use by {holder}: two signers on one home would sign twice. Stop it first"
+                f"the guard {path} is in use by {holder}; stop it first, because two signers that share a home would "
+                "double-sign"
             ) from error
         except FileNotFoundError:
             raise
@@ -203,14 +206,16 @@ class GuardFile:
     def write(self, record: GuardRecord) -> None:
         """Durably write `record`, which must be a valid successor. After a `DiskError` the file is unusable."""
         if not self._usable:
-            raise DiskError(f"the guard file {self._path} has failed before")
+            raise DiskError(f"the guard file {self._path} is unusable after an earlier failure")
         if (defect := _not_a_successor(self.record, record)) is not None:
-            raise BrokenInvariantError(f"the guard {self._path} is not written: {defect}")
+            raise BrokenInvariantError(f"refusing to write the guard {self._path}: {defect}")
         data = _slot(record)
         self._usable = False
         try:
             if not self._file.still_named_by_its_path():
-                raise GuardCorruptError(f"the guard file {self._path} was replaced or removed under the running signer")
+                raise GuardCorruptError(
+                    f"the guard file {self._path} was replaced or removed while the signer was running"
+                )
             self._file.write(record.sequence % SLOTS * SLOT_BYTES, data)
             self._file.sync()
         except OSError as error:
@@ -226,12 +231,15 @@ class GuardFile:
 
 def _why_unopened(path: Path, error: OSError) -> str:
     if error.errno == errno.ELOOP:
-        return f"the guard {path} is a symbolic link, which is never followed; put the file itself there"
+        return f"the guard {path} is a symbolic link, which cmkms never follows; replace the link with the file itself"
     if error.errno in {errno.EACCES, errno.EPERM}:
-        return f"the guard {path} may not be opened by user {os.geteuid()}: start cmkms as the user who owns its home"
+        return (
+            f"user {os.geteuid()} has no permission to open the guard {path}; start cmkms as the user that owns "
+            "the home directory"
+        )
     if error.errno == errno.EROFS:
-        return f"the guard {path} lies on a file system that is mounted read-only: see what the kernel says of its disk"
-    return f"the guard {path} cannot be opened: {error.strerror or error}"
+        return f"the guard {path} is on a read-only file system; check the kernel log for disk errors"
+    return f"cannot open the guard {path}: {error.strerror or error}"
 
 
 def _slot(record: GuardRecord) -> bytes:

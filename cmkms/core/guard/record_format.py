@@ -146,9 +146,9 @@ def encode_record(record: GuardRecord) -> bytes:
 def _pack(record: GuardRecord, allowed_height: int) -> bytes:
     chain_id, member_id, sign_bytes = record.chain_id.encode(), record.member_id.encode(), record.sign_bytes or b""
     if (chain_id_size := len(chain_id)) > MAX_CHAIN_ID_BYTES:
-        raise _too_large("chain id", chain_id_size, MAX_CHAIN_ID_BYTES)
+        raise _too_large("chain ID", chain_id_size, MAX_CHAIN_ID_BYTES)
     if (member_id_size := len(member_id)) > MAX_MEMBER_ID_BYTES:
-        raise _too_large("replica id", member_id_size, MAX_MEMBER_ID_BYTES)
+        raise _too_large("replica ID", member_id_size, MAX_MEMBER_ID_BYTES)
     if (sign_bytes_size := len(sign_bytes)) > MAX_SIGN_BYTES:
         raise _too_large("sign-bytes", sign_bytes_size, MAX_SIGN_BYTES)
     body = _LAYOUT.pack(
@@ -182,10 +182,10 @@ def decode_record(data: bytes) -> GuardRecord:
     if len(data) != RECORD_BYTES:
         raise RecordDamagedError(f"{len(data)} bytes instead of {RECORD_BYTES}")
     if zlib.crc32(data[:_BODY_BYTES]) != _CRC.unpack_from(data, _BODY_BYTES)[0]:
-        raise RecordDamagedError("checksum does not match")
+        raise RecordDamagedError("checksum mismatch")
     record, allowed_height = _unpack(data)
     if _pack(record, allowed_height) != data:
-        raise RecordDamagedError("not in the canonical form")
+        raise RecordDamagedError("not in canonical form")
     return record
 
 
@@ -239,4 +239,4 @@ def _unpack(data: bytes) -> tuple[GuardRecord, int]:
 
 
 def _too_large(what: str, size: int, limit: int) -> RecordTooLargeError:
-    return RecordTooLargeError(f"{what} of {size} bytes does not fit the guard's record (at most {limit})")
+    return RecordTooLargeError(f"the {what} field is {size} bytes long, but the guard's record allows at most {limit}")

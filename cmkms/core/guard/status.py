@@ -40,9 +40,12 @@ class GuardPhase(IntEnum):
 
 
 LIFE: Final = {
-    (GuardPhase.UNBOUND, GuardPhase.BOUND): "all members announce the same beginning, or it joins an elected list",
-    (GuardPhase.BOUND, GuardPhase.ARMED): "all members are ready, or it takes the list that was elected",
-    (GuardPhase.ARMED, GuardPhase.BOUND): "its operators replace members: it promises to accept nothing more",
+    (
+        GuardPhase.UNBOUND,
+        GuardPhase.BOUND,
+    ): "all members announce the same activation, or it joins an elected membership",
+    (GuardPhase.BOUND, GuardPhase.ARMED): "all members are ready, or it installs the elected membership",
+    (GuardPhase.ARMED, GuardPhase.BOUND): "operators change the membership, and it promises to accept no more votes",
 }
 """The valid phase transitions. In any phase, a disk failure or a lost vote disables the guard (`FUSED`)."""
 

@@ -53,10 +53,10 @@ def read_rosters(files: GuardLocation) -> tuple[MembershipProof, ...]:
         return ()
     except ValueError as error:
         raise OperatorError(
-            f"{path} cannot be read ({error}): put back the one of this home's backup, or take it away"
+            f"cannot read {path} ({error}); restore it from this home's backup, or remove it"
         ) from error
     if found.format != _FORMAT:
-        raise OperatorError(f"{path} has format {found.format}, and this release reads {_FORMAT}: update cmkms")
+        raise OperatorError(f"{path} has format {found.format}, but this release reads format {_FORMAT}; upgrade cmkms")
     return found.rosters
 
 

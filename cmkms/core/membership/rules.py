@@ -100,8 +100,8 @@ def where_it_begins(members: int, needed: int, reported: Iterable[Watermark], si
         top, next_one = stands[0].hrs.height, max(stands[1].hrs.height, signed.height)
         if top > next_one + FAR:
             raise RosterError(
-                f"one guard alone stands at height {top}, and the others at {next_one} at most: bring back one more "
-                f"replica"
+                f"only one guard is at height {top}, and the others are at {next_one} or below; bring one more "
+                "replica online"
             )
     hrs = stands[enough - 1].hrs
     here = [stand.sign_bytes for stand in stands if stand.hrs == hrs]
@@ -118,13 +118,15 @@ def may_follow(roster: Roster, ballot: int, statements: Iterable[Statement], pla
     ids = {member.id for member in roster.members}
     made = {said.member_id: said for said in statements if said.member_id in ids and said.ballot == ballot}
     if len(made) < roster.needed:
-        raise RosterError(f"{len(made)} of the {roster.needed} members are there that choose who signs next")
+        raise RosterError(
+            f"only {len(made)} of the {roster.needed} members needed for a membership change are available"
+        )
     if sum(statement.forgot for statement in made.values()) > most_false(len(ids), roster.needed, len(made)):
-        raise RosterError("too many members lost their guard")
+        raise RosterError("too many members have lost their guards")
     bound = bound_to(made.values())
     # An earlier vote overrides the plan, so the statements must form a quorum for the roster that was voted for.
     if not roster.chooses(plan if bound is None else plan_of(bound), {*made}):
-        raise RosterError("too few of the members are there that stay")
+        raise RosterError("too few of the remaining members are available")
     if bound is not None:
         return bound
     votes = [statement.voted for statement in made.values() if statement.voted]
@@ -168,10 +170,10 @@ def _check_begun(roster: Roster, votes: list[Choice], plan: Plan, *, silent: int
     moved = [_bound_by(plan_of(vote.roster)) for vote in votes]
     begun = {change for change in moved if 2 * (moved.count(change) + silent) > len(roster.members)}
     if len(begun) > 1:
-        raise RosterError("an older release began two changes: bring back one more replica")
+        raise RosterError("an older release started two different membership changes; bring one more replica online")
     if begun and begun != {_bound_by(plan)}:
         names = ", ".join(sorted(member.id for member in next(iter(begun))[0]))
-        raise RosterError(f"an older release began a change to {names}: approve the same change again")
+        raise RosterError(f"an older release started a membership change to {names}; approve the same change again")
 
 
 def _bound_by(plan: Plan) -> tuple[frozenset[Member], HRS | None]:

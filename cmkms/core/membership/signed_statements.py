@@ -168,12 +168,12 @@ def read(signed: SignedStatement, kind: type[_Kind], roster: bytes) -> _Kind:
     try:
         body = unpack(_BODY, signed.body)
         if msgspec.msgpack.encode(body) != signed.body:
-            raise RosterError("a statement with more in it than it says")
+            raise RosterError("the statement is not canonically encoded")
         if not isinstance(body, kind) or body.roster != roster:
-            raise RosterError("a statement of another kind, or about another member list")
+            raise RosterError("the statement is of the wrong kind or refers to another membership")
         VerifyKey(signed.key).verify(_PURPOSE + signed.body, signed.signature)
     except (BadSignatureError, ValueError, TypeError) as error:
-        raise RosterError(f"a statement that nobody signed: {error}") from error
+        raise RosterError(f"the statement is not validly signed: {error}") from error
     return body
 
 
@@ -298,7 +298,7 @@ def check_approved(
     """
     plan = approved.plan
     if not can_sign(plan.members, plan.needed):
-        raise RosterError("no plan for who signs next")
+        raise RosterError("the proposed membership is invalid")
     machines = tuple(Machine(member.id, member.identity) for member in plan.members)
     wanted, lowers = (machines, plan.needed, plan.lowers_to), plan.lowers_to is not None
     said = {
@@ -320,7 +320,7 @@ def check_approved(
     if _keeps_shares(roster, machines, plan.needed, in_shares=in_shares):
         ready = joined | stay if plan.epoch == roster.epoch else joined
     elif plan.epoch in {b"", IN_SHARES, roster.epoch}:
-        raise RosterError("these members have no shares of their own yet")
+        raise RosterError("these members do not have their own key shares yet")
     else:
         # A member that was offline or has a different peer list can get its share at the next resharing, provided that
         # the others can tolerate one failure until then.
@@ -354,7 +354,7 @@ class PromiseRecord(Struct, frozen=True):
     def promise(self, ballot: int, approved: ApprovedPlan | None) -> PromiseRecord:
         """Promise a ballot. A guard that is far behind promises a lower one, and the leader tries again."""
         if ballot <= self.promised:
-            raise RosterError(f"a vote of number {self.promised} is promised already")
+            raise RosterError(f"this guard has already made a promise for attempt {self.promised}")
         ballot = min(ballot, self.promised + MOST_BALLOTS_AT_ONCE)
         return replace(self, promised=ballot, approved=approved or self.approved)
 
@@ -362,7 +362,7 @@ class PromiseRecord(Struct, frozen=True):
         """Agree to a roster that the caller has independently derived with `may_follow`."""
         self._check(choice)
         if self.agreed is not None and self.agreed.ballot == choice.ballot and self.agreed != choice:
-            raise RosterError("this guard agreed to another member list in this vote")
+            raise RosterError("this guard has already agreed to a different membership in this attempt")
         return replace(self, agreed=choice)
 
     def vote(self, choice: Choice, agreements: tuple[SignedStatement, ...]) -> PromiseRecord:
@@ -371,14 +371,14 @@ class PromiseRecord(Struct, frozen=True):
         if not are_enough(agreements, Agreement, self.left, choice):
             raise RosterError("too few members agreed")
         if self.voted is not None and self.voted.choice.ballot == choice.ballot and self.voted.choice != choice:
-            raise RosterError("this guard voted for another member list already")
+            raise RosterError("this guard has already voted for a different membership")
         return replace(
             self, voted=LastVote(choice, tuple(for_choice(agreements, Agreement, self.left, choice).values()))
         )
 
     def _check(self, choice: Choice) -> None:
         if not choice.roster.follows(self.left) or choice.ballot != self.promised:
-            raise RosterError("another member list, or another vote than the promised one")
+            raise RosterError("the membership or attempt is not the one that this guard promised")
 
 
 # --------------------------------------------------------------------------------------------------------------- proofs
@@ -400,9 +400,9 @@ class MembershipProof(Struct, frozen=True):
         """
         roster = self.roster
         if not roster.follows(before):
-            raise RosterError(f"member list {roster.id} does not follow {before.id}")
+            raise RosterError(f"membership version {roster.id} is not the successor of {before.id}")
         if not are_enough(self.votes, MembershipVote, before, Choice(self.ballot, roster)):
-            raise RosterError(f"member list {roster.id} has too few votes")
+            raise RosterError(f"membership version {roster.id} has too few votes")
 
     def introduce(self, typed: frozenset[bytes]) -> None:
         """Raise `RosterError` unless a new guard, which has no roster yet, can trust this one.
@@ -411,9 +411,11 @@ class MembershipProof(Struct, frozen=True):
         at least one voter must be among them.
         """
         if not self.before.is_sound:
-            raise RosterError("fewer than a majority chose it")
+            raise RosterError("it was chosen by fewer than a majority")
         if typed and typed.isdisjoint(vote.identity for vote in self.counted().votes):
-            raise RosterError("nobody who voted for it stands in the peer list here: write their lines there")
+            raise RosterError(
+                "none of the members that voted for it is in this replica's peer list; add their entries to the list"
+            )
         self.check(self.before)
 
     def counted(self) -> MembershipProof:
@@ -436,5 +438,5 @@ def follow(known: Roster, chain: Iterable[MembershipProof]) -> tuple[MembershipP
         known = elected.roster
         missed.append(elected)
     if not missed:
-        raise RosterError(f"nothing follows member list {known.id}")
+        raise RosterError(f"no successor of membership version {known.id} was found")
     return tuple(missed)

@@ -72,12 +72,14 @@ class VotingGuard(Guard):
         if closed is None or closed.left.id != roster.id:
             record = self._usable_record()
             if not self._speaks_for(record, roster) or not roster.is_sound:
-                raise RosterError(f"this guard is of member list {record.roster_id}")
+                raise RosterError(f"this guard belongs to membership version {record.roster_id}")
             if record.is_exported:
                 # The new members would not know what the other signer has signed.
-                raise RosterError("another signer has the key: take it back first, with `cmkms cluster begin`")
+                raise RosterError(
+                    "the key was exported to another signer; reclaim it first with `cmkms cluster activate`"
+                )
             if approved is None:
-                raise RosterError("nobody approved a change")
+                raise RosterError("no membership change has been approved")
             closed = PromiseRecord(roster)
         return closed.promise(ballot, approved)
 
@@ -108,10 +110,10 @@ class VotingGuard(Guard):
         roster, plan = closed.left, plan_of(choice.roster)
         reported = statements(shown, roster, choice.ballot)
         if may_follow(roster, choice.ballot, reported, plan, signed) != choice.roster:
-            raise RosterError("the members stated something else")
+            raise RosterError("the proposed membership does not follow from the members' statements")
         if bound_to(reported) is None and plan != roster.renewed:
             if approved is None or approved.plan != plan:
-                raise RosterError("nobody approved this member list")
+                raise RosterError("this membership has not been approved")
             stands = {self._files.member_id: self._usable_record().hrs}
             check_approved(approved, roster, self._clocks.wall(), stands, in_shares=in_shares)
         self._keep(closed.agree(choice))
@@ -132,7 +134,7 @@ class VotingGuard(Guard):
         missed = self._missed(record, known, proofs)
         roster = missed[-1].roster
         if not roster.has(self._member(record)):
-            raise RosterError("it does not name this guard")
+            raise RosterError("it does not include this guard")
         # `keep_rosters` retains the highest numbers and the last entry for each, so the verified proofs go last.
         kept = (*(proof for proof in proofs if proof.roster.number < roster.number), *missed)
         keep_rosters(self._files, self._disk, tuple(proof.counted() for proof in kept))
@@ -147,7 +149,7 @@ class VotingGuard(Guard):
     @property
     def _promised(self) -> PromiseRecord:
         if self.closed is None:
-            raise RosterError("this guard has promised nothing")
+            raise RosterError("this guard has not made a promise")
         return self.closed
 
     def _speaks_for(self, record: GuardRecord, roster: Roster) -> bool:
@@ -175,7 +177,7 @@ class VotingGuard(Guard):
     ) -> tuple[MembershipProof, ...]:
         """Return the proofs that lead from this guard's roster to the newest one, or only the last for a new guard."""
         if not proofs:
-            raise RosterError("no member list is proven")
+            raise RosterError("no membership proof was provided")
         last, closed = proofs[-1], self.closed
         if not record.armed and record.roster_id.number <= FIRST_ROSTER:
             last.introduce(self._files.typed)
@@ -188,5 +190,5 @@ class VotingGuard(Guard):
         rosters = [*([known] if known else []), *(proof.before for proof in proofs), *([closed.left] if closed else [])]
         own = next((one for one in rosters if one.id == left and one.is_sound), None)
         if own is None:
-            raise RosterError(f"nothing follows member list {left}")
+            raise RosterError(f"no successor of membership version {left} was found")
         return follow(own, proofs)

@@ -29,18 +29,18 @@ def read_header(data: bytes) -> tuple[SignedMsgType, int, int, str]:
     try:
         return _walk(data)
     except (IndexError, struct.error) as error:
-        raise SignBytesError("these are no sign-bytes of a vote or proposal: they end too early") from error
+        raise SignBytesError("invalid vote or proposal sign-bytes: truncated") from error
     except KeyError as error:
-        raise SignBytesError("these are no sign-bytes of a vote or proposal: of another type") from error
+        raise SignBytesError("invalid vote or proposal sign-bytes: unknown message type") from error
     except UnicodeDecodeError as error:
-        raise SignBytesError("these are no sign-bytes of a vote or proposal: the chain id is not UTF-8") from error
+        raise SignBytesError("invalid vote or proposal sign-bytes: the chain ID is not UTF-8") from error
 
 
 def _walk(data: bytes) -> tuple[SignedMsgType, int, int, str]:
     at = 1 if data[0] < _CONTINUES else 2
     length = data[0] if at == 1 else data[0] - _CONTINUES + (data[1] << 7)
     if at + length != len(data) or data[at] != _TYPE:
-        raise SignBytesError("these are no sign-bytes of a vote or proposal: wrong length or first field")
+        raise SignBytesError("invalid vote or proposal sign-bytes: wrong length or first field")
     kind = data[at + 1]
     at += 2
     height = round_ = 0
@@ -71,10 +71,10 @@ def _chain_id(data: bytes, at: int, block_id: int, timestamp: int, chain_id: int
     if data[at] == block_id:
         at += 2 + data[at + 1]
     if data[at] != timestamp:
-        raise SignBytesError("these are no sign-bytes of a vote or proposal: no timestamp")
+        raise SignBytesError("invalid vote or proposal sign-bytes: no timestamp")
     at += 2 + data[at + 1]
     if at == len(data):
         return ""
     if data[at] != chain_id or at + 2 + data[at + 1] != len(data):
-        raise SignBytesError("these are no sign-bytes of a vote or proposal: an unknown field")
+        raise SignBytesError("invalid vote or proposal sign-bytes: unknown field")
     return data[at + 2 :].decode()

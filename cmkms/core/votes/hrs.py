@@ -89,4 +89,4 @@ def place_of(sign_bytes: bytes) -> tuple[str, HRS]:
     try:
         return chain_id, HRS(height, round_, Step.of(kind))
     except ValueError as error:
-        raise SignBytesError(f"these are no sign-bytes of a vote or proposal: {error}") from error
+        raise SignBytesError(f"invalid vote or proposal sign-bytes: {error}") from error

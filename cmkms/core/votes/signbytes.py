@@ -135,11 +135,11 @@ def parse_sign_bytes(data: bytes) -> CanonicalMessage:
     try:
         message = _parse_leniently(data)
     except WireFormatError as error:
-        raise SignBytesError(f"these are no sign-bytes: {error}") from error
+        raise SignBytesError(f"invalid sign-bytes: {error}") from error
     except UnicodeDecodeError as error:
-        raise SignBytesError("these are no sign-bytes: the chain id is not UTF-8") from error
+        raise SignBytesError("invalid sign-bytes: the chain ID is not UTF-8") from error
     if encode_sign_bytes(message) != data:
-        raise SignBytesError("these sign-bytes are not in the canonical form")
+        raise SignBytesError("the sign-bytes are not in canonical form")
     return message
 
 
@@ -195,7 +195,7 @@ class _Fields:
         """Return an unsigned varint field, or 0 if it is absent."""
         value = self._values.get(field, 0)
         if isinstance(value, bytes):
-            raise WireFormatError(f"field {field} is not the number it should be")
+            raise WireFormatError(f"field {field} is not a varint")
         return value
 
     def signed(self, field: int) -> int:
@@ -209,7 +209,7 @@ class _Fields:
         if value is None:
             return 0
         if isinstance(value, int) or len(value) != _sfixed64.size:
-            raise WireFormatError(f"field {field} is not the 64-bit number it should be")
+            raise WireFormatError(f"field {field} is not a 64-bit integer")
         number: int = _sfixed64.unpack(value)[0]
         return number
 
@@ -217,7 +217,7 @@ class _Fields:
         """Return a length-delimited field, or empty bytes if it is absent."""
         value = self._values.get(field, b"")
         if isinstance(value, int):
-            raise WireFormatError(f"field {field} is not the byte string it should be")
+            raise WireFormatError(f"field {field} is not a byte string")
         return value
 
 
@@ -235,7 +235,7 @@ def _parse_leniently(data: bytes) -> CanonicalMessage:
             layout = _PROPOSAL
             pol_round = fields.signed(_POL_ROUND)
         case other:
-            raise WireFormatError(f"type {other} is neither prevote (1), precommit (2) nor proposal (32)")
+            raise WireFormatError(f"type {other} is not prevote (1), precommit (2) or proposal (32)")
     return CanonicalMessage(
         type=message_type,
         height=fields.fixed(_HEIGHT),
@@ -252,13 +252,13 @@ def _read_block_id(data: bytes) -> BlockID:
     parts = _Fields(fields.chunk(2))
     total = parts.number(1)
     if total > _MAX_UINT32:
-        raise WireFormatError(f"a block of {total} parts cannot be")
+        raise WireFormatError(f"a block cannot have {total} parts")
     return BlockID(_read_hash(fields.chunk(1)), PartSetHeader(total, _read_hash(parts.chunk(2))))
 
 
 def _read_hash(data: bytes) -> bytes:
     if len(data) not in {0, HASH_BYTES}:
-        raise WireFormatError(f"a hash has {len(data)} bytes, not 0 or {HASH_BYTES}")
+        raise WireFormatError(f"a hash is {len(data)} bytes long, expected 0 or {HASH_BYTES}")
     return data
 
 
@@ -266,5 +266,5 @@ def _read_timestamp(data: bytes) -> Timestamp:
     fields = _Fields(data)
     nanos = fields.number(2)
     if nanos > MAX_NANOS:
-        raise WireFormatError(f"a timestamp has {nanos} nanoseconds")
+        raise WireFormatError(f"a timestamp cannot have {nanos} nanoseconds")
     return Timestamp(fields.signed(1), nanos)

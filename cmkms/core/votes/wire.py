@@ -107,10 +107,10 @@ class WireReader:
                 shift += 7
                 position += 1
         except IndexError:
-            raise WireFormatError("the message ends in the middle of a number") from None
+            raise WireFormatError("the message ends in the middle of a varint") from None
         value |= byte << shift
         if value > UINT64_MASK or position - self._position >= MAX_UVARINT_BYTES:
-            raise WireFormatError("a number is longer than 64 bits")
+            raise WireFormatError("a varint is longer than 64 bits")
         self._position = position + 1
         return value
 

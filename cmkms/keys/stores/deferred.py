@@ -103,7 +103,7 @@ class DeferredKey:
         self._connected = None
         signature = sign(sign_bytes)
         if not signed_by(self.pub_key, sign_bytes, signature):
-            raise UnavailableError("the consensus key's device gives signatures that are not this key's")
+            raise UnavailableError("the consensus key's device returned a signature that does not match the key")
         self._connected = sign
         return signature
 
@@ -125,11 +125,11 @@ class DeferredKey:
             else:
                 self._in_loop(self._deliver, job, self._sign_or_reject(job))
         except CredentialError as error:
-            self._in_loop(self._set_trouble, KeyStoreFails(f"{error}. Restart this replica then"))
+            self._in_loop(self._set_trouble, KeyStoreFails(f"{error}. Restart this replica once that is fixed"))
             threading.Event().wait()
         except Exception as error:  # noqa: BLE001 - if this thread died, nothing would be signed or reported
             is_offline = isinstance(error, UnavailableError) and not isinstance(error, RefusedError)
-            hint = "" if is_offline else ". It is asked again ever more slowly, and at a restart of this replica"
+            hint = "" if is_offline else ". cmkms retries at increasing intervals, and when this replica restarts"
             self._in_loop(self._set_trouble, KeyStoreFails(f"{_describe(error)}{hint}"))
             return _OFFLINE_PAUSE_SECONDS if is_offline else _REFUSED_SECONDS
         return 0
@@ -172,7 +172,8 @@ class DeferredKey:
         if isinstance(signature, Unsignable):
             self._rejected_at = time.monotonic()
             self._rejection = Verbatim(
-                f"{signature.reason}. Other messages are signed. If this recurs, use a store that accepts this size"
+                f"{signature.reason}. Other messages are still being signed. If this recurs, use a key store that "
+                "accepts messages of this size"
             )
         for done in self._pending.pop(sign_bytes, ()):
             done(signature)
@@ -185,7 +186,7 @@ class DeferredKey:
         if trouble and trouble != self.trouble:
             self._log.warning("nothing is signed here for now", address=self.address, reason=str(trouble))
         elif self.trouble and not trouble:
-            self._log.info("the consensus key signs again", address=self.address)
+            self._log.info("the consensus key is available again", address=self.address)
         if bool(trouble) != bool(self.trouble):
             self.trouble_since = time.time()
         self.trouble = trouble
@@ -193,4 +194,4 @@ class DeferredKey:
 
 def _describe(error: Exception) -> str:
     """Describe an error without quoting a library's message, which could contain a secret."""
-    return str(error) if isinstance(error, CmkmsError) else f"the consensus key's store failed: {type(error).__name__}"
+    return str(error) if isinstance(error, CmkmsError) else f"the key store failed: {type(error).__name__}"

@@ -24,7 +24,9 @@ try:
     import pkcs11
     from pkcs11 import Attribute, KeyType, Mechanism, ObjectClass
 except ImportError:
-    raise OperatorError("a key in a device needs an optional part of cmkms: pip install 'cmkms[pkcs11]'") from None
+    raise OperatorError(
+        "a key in a PKCS#11 device requires an optional dependency: pip install 'cmkms[pkcs11]'"
+    ) from None
 
 _ED25519: Final = (bytes.fromhex("06032b6570"), b"\x13\x0cedwards25519")
 """The DER values of `CKA_EC_PARAMS` for Ed25519: OID 1.3.101.112 (RFC 8410), or the curve name for a YubiHSM 2."""
@@ -49,7 +51,10 @@ class Device(SigningStore):
     def __init__(self, table: StoreTable) -> None:
         self._module = table.needed("module")
         if not Path(self._module).is_file():
-            raise ConfigError(f"[pkcs11] module: {self._module} is no file; expected the library of the device's maker")
+            raise ConfigError(
+                f"[pkcs11] module: {self._module} is not a file; expected the path of the device vendor's PKCS#11 "
+                "library"
+            )
         self._token = table.needed("token")
         self._serial = table.get("serial").encode() or None
         # Require a PIN, because an empty one would count as a failed attempt.
@@ -69,18 +74,25 @@ class Device(SigningStore):
                 found = {bytes.fromhex(pub_key): _id_of(privates[0])}
         if not found:
             raise OperatorError(
-                f"pkcs11:{name}: the token has the private key, but not its public key. Write that behind #, as "
-                f"`cmkms key show` prints it on a replica that has the key: pkcs11:{name}#PUBLIC_KEY"
+                f"pkcs11:{name}: the token has the private key but not its public key. Append the public key, as "
+                f"shown by `cmkms key show` on a replica that has the key: pkcs11:{name}#PUBLIC_KEY"
             )
         if len(found) > 1 and bytes.fromhex(pub_key) not in found:
-            raise OperatorError(f"pkcs11:{name}: several keys have this label; choose one: pkcs11:{name}#PUBLIC_KEY")
+            raise OperatorError(
+                f"pkcs11:{name}: several keys have this label; select one with pkcs11:{name}#PUBLIC_KEY"
+            )
         public = bytes.fromhex(pub_key) if len(found) > 1 else next(iter(found))
         if len(public) != SEED_BYTES:
-            raise OperatorError(f"pkcs11:{name}: is no Ed25519 key; a validator's key of this release is one")
+            raise OperatorError(
+                f"pkcs11:{name} is not an Ed25519 key, which is the only type that this release supports in a device"
+            )
         connect = partial(self._connect, name, found[public])
         key = DeferredKey(public, connect, log, sign := connect())
         if not publics and not signed_by(public, PROBE, sign(PROBE)):
-            raise OperatorError(f"pkcs11:{name}: the token's private key is not that of {public.hex()}; correct either")
+            raise OperatorError(
+                f"pkcs11:{name}: the token's private key does not match the public key {public.hex()}; correct one of "
+                "them"
+            )
         return key
 
     def _connect(self, name: str, key_id: bytes) -> Sign:
@@ -98,10 +110,12 @@ class Device(SigningStore):
     def create(self, name: str, key: WholeKey) -> None:
         if not isinstance(key, Ed25519Key):
             is_combined = key.type_name == "ed25519"
-            why = "this key was put together from shares" if is_combined else f"this is a {key.type_name} key"
-            raise OperatorError(f"pkcs11:{name}: {why}, and no device takes such a one")
+            why = "this key was reconstructed from shares" if is_combined else f"this is a {key.type_name} key"
+            raise OperatorError(f"pkcs11:{name}: {why}, so it cannot be stored in a device")
         if name.startswith(_BY_ID):
-            raise OperatorError(f"pkcs11:{name}: is the id of a key that is there already; name a new key by a label")
+            raise OperatorError(
+                f"pkcs11:{name}: an ID can refer only to an existing key; use a label to name a new one"
+            )
         common = {Attribute.KEY_TYPE: KeyType.EC_EDWARDS, Attribute.TOKEN: True, Attribute.LABEL: name}
         common |= {Attribute.ID: key.pub_key[:8]}
         private = {Attribute.CLASS: ObjectClass.PRIVATE_KEY, Attribute.VALUE: key.expose_secret()[:SEED_BYTES]}
@@ -129,13 +143,13 @@ class Device(SigningStore):
             with _MODULE_LOCK:
                 yield self._open(writes=writes)
         except _PIN_REFUSED as error:
-            why = f"no access: the PIN is refused ({type(error).__name__})"
-            raise CredentialError(f"{where}: {why}; a device locks itself after a few of these") from None
+            why = f"access denied: the PIN was rejected ({type(error).__name__})"
+            raise CredentialError(f"{where}: {why}; a few more failed attempts may lock the device") from None
         except pkcs11.NoSuchKey:
-            raise OperatorError(f"{where}: no such key; `pkcs11-tool --list-objects` shows the labels") from None
+            raise OperatorError(f"{where}: no such key; list the labels with `pkcs11-tool --list-objects`") from None
         except pkcs11.MultipleTokensReturned:
             raise ConfigError(
-                f"{where}: several have this label; choose one by serial = {self._list_tokens('serial')}"
+                f"{where}: several tokens have this label; select one with serial = {self._list_tokens('serial')}"
             ) from None
         except (pkcs11.DataLenRange, pkcs11.DataInvalid) as error:
             # The session is still intact, and reinitializing the module would also close other chains' sessions.
@@ -143,16 +157,22 @@ class Device(SigningStore):
         except pkcs11.PKCS11Error as error:
             self._session, self._has_failed = None, True
             why = f"{type(error).__name__} {error}".rstrip()
-            raise UnavailableError(f"{where}: cannot be used now: {why}{self._hint(error)}") from None
+            raise UnavailableError(f"{where}: currently unavailable: {why}{self._hint(error)}") from None
 
     def _hint(self, error: pkcs11.PKCS11Error) -> str:
         """Return the most likely cause of an error that comes without a message."""
         match error:
             case pkcs11.NoSuchToken():
                 tokens = self._list_tokens("label")
-                return f"; user {os.geteuid()} sees {tokens} there, and no token that another user has made"
+                return (
+                    f"; the tokens visible to user {os.geteuid()} are: {tokens} (tokens created by other users "
+                    "are not visible)"
+                )
             case pkcs11.GeneralError():
-                return f"; may user {os.geteuid()} read its configuration? Of SoftHSM, SOFTHSM2_CONF names another"
+                return (
+                    f"; check that user {os.geteuid()} can read the module's configuration (for SoftHSM, "
+                    "SOFTHSM2_CONF sets its path)"
+                )
             case _:
                 return ""
 
@@ -194,8 +214,8 @@ def _find_key_objects(session: Any, name: str) -> tuple[list[Any], list[Any]]:
     publics = publics or _with_ids_of(privates, session, ObjectClass.PUBLIC_KEY)
     if publics and not privates:
         raise OperatorError(
-            f"pkcs11:{name}: the token has the public key, but not its private key, or does not show it to this PIN; "
-            f"write the key there again from its copy: cmkms key move"
+            f"pkcs11:{name}: the token has the public key, but its private key is missing or not visible with this "
+            "PIN; write the key to the token again from its copy with: cmkms key move"
         )
     if not privates:
         raise pkcs11.NoSuchKey

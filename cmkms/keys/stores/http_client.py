@@ -44,8 +44,8 @@ _DENIED: Final = frozenset({HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN})
 _SOCKET: Final = "unix://"
 """The address prefix for a local agent that listens on a Unix socket."""
 _TLS_REMEDIES: Final = http.TlsRemedies(
-    untrusted="name the authority that issued it in ca_file",
-    client_certificate="name one in client_cert, and its key in client_key",
+    untrusted="set ca_file to the certificate of the CA that issued it",
+    client_certificate="set client_cert to the certificate and client_key to its key",
 )
 
 
@@ -102,7 +102,9 @@ class StoreClient:
             status, answer = self.call(method, path, headers=self._auth_headers, query=query, body=body)
         if status in _DENIED:
             self._auth_headers = {}
-            raise RefusedError(f"{self.name}: no access to {what} (status {status}): {self.refusal_hint}, or {denied}")
+            raise RefusedError(
+                f"{self.name}: access to {what} was denied (status {status}): either {self.refusal_hint}, or {denied}"
+            )
         return status, answer
 
     def call(
@@ -120,7 +122,7 @@ class StoreClient:
         """
         if not all(value.isascii() and value.isprintable() for value in headers.values()):
             # Check this ourselves, because the library's error would include the token.
-            raise ConfigError(f"[{self._table.store}]: its token is not one line of ASCII; write it again")
+            raise ConfigError(f"[{self._table.store}]: the token is not a single line of ASCII; enter it again")
         target = f"{self._root}{path}" + (f"?{urlencode(query)}" if query else "")
         data = None if body is None else json.dumps(body).encode()
         untried, errors = [*self._urls], list[str]()
@@ -174,12 +176,12 @@ class StoreClient:
         except ValueError:
             parts, host = urlsplit(""), ""
         if parts.scheme not in {"http", "https"} or not host or parts.username or parts.password:
-            raise ConfigError(f"{self._addr}: expected https://HOST:PORT, or unix:///PATH for an agent on this machine")
+            raise ConfigError(f"{self._addr}: expected https://HOST:PORT, or unix:///PATH for an agent on this host")
         is_local = HostPort(host, 0).is_loopback
         if parts.scheme == "http" and not is_local and self._table.get("plain_http") != "true":
             raise ConfigError(
-                f"{self._addr}: {url} would get a secret in plain, over the network; use https, or say "
-                f"plain_http = true for a network of yours"
+                f"{self._addr}: {url} would send secrets over the network in plaintext; use https, or set plain_http "
+                "= true if you trust the network"
             )
         return is_local
 
@@ -206,33 +208,33 @@ class StoreClient:
                 context.load_cert_chain(certificate, self._table.path("client_key"), password="")
         except (OSError, ssl.SSLError) as error:
             why = error.strerror or error
-            both = ", with its key in client_key or in the same file, not encrypted" if name == "client_cert" else ""
+            both = ", with an unencrypted key in client_key or in the same file" if name == "client_cert" else ""
             raise ConfigError(
-                f"[{self._table.store}] {name}: cannot be used: {why}. Expected a PEM file{both}"
+                f"[{self._table.store}] {name}: cannot load the file: {why}. Expected a PEM file{both}"
             ) from None
         return context
 
     def _parse(self, status: int, location: str, content: bytes) -> dict[str, Any]:
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in _TEMPORARY:
-            raise UnavailableError(f"does not serve now (status {status})")
+            raise UnavailableError(f"temporarily unavailable (status {status})")
         if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
             if "://" not in location:
-                raise UnavailableError("sends us to another path; check the name, and the address")
+                raise UnavailableError("redirects to another path; check the name and the address")
             target = "://".join(urlsplit(location)[:2])
-            hint = "" if target in self._urls else f"; add that to {self._addr} if it is yours"
-            raise UnavailableError(f"sends us to {target}{hint}")
+            hint = "" if target in self._urls else f"; if that server is yours, add it to {self._addr}"
+            raise UnavailableError(f"redirects to {target}{hint}")
         try:
             answer = read_json(content or b"{}")
         except ValueError:
             answer = None
         if not isinstance(answer, dict):
-            raise UnavailableError("the answer is cut off, or the address is not that of its API")
+            raise UnavailableError("the response is truncated, or this is not the address of the API")
         return answer
 
 
 def _explain(error: Exception) -> str:
     cause = http.cause_of(error)
-    unreachable = f"no connection: {http.describe(cause)}; check the address and the network"
+    unreachable = f"cannot connect: {http.describe(cause)}; check the address and the network"
     return str(http.explain_tls(cause, _TLS_REMEDIES) or unreachable)
 
 

@@ -33,14 +33,19 @@ class Infisical(TextStore):
         status, answer = self._call("GET", name, query=self._location | options)
         match answer:
             case {"secret": {"secretValueHidden": True}}:
-                raise OperatorError(f"{self._client.name}: no access to the value of {name}; let the identity read it")
+                raise OperatorError(
+                    f"{self._client.name}: access to the value of {name} was denied; grant the identity permission to "
+                    "read it"
+                )
             case {"secret": {"secretValue": str(value)}}:
                 return value.encode()
             case _:
                 where = ", ".join(
                     f"{key} {self._table.get(key)}" for key in ("project_id", "environment", "secret_path")
                 )
-                raise OperatorError(f"infisical:{name}: no such secret (status {status}) in {where}; check these three")
+                raise OperatorError(
+                    f"infisical:{name}: no such secret (status {status}) in {where}; check these three settings"
+                )
 
     def create_secret(self, name: str, secret: str) -> None:
         if self._call("GET", name, query=self._location)[0] == HTTPStatus.OK:
@@ -49,21 +54,21 @@ class Infisical(TextStore):
         status, answer = self._call("POST", name, body=self._location | value)
         if "approval" in answer:
             raise OperatorError(
-                f"infisical:{name}: not written yet: the project requires an approval; give it there, then "
-                f"run the same command again"
+                f"infisical:{name}: not written yet, because the project requires an approval; approve the change in "
+                "Infisical, then run the same command again"
             )
         if status == HTTPStatus.BAD_REQUEST:
             if self._call("GET", name, query=self._location)[0] == HTTPStatus.OK:
                 raise AlreadyThereError(f"infisical:{name}")
-            hint = f"does it need names in capitals, as infisical:{name.upper()}?"
-            raise OperatorError(f"infisical:{name}: the project does not take it (status {status}); {hint}")
+            hint = f"if it requires uppercase names, try infisical:{name.upper()}"
+            raise OperatorError(f"infisical:{name}: the project rejected the secret (status {status}); {hint}")
         if status != HTTPStatus.OK:
-            raise OperatorError(f"infisical:{name}: cannot be written (status {status}); is there such a folder?")
+            raise OperatorError(f"cannot write infisical:{name} (status {status}); check that the folder exists")
 
     def _call(
         self, method: str, name: str, *, query: dict[str, str] | None = None, body: Any = None
     ) -> tuple[int, dict[str, Any]]:
-        path, denied = f"/v3/secrets/raw/{quote(name, safe='')}", "its identity is no member of the project"
+        path, denied = f"/v3/secrets/raw/{quote(name, safe='')}", "its identity is not a member of the project"
         return self._client.ask(method, path, name, denied, query=query, body=body)
 
     def _log_in(self, client: StoreClient) -> dict[str, str]:
@@ -72,11 +77,13 @@ class Infisical(TextStore):
         identity = {"clientId": self._table.needed("client_id"), "clientSecret": self._table.secret("client_secret")}
         status, answer = client.call("POST", "/v1/auth/universal-auth/login", headers={}, body=identity)
         if status == HTTPStatus.NOT_FOUND:
-            raise OperatorError(f"{client.name}: is no Infisical; a Lux KMS that was written in Go is none, either")
+            raise OperatorError(
+                f"{client.name}: this is not an Infisical server (the Go version of Lux KMS is not compatible)"
+            )
         token = answer.get("accessToken")
         if status != HTTPStatus.OK or not isinstance(token, str):
             # An identity that is locked out after three wrong secrets gets the same status (see `login` in Infisical's
             # `backend/src/services/identity-ua/identity-ua-service.ts`).
-            message = f"{client.name}: no access: the identity is refused (status {status})"
-            raise RefusedError(f"{message}; check client_id and client_secret, and whether it is locked")
+            message = f"{client.name}: access denied: the identity was rejected (status {status})"
+            raise RefusedError(f"{message}; check client_id and client_secret, and whether the identity is locked out")
         return {"Authorization": f"Bearer {token}"}

@@ -93,9 +93,7 @@ class StoreTable:
         setting = self._setting(key)
         variable = f", or set {setting.environ[0]}" if setting.environ else ""
         line = f'{key} = "{setting.example}"'
-        raise ConfigError(
-            f"[{self.store}] {key} is missing; write {line} below [{self.store}] in config.toml{variable}"
-        )
+        raise ConfigError(f"[{self.store}] {key} is missing; add {line} under [{self.store}] in config.toml{variable}")
 
     def _setting(self, key: str) -> Setting:
         return next(setting for setting in KEY_STORES[self.store] if setting.key == key)

@@ -51,30 +51,32 @@ class Transit(SigningStore):
         match answer:
             case {"data": {"soft_deleted": True}}:
                 raise UnavailableError(
-                    f"vault-transit:{name}: was deleted there; restore it: bao write -f {path}/soft-delete-restore"
+                    f"vault-transit:{name} has been deleted; restore it with: bao write -f {path}/soft-delete-restore"
                 )
             case {"data": {"type": "ed25519", "derived": False, "keys": dict(versions)} as details}:
                 known = {b64decode(version["public_key"]).hex(): int(number) for number, version in versions.items()}
             case {"data": {"type": kind}}:
                 raise OperatorError(
-                    f"vault-transit:{name}: is a key of type {kind}; a validator's is ed25519, not derived"
+                    f"vault-transit:{name} is a key of type {kind}, but a validator needs a non-derived ed25519 key"
                 )
             case _:
-                raise OperatorError(f"vault-transit:{name}: no such key (status {status}); `vault list transit/keys`")
+                raise OperatorError(
+                    f"vault-transit:{name}: no such key (status {status}); list the keys with `vault list transit/keys`"
+                )
         # Versions below the first limit are not listed, and those below the second fail to sign with status 500 (see
         # `SignWithOptions` in Vault's `sdk/helper/keysutil/policy.go`).
         least = max(details.get("min_decryption_version", 0), details.get("min_encryption_version", 0))
         lowest = max(1, details.get("min_available_version", 0))
         if pub_key and known.get(pub_key, 0) < least > lowest:
             raise UnavailableError(
-                f"vault-transit:{name}: signs with version {least} and later, and none of these is the validator's "
-                f"key; allow the earlier ones again: vault write {path}/config min_decryption_version={lowest} "
+                f"vault-transit:{name} signs only with version {least} and later, none of which is the validator's "
+                f"key; re-enable the earlier versions with: vault write {path}/config min_decryption_version={lowest} "
                 f"min_encryption_version={lowest}"
             )
         if pub_key not in {"", *known}:
             raise OperatorError(
-                f"vault-transit:{name}: none of its versions {min(known.values())} to {max(known.values())} is the "
-                f"validator's key {pub_key}; name the right key, or restore a backup of this one: vault write "
+                f"vault-transit:{name}: none of versions {min(known.values())} to {max(known.values())} is the "
+                f"validator's key {pub_key}; correct the name, or restore this key from a backup with: vault write "
                 f"{mount or 'transit'}/restore/{key} backup=@FILE"
             )
         found = pub_key or max(known, key=lambda key: known[key])
@@ -94,11 +96,13 @@ class Transit(SigningStore):
             case _:
                 self._find(name, pub_key)
                 kind = InputRejectedError if status in _BAD_INPUT else UnavailableError
-                raise kind(f"vault-transit:{name}: does not sign (status {status})")
+                raise kind(f"vault-transit:{name}: signing failed (status {status})")
 
     def create(self, name: str, key: WholeKey) -> None:
         if not isinstance(key, Ed25519Key):
-            raise OperatorError(f"vault-transit:{name}: takes an Ed25519 key with its seed, which this one is not")
+            raise OperatorError(
+                f"vault-transit:{name}: cannot import this key, because Transit requires an Ed25519 key with its seed"
+            )
         if self._call("GET", name, "keys/*")[0] == HTTPStatus.OK:
             raise AlreadyThereError(f"vault-transit:{name}")
         # The first call generates a 4096-bit RSA wrapping key.
@@ -110,19 +114,20 @@ class Transit(SigningStore):
                 wrapping_key = load_pem_public_key(pem.encode())
         if not isinstance(wrapping_key, RSAPublicKey):
             raise OperatorError(
-                f"vault-transit:{name}: no transit engine is mounted there: vault secrets enable transit"
+                f"vault-transit:{name}: no transit engine is mounted at that path; enable one with: vault secrets "
+                "enable transit"
             )
         body = {"type": "ed25519", "ciphertext": _wrapped(key, wrapping_key), "hash_function": "SHA256"}
         status, _ = self._call("POST", name, "keys/*/import", body)
         if status not in {HTTPStatus.OK, HTTPStatus.NO_CONTENT}:
-            raise OperatorError(f"vault-transit:{name}: cannot be written (status {status})")
+            raise OperatorError(f"cannot write vault-transit:{name} (status {status})")
 
     def _call(self, method: str, name: str, what: str, body: Any = None) -> tuple[int, dict[str, Any]]:
         """Call the Transit endpoint `what`, in which `*` stands for the key name."""
         mount, _, key = name.rpartition("/")
         path = f"{mount or 'transit'}/{what.replace('*', key)}"
         verb = "read" if method == "GET" else "update"
-        return self._client.ask(method, f"/{quote(path)}", name, f"no policy lets it {verb} {path}", body=body)
+        return self._client.ask(method, f"/{quote(path)}", name, f"no policy allows it to {verb} {path}", body=body)
 
 
 def _wrapped(key: Ed25519Key, wrapping_key: RSAPublicKey) -> str:

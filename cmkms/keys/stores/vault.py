@@ -55,14 +55,14 @@ class Vault(TextStore):
                 return text.encode()
             case {"data": {"data": dict()}}:
                 raise OperatorError(
-                    f"vault:{name}: is no key file, and not one field alone; put one there with: vault kv put {name} "
-                    f"@priv_validator_key.json"
+                    f"vault:{name} is neither a key file nor a single field; store a key file there with: vault kv "
+                    f"put {name} @priv_validator_key.json"
                 )
             case _:
                 _refuse_deleted(name, answer)
                 raise OperatorError(
-                    f"vault:{name}: no such secret (status {status}); expected MOUNT/PATH, as `vault kv get` takes it, "
-                    f"of a KV engine of version 2{self._hint(name)}"
+                    f"vault:{name}: no such secret (status {status}); expected MOUNT/PATH in a KV version 2 engine, "
+                    f"as for `vault kv get`{self._hint(name)}"
                 )
 
     def create(self, name: str, key: WholeKey) -> None:
@@ -83,25 +83,27 @@ class Vault(TextStore):
         if status == HTTPStatus.BAD_REQUEST:
             raise AlreadyThereError(f"vault:{name}")
         if status != HTTPStatus.OK:
-            raise OperatorError(f"vault:{name}: cannot be written (status {status}); is there such a KV engine?")
+            raise OperatorError(f"cannot write vault:{name} (status {status}); check that the KV engine exists")
 
     def _check_engine(self, name: str) -> None:
         """Check the engine version as `vault kv` does. Version 1 would accept the key but not return it."""
         mount, path = self._split(name)
-        denied = f"no policy names {mount}/, or nothing is mounted there"
+        denied = f"no policy covers {mount}/, or nothing is mounted there"
         _, answer = self._client.ask("GET", f"/sys/internal/ui/mounts/{quote(mount)}/{quote(path)}", name, denied)
         match answer:
             case {"data": {"type": "kv", "options": {"version": "2"}}}:
                 return
             case _:
                 raise OperatorError(
-                    f"vault:{name}: nothing was written: {mount}/ is no KV engine of version 2; make one of it with: "
-                    f"vault kv enable-versioning {mount}"
+                    f"vault:{name}: nothing was written, because {mount}/ is not a KV version 2 engine; upgrade it "
+                    f"with: vault kv enable-versioning {mount}"
                 )
 
     def _call(self, method: str, name: str, body: Any = None) -> tuple[int, dict[str, Any]]:
         mount, path = self._split(name)
-        denied = f"no policy lets it {'read' if method == 'GET' else 'create'} {mount}/data/{path}{self._hint(name)}"
+        denied = (
+            f"no policy allows it to {'read' if method == 'GET' else 'create'} {mount}/data/{path}{self._hint(name)}"
+        )
         return self._client.ask(method, f"/{quote(mount)}/data/{quote(path)}", name, denied, body=body)
 
     def _hint(self, name: str) -> str:
@@ -110,14 +112,14 @@ class Vault(TextStore):
         We do not strip it automatically, because a secret's own path may also start that way.
         """
         mount, path = self._split(name)
-        return f"; leave out data/: vault:{mount}/{path[5:]}" if path.startswith("data/") and path[5:] else ""
+        return f"; try it without data/: vault:{mount}/{path[5:]}" if path.startswith("data/") and path[5:] else ""
 
     def _split(self, name: str) -> tuple[str, str]:
         mount, _, path = name.partition("/")
         if self._mount and name.startswith(f"{self._mount}/"):
             mount, path = self._mount, name.removeprefix(f"{self._mount}/")
         if not mount or not path:
-            raise ConfigError(f"vault:{name}: expected vault:MOUNT/PATH, as vault:secret/validator")
+            raise ConfigError(f"vault:{name}: expected vault:MOUNT/PATH, such as vault:secret/validator")
         return mount, path
 
 
@@ -128,11 +130,13 @@ def _refuse_deleted(name: str, answer: Mapping[str, Any]) -> None:
     """
     match answer:
         case {"data": {"metadata": {"version": version, "destroyed": True}}}:
-            lost = f"vault:{name}: version {version} was destroyed there, and cannot be restored"
-            raise OperatorError(f"{lost}; write the key again from its backup: vault kv put {name} @KEYFILE")
+            lost = f"vault:{name}: version {version} was destroyed and cannot be restored"
+            raise OperatorError(f"{lost}; write the key again from your backup with: vault kv put {name} @KEYFILE")
         case {"data": {"metadata": {"version": version}}}:
             back = f"restore it with: vault kv undelete -versions={version} {name}"
-            raise OperatorError(f"vault:{name}: was deleted there; {back}, or end it: vault kv metadata delete {name}")
+            raise OperatorError(
+                f"vault:{name} has been deleted; {back}, or remove it permanently with: vault kv metadata delete {name}"
+            )
 
 
 def _log_in(table: StoreTable, client: StoreClient) -> dict[str, str]:
@@ -144,7 +148,7 @@ def _log_in(table: StoreTable, client: StoreClient) -> dict[str, str]:
         return headers | {"X-Vault-Token": token}
     # Vault Agent and Vault Proxy can add their own token to a request that has none. See `use_auto_auth_token` at
     # https://developer.hashicorp.com/vault/docs/agent-and-proxy/proxy/apiproxy.
-    client.refusal_hint = "[vault] has no token, role or role_id, and no agent at that address logs in by itself"
+    client.refusal_hint = "[vault] has no token, role or role_id and no agent at that address provides auto-auth"
     return headers
 
 
@@ -154,7 +158,7 @@ def _find_token(table: StoreTable, client: StoreClient, headers: Mapping[str, st
         if token := table.secret("token"):
             return token
     except SecretFileError as error:
-        raise SecretFileError(f"{error}. Where an agent writes it: mode = 0600 in the config of its sink") from None
+        raise SecretFileError(f"{error}. If an agent writes this file, set mode = 0600 in its sink's config") from None
     if role := table.get("role"):
         return _log_in_by_jwt(table, client, headers, role)
     if table.get("role_id") or table.get("secret_id"):
@@ -172,9 +176,9 @@ def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[
         time.sleep(_REPLICATION_SECONDS)
         status, answer = client.call("POST", path, headers=headers, body=body)
     if status == HTTPStatus.BAD_REQUEST:
-        why = f"no access: the AppRole is refused (status {status})"
-        raise CredentialError(f"{client.name}: {why}; check role_id, and whether secret_id is still good")
-    return _token(client, path, status, answer, "the role is locked for some minutes")
+        why = f"access denied: the AppRole login was rejected (status {status})"
+        raise CredentialError(f"{client.name}: {why}; check role_id, and whether secret_id is still valid")
+    return _token(client, path, status, answer, "the role is temporarily locked out")
 
 
 def _log_in_by_certificate(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> str | None:
@@ -193,9 +197,11 @@ def _log_in_by_jwt(table: StoreTable, client: StoreClient, headers: Mapping[str,
     try:
         jwt = read_bounded(file, _MAX_JWT_BYTES).decode(errors="replace").strip() if file else ""
     except FileNotFoundError:
-        raise ConfigError(f"[{table.store}] jwt_file: {file}: no such file; name the one with the token") from None
+        raise ConfigError(
+            f"[{table.store}] jwt_file: {file}: no such file; set it to the file that contains the token"
+        ) from None
     status, answer = client.call("POST", path, headers=headers, body={"role": role, "jwt": jwt})
-    return _token(client, path, status, answer, f"it does not take the token in {file} for the role {role}")
+    return _token(client, path, status, answer, f"the token in {file} is not accepted for the role {role}")
 
 
 def _mount(table: StoreTable, usual: str) -> str:
@@ -207,4 +213,6 @@ def _token(client: StoreClient, path: str, status: int, answer: Mapping[str, Any
         case {"auth": {"client_token": str(token)}}:
             return token
         case _:
-            raise RefusedError(f"{client.name}: no access: {why}, or {path} is not there (status {status})")
+            raise RefusedError(
+                f"{client.name}: access denied: either {why}, or {path} does not exist (status {status})"
+            )

@@ -92,7 +92,7 @@ def serve_pages(address: HostPort, pages: Mapping[str, Handler]) -> FastAPI:
     async def not_found(request: Request, error: HTTPException) -> Response:
         if request.scope["path"] in pages:
             return JSONResponse({"error": error.detail}, 404)
-        return JSONResponse({"error": f"no such path; there are {', '.join(others)} and {last}"}, 404)
+        return JSONResponse({"error": f"not found; the available paths are {', '.join(others)} and {last}"}, 404)
 
     @app.exception_handler(HTTPException)
     async def refuse(_request: Request, error: HTTPException) -> Response:
@@ -126,6 +126,6 @@ def _host_check(address: HostPort) -> Callable[[Request], Awaitable[None]]:
         host = re.sub(r":\d*$", "", request.headers.get("host", "")).strip("[]").lower()
         # HTTP/1.0 probes may omit the Host header, but browsers never do.
         if address.is_loopback and host not in hosts and "host" in request.headers:
-            raise HTTPException(403, "this page is for this machine only: open it as localhost or 127.0.0.1")
+            raise HTTPException(403, "this page is available only on this host; open it as localhost or 127.0.0.1")
 
     return check

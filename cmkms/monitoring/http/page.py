@@ -93,7 +93,7 @@ class Page:
             "has_missed": bool(chain.heights_missed or (chain.on_chain and chain.on_chain.missed)),
             "checked": chain.on_chain.describe_age(time()) if chain.on_chain else "",
             "roster": "" if chain.roster is None else f"members: {chain.roster.summary}",
-            "latency": f"signed in {short_duration(median(times))}, at most {short_duration(max(times))}"
+            "latency": f"median latency {short_duration(median(times))}, maximum {short_duration(max(times))}"
             if times
             else "",
             "to_do": chain.to_do,
@@ -106,7 +106,7 @@ def _missed(chain: ChainStatus) -> str:
     """Describe the missed blocks as counted by the chain, falling back on our own count of missed heights."""
     if chain.on_chain is not None and (counted := chain.on_chain.describe_missed()):
         return counted
-    return f"{chain.heights_missed} of the last {chain.heights_counted} heights missed" if chain.heights_missed else ""
+    return f"missed {chain.heights_missed} of the last {chain.heights_counted} heights" if chain.heights_missed else ""
 
 
 def _height(height: int) -> str:

@@ -96,7 +96,7 @@ def read_answer(request: Request, message: bytes, key: ValidatorKey) -> bytes | 
         case PubKeyRequest():
             if response.pub_key == key.pub_key:
                 return key.message
-            raise FalseAnswerError("it has another key than the relay's pub_key. Run `cmkms key show` there")
+            raise FalseAnswerError("its key does not match the relay's pub_key; run `cmkms key show` there")
         case SignRawBytesRequest():
             if key.verify(raw_sign_bytes(request), response.signature):
                 return encode_signed_raw_bytes_response(response.signature)
@@ -104,7 +104,9 @@ def read_answer(request: Request, message: bytes, key: ValidatorKey) -> bytes | 
             requested, signed = _signed(request, response)
             if is_answer_to(request, requested, signed, key.verify):
                 return encode_answer(request, requested, signed)
-    raise FalseAnswerError("its signature is wrong: not by the validator's key, or not for what the node asked")
+    raise FalseAnswerError(
+        "its signature is invalid: it is not by the validator's key, or not for what the node requested"
+    )
 
 
 def encode_refusal(request: Request, refusal: Refusal) -> bytes:

@@ -98,15 +98,19 @@ def _problems(config: RelayConfig, replicas: tuple[tuple[str, bytes], ...]) -> l
     problems: list[str] = []
     for what, values in (("name", [name for name, _ in replicas]), ("identity", [key.hex() for _, key in replicas])):
         problems += [
-            f"replica: two replicas have the {what} {value}; expected each replica once"
+            f"replica: two replicas have the {what} {value}; list each replica only once"
             for value in sorted(set(values))
             if values.count(value) > 1
         ]
     if config.listen.port == 0:
-        problems.append(f"listen {config.listen}: port 0 is any free one, where no replica would find the relay")
+        problems.append(
+            f"listen {config.listen}: port 0 selects a random port, where the replicas could not find the relay"
+        )
     node = config.node
     if node.scheme is not Scheme.UNIX and config.listen.is_certainly_at(HostPort(node.host, node.port)):
-        problems.append(f"listen {config.listen}: is the node's own address (node); give the relay another port")
+        problems.append(
+            f"listen {config.listen}: this is the node's own address (the node setting); give the relay another port"
+        )
     return problems
 
 
@@ -114,7 +118,7 @@ def _parse_replica(text: str) -> tuple[str, bytes]:
     """Parse `PIN`, `ID#PIN` or `ID=HOST:PORT#PIN` into a name and a public key."""
     name, _, pin = text.rpartition("#")
     if not _PIN.fullmatch(pin):
-        raise ValueError("expected 64 hex digits: what `cmkms identity show` prints behind the #")
+        raise ValueError("expected 64 hex digits, which `cmkms identity show` prints after the #")
     name = name.partition("=")[0]
     return parse_replica_id(name) if name else pin[:_NAME_DIGITS].lower(), bytes.fromhex(pin)
 
@@ -124,5 +128,5 @@ def _parse_pub_key(text: str) -> bytes:
         key = base64.b64decode(text, validate=True)
         type_of(key)
     except (binascii.Error, ValueError):
-        raise ValueError("expected the validator's public key in base64, as `cmkms key show` prints it") from None
+        raise ValueError("expected the validator's public key in base64, as printed by `cmkms key show`") from None
     return key

@@ -53,7 +53,7 @@ KEY_SECONDS: Final = 1.0
 HELD_SECONDS: Final = 5.0
 """CometBFT's signer timeout. Replicas rely on it to detect a vote that is not being signed."""
 
-_SILENT: Final = "it did not answer in time"
+_SILENT: Final = "it did not respond in time"
 _PING: Final = PingRequest()
 
 Respond = Callable[[bytes], None]
@@ -203,7 +203,7 @@ class Dispatcher:
     def connected(self, connection: ReplicaConnection) -> None:
         """Register a replica's new connection, closing any earlier one."""
         for old in [other for other in self._connections if other.name == connection.name]:
-            self._hang_up(old, "the replica has connected again")
+            self._hang_up(old, "the replica has reconnected")
         self._connections[connection] = deque()
         if self._call is not None and self._is_open(self._call):
             self._ask(self._call, connection)
@@ -219,7 +219,7 @@ class Dispatcher:
         if pending is None:
             return
         if not pending:
-            self._hang_up(connection, "it sent an answer without a request")
+            self._hang_up(connection, "it sent an unsolicited response")
             return
         call = pending.popleft().call
         if call is not None and not self._is_open(call):

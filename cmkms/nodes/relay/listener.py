@@ -78,11 +78,11 @@ class ReplicaListener:
             self._server.close()
             self._server = None
         for connection in tuple(self._unknown):
-            connection.hang_up("the node is gone")
+            connection.hang_up("the node has disconnected")
 
     def accepted(self, connection: ReplicaProtocol) -> None:
         if len(self._unknown) >= MAX_UNKNOWN_CALLERS:
-            next(iter(self._unknown)).hang_up(f"more than {MAX_UNKNOWN_CALLERS} connections without an identity")
+            next(iter(self._unknown)).hang_up(f"more than {MAX_UNKNOWN_CALLERS} unauthenticated connections")
         self._unknown[connection] = None
         if self.is_serving:
             connection.start_handshake()
@@ -124,7 +124,7 @@ class ReplicaProtocol(asyncio.Protocol):
         run_callback(self._listener.fatal, self._receive, data)
 
     def pause_writing(self) -> None:
-        self.hang_up("it does not read its requests")
+        self.hang_up("it has stopped reading requests")
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - the replica reconnects in any case
         self._cancel_timeout()
@@ -169,7 +169,7 @@ class ReplicaProtocol(asyncio.Protocol):
         if self.name:
             self._listener.authenticated(self)
         else:
-            self.hang_up(f"its fingerprint is not in the relay's list (replica): {public_key.hex()}")
+            self.hang_up(f"its fingerprint is not in the relay's `replica` setting: {public_key.hex()}")
 
     def _cancel_timeout(self) -> None:
         if self._timeout is not None:

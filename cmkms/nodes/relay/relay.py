@@ -80,7 +80,7 @@ class Relay:
         finally:
             if self._silence is not None:
                 self._silence.cancel()
-            self._listener.disconnect_all("the relay stops")
+            self._listener.disconnect_all("the relay is shutting down")
             self._listener.close()
 
     def connection(self, event: ConnectionEvent) -> None:
@@ -96,7 +96,7 @@ class Relay:
 
     def _stop_serving(self) -> None:
         self._silence = None
-        self._listener.disconnect_all("the node sends no requests")
+        self._listener.disconnect_all("the node is not sending requests")
         self._changed.set()
 
     async def _keep_listening(self) -> None:

@@ -39,22 +39,24 @@ class RelayMonitor:
         self._repeats = {name: RepeatFilter() for name in ("node", "callers", "refusals", *self._replicas)}
         self._registry = registry = new_registry()
         self._requests = Counter(
-            "cmkms_relay_requests", "Requests of the node, by how they ended.", ["result"], registry=registry
+            "cmkms_relay_requests", "Requests from the node, by result.", ["result"], registry=registry
         )
         self._answers = Counter(
-            "cmkms_relay_answers", "Answers that went to the node, by replica.", ["replica"], registry=registry
+            "cmkms_relay_answers", "Responses forwarded to the node, by replica.", ["replica"], registry=registry
         )
-        self._refusals = Counter("cmkms_relay_refusals", "Refusals, by replica.", ["replica"], registry=registry)
+        self._refusals = Counter(
+            "cmkms_relay_refusals", "Refused requests, by replica.", ["replica"], registry=registry
+        )
         self._seconds = Histogram(
             "cmkms_relay_duration_seconds",
-            "From a request of the node to its answer.",
+            "Time from a node's request to its response.",
             buckets=_BUCKETS,
             registry=registry,
         )
         self._connected = Gauge(
-            "cmkms_relay_replica_connected", "1 while this replica is connected.", ["replica"], registry=registry
+            "cmkms_relay_replica_connected", "1 if this replica is connected.", ["replica"], registry=registry
         )
-        self._node_connected = Gauge("cmkms_relay_node_connected", "1 while the node is served.", registry=registry)
+        self._node_connected = Gauge("cmkms_relay_node_connected", "1 if the node is connected.", registry=registry)
         for result in ("signed", "refused"):
             self._requests.labels(result)
         for replica in self._replicas:
@@ -69,7 +71,7 @@ class RelayMonitor:
         self._seconds.observe(seconds)
         if replica != self._first:
             if self._first:
-                self._log.info("another replica answers now", replica=replica, before=self._first)
+                self._log.info("switched to another replica", replica=replica, before=self._first)
             self._first = replica
         if seconds >= LATE_SECONDS:
             self._log.warning("late answer", replica=replica, seconds=round(seconds, 3))
@@ -110,7 +112,7 @@ class RelayMonitor:
         if self.node_state != "connected":
             problems.append(f"the node at {self._node}: {self._detail or 'no request yet'}")
         if not self._order():
-            why = self.trouble or "check their validator_addr, and the firewall"
+            why = self.trouble or "check the replicas' validator_addr and the firewall"
             problems.append(f"no replica is connected: {why}")
         return problems
 

@@ -101,7 +101,7 @@ class NodeRpc:
 
     def malformed(self, call: str) -> RpcError:
         """Return the error for a response that cmkms cannot interpret."""
-        return RpcError(f"{self.name}: the response to {call} has an unknown form; {CHECK_ADDRESS}")
+        return RpcError(f"{self.name}: the response to {call} has an unexpected format; {CHECK_ADDRESS}")
 
     def _call(self, target: str, result: type[_Result], limits: Limits, *, retry: bool = True) -> _Result:
         call = target.partition("?")[0]
@@ -122,7 +122,7 @@ class NodeRpc:
 def _error_text(error: Raw) -> str:
     """Return the message of a JSON-RPC error. Raises `ValueError` if its format is unknown."""
     if len(error) > _SMALL_BYTES:
-        raise ValueError("too long for an error")
+        raise ValueError("the error is too long")
     decoded: _Error | str = decode(error, type=_Error | str)
     return decoded if isinstance(decoded, str) else decoded.data or decoded.message
 

@@ -42,10 +42,10 @@ _MAX_QUOTED_CHARS: Final = 120
 _MIN_SECRET_CHARS: Final = 6
 """URL components shorter than this, such as `rpc` or `v1`, are not redacted from a node's messages."""
 
-CHECK_ADDRESS: Final = "check that this is the RPC of a running CometBFT node, usually on port 26657"
+CHECK_ADDRESS: Final = "check that this is the RPC endpoint of a running CometBFT node (usually on port 26657)"
 _TLS_REMEDIES: Final = http.TlsRemedies(
-    untrusted="check the host name, and add the issuer to the system's trust store or name it in SSL_CERT_FILE",
-    client_certificate="cmkms presents none to a node, so use a password in the URL or a tunnel instead",
+    untrusted="check the host name, and add the issuer to the system's trust store or point SSL_CERT_FILE at it",
+    client_certificate="cmkms does not present one to nodes, so use a password in the URL or a tunnel instead",
 )
 
 
@@ -161,7 +161,7 @@ class Endpoint:
         while True:
             while (pause := self._throttle.until - time.monotonic()) > 0:
                 if self._throttle.until > give_up_at:
-                    raise RpcError(str(self._throttle.reason or f"{self.name}: it has asked for a pause"))
+                    raise RpcError(str(self._throttle.reason or f"{self.name}: it is rate limiting requests"))
                 time.sleep(pause)
             try:
                 response = self._attempt(target, limits)
@@ -210,10 +210,10 @@ class Endpoint:
             _tls_context.cache_clear()  # the operator may be about to add the issuer
             return RpcError(f"{self.name}: {reason}")
         if isinstance(cause, TimeoutError) or time.monotonic() >= deadline:
-            remedy = "check the node's load, and that a firewall lets this machine reach it"
-            return RpcError(f"{self.name}: no answer to {call} in time; {remedy}")
+            remedy = "check the node's load, and that no firewall blocks this host"
+            return RpcError(f"{self.name}: {call} timed out; {remedy}")
         kind = _TransientError if isinstance(cause, ConnectionResetError) else RpcError
-        return kind(f"{self.name}: no answer: {http.describe(cause)}; {CHECK_ADDRESS}")
+        return kind(f"{self.name}: no response: {http.describe(cause)}; {CHECK_ADDRESS}")
 
     def _check_status(self, call: str, response: urllib3.BaseHTTPResponse) -> None:
         """Raise `RpcError` unless the response, whether a result or an error, came from the node itself."""
@@ -226,7 +226,7 @@ class Endpoint:
             self._throttle.pause(reason, _seconds_in(retry_after))
             raise _ThrottledError(str(reason))
         if status in _GATEWAY_ERRORS:
-            raise _TransientError(f"{failed}: a proxy cannot reach the node; check that the node runs")
+            raise _TransientError(f"{failed}: a proxy cannot reach the node; check that the node is running")
         raise RpcError(f"{failed}: {self._remedy(status, response.headers.get('Location', ''))}")
 
     def _remedy(self, status: int, location: str) -> str:
@@ -236,12 +236,12 @@ class Endpoint:
             return f"it redirects to {self.quote(origin) if is_absolute else 'another path'}; use the final URL instead"
         match status:
             case HTTPStatus.UNAUTHORIZED:
-                return "it needs a valid login; write it into the URL, as in https://USER:PASSWORD@HOST"
+                return "it requires valid credentials; add them to the URL, as in https://USER:PASSWORD@HOST"
             case HTTPStatus.FORBIDDEN:
-                return "access is denied; allow this machine and this path in the proxy, or check the provider's key"
+                return "access was denied; allow this host and this path in the proxy, or check the provider's API key"
             case HTTPStatus.EXPECTATION_FAILED:  # sent by Sei
                 return "the node is lagging; wait until it has caught up"
-        return f"check the URL's scheme and path, that a proxy allows this call, and {CHECK_ADDRESS}"
+        return f"check the URL's scheme and path, check that any proxy allows this call, and {CHECK_ADDRESS}"
 
 
 def _seconds_in(retry_after: str | None) -> float:

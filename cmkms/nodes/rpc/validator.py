@@ -73,10 +73,10 @@ class ValidatorReader:
         network, sync, observed_at = status.node_info.network, status.sync_info, rfc3339(time.time())
         if not signs_for(self._key_id, network):
             other = node.endpoint.quote(network)
-            raise RpcError(f"{node.name} is a node of {other}, not of {chain_of(self._key_id)}; correct `rpc`")
+            raise RpcError(f"{node.name} is on chain {other}, not {chain_of(self._key_id)}; correct `rpc`")
         height = sync.latest_block_height
         if (height or sync.catching_up) and (reason := _lag(sync)):
-            return Reading(OnChain(height, trouble=f"{node.name} shows nothing current: {reason}", is_behind=True))
+            return Reading(OnChain(height, trouble=f"{node.name} is not up to date: {reason}", is_behind=True))
         searched = range(height, max(height - SEARCHED_COMMITS, 0), -1)
         self._commits = {block: self._presence(network, block) for block in searched}
         signed = next((block for block in searched if self._commits[block].is_present), 0)

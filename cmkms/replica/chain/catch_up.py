@@ -58,7 +58,7 @@ class CatchUp:
 
     def _look_for_a_state_file(self, guard: Guard, record: GuardRecord | None) -> None:
         """Apply the state file and rename it once a majority of guards reflect it, or report why we cannot."""
-        event, self._guards.announcement.unapplied_state = "a state file was laid here", None
+        event, self._guards.announcement.unapplied_state = "found a state file", None
         why: Problem | None = None
         if not self._files.state_file.exists():
             return

@@ -65,8 +65,10 @@ _RPC_RANGE: Final = 1 << 40
 """Request IDs reserved per roster. No quorum can exhaust them, so responses for two rosters never collide."""
 
 
-_CONFIRMING: Final = Refused(RefusedBecause.NOT_READY, "another signer may use this key: the next blocks will show it")
-_CHANGING: Final = "who signs is being changed"
+_CONFIRMING: Final = Refused(
+    RefusedBecause.NOT_READY, "another signer may be using this key; waiting for the next blocks to confirm"
+)
+_CHANGING: Final = "a membership change is in progress"
 
 
 class ChainContext(Struct, frozen=True, kw_only=True):
@@ -373,7 +375,7 @@ class Chain:
         """Start querying the members' guards, now that the local guard is active."""
         guard = self.guard
         if self.is_active or guard.record is None:
-            raise BrokenInvariantError(f"the guards of {self.key_id} are activated twice, or without this one")
+            raise BrokenInvariantError(f"the guards of {self.key_id} were activated twice, or without the local guard")
         roster_id = guard.record.roster_id
         self._apply_roster(roster_of(self.files, ExpectedGuard(roster_id, NO_ROSTER.hash, guard.members), ()))
         # The guard may have been activated above a new state file that the peers do not have, so tell them.

@@ -135,9 +135,9 @@ class KeyHandover:
             raise OperatorError(str(error)) from error
         self._said.has_returned, self._changed_at = not gone, self._others.clock()
         event = (
-            "the key is back"
+            "the key was reclaimed"
             if self._said.has_returned
-            else "the key goes to another signer: nothing is signed any more"
+            else "the key was exported to another signer; signing has stopped"
         )
         self._log.warning(event, chain=self._guards.key_id)
 

@@ -110,7 +110,7 @@ class Availability:
         if why:
             self._log.warning("a replica's guard does not count", chain=self._guards.key_id, peer=member, why=str(why))
         else:
-            self._log.info("a replica's guard counts again", chain=self._guards.key_id, peer=member)
+            self._log.info("a replica's guard has rejoined the quorum", chain=self._guards.key_id, peer=member)
 
     def _left_recently(self, member: str) -> bool:
         """Return True if the replica disconnected only a moment ago."""

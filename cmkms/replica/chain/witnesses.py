@@ -37,7 +37,10 @@ class Witnesses:
             OperatorError: If the guards are not skipping that height.
         """
         if not height or height != self.last:
-            raise OperatorError(f"the guards skip {f'height {self.last}' if self.last else 'no height'}, not {height}")
+            raise OperatorError(
+                f"cannot open height {height}: the guards are skipping "
+                f"{f'height {self.last}' if self.last else 'no height'}"
+            )
         self._report(UnsignedHeight(self._guards.key_id, height, by_operator=True))
 
     def needs_second_opening(self, height: int) -> bool:

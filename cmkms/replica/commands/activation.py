@@ -36,14 +36,16 @@ def get_key_history(context: Context, request: GetKeyHistory) -> KeyHistory:
 def activate(context: Context, request: Activate) -> KeyHistory:
     replica, chain, initial = context.replica, context.key(request), request.initial
     if chain.is_active:
-        raise OperatorError(f"chain {chain.key_id} has begun already")
+        raise OperatorError(f"chain {chain.key_id} is already active")
     if initial.kind is not WatermarkKind.STATE and initial != NEVER_SIGNED:
-        raise OperatorError("expected a state, or that the key has never signed")
+        raise OperatorError("expected a sign state, or a declaration that the key has never signed")
     if why := unusable(initial, chain.key_id):
-        raise OperatorError(f"this is no state of chain {chain.key_id}: {why}")
+        raise OperatorError(f"invalid sign state for chain {chain.key_id}: {why}")
     for member, guard in chain.guards.all.items():
         if guard.claim.beyond.hrs > initial.hrs:
-            raise OperatorError(f"{member} knows of {guard.claim.beyond.hrs.words}: the key cannot begin below that")
+            raise OperatorError(
+                f"{member} has a record of {guard.claim.beyond.hrs.words}; the key cannot be activated below that"
+            )
     founders = tuple(member for member in replica.others.members if member in request.members)
     replica.begin(chain.key_id, initial, founders)
     return _key_history(context, chain)
@@ -51,7 +53,10 @@ def activate(context: Context, request: Activate) -> KeyHistory:
 
 def _key_history(context: Context, chain: Chain) -> KeyHistory:
     replica = context.replica
-    others, on_chain = replica.others, chain.on_chain.newest_report or OnChain(trouble="no node is asked")
+    others, on_chain = (
+        replica.others,
+        chain.on_chain.newest_report or OnChain(trouble=("no RPC endpoint has been queried")),
+    )
     guards, current = chain.guards.all, current_keys(replica, chain)
     chain.asked.note(chain.asked_now.height)
     requested = (chain.asked_now.height, *(other.asked.get(chain.key_id, NEVER).height for other in others))

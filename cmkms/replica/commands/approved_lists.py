@@ -22,12 +22,14 @@ from cmkms.replica.chain.chain import Chain
 from cmkms.replica.replica import Replica
 
 _NOT_APPROVED: Final = (
-    "key shares go only to replicas that an operator has approved on each machine, and these approvals do not match "
-    "the members. Compare each fingerprint below with the one on its own machine, approve the members, and try again:"
+    "key shares are dealt only to replicas that an operator has approved on every host, and these approvals do not "
+    "match the membership. Check each fingerprint below against the one on that replica's host, approve the members "
+    "and try again:"
 )
 _OUTDATED: Final = (
-    "a new chain is activated among the replicas in each machine's peer list, and these lists differ since a "
-    "membership change. Compare each fingerprint below with the one on its own machine, update them, and try again:"
+    "a new chain is activated by the replicas in each host's peer list, and these lists have diverged after a "
+    "membership change. Check each fingerprint below against the one on that replica's host, update the lists and "
+    "try again:"
 )
 _SHELL_WORD: Final = re.compile(r"[\w.:=#\[\]-]+")
 """Matches shell-safe peer lines. An address may come from a peer, and operators paste the line into a shell."""

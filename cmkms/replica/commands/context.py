@@ -76,11 +76,11 @@ class Context(Struct, frozen=True):
             (named,) = chains
         chain = None if named is None else chains.get(key_named(named))
         if chain is None:
-            problem = "which chain?" if named is None else f"chain {quote_value(named)} is not served here:"
+            problem = "specify a chain;" if named is None else f"unknown chain {quote_value(named)};"
             raise OperatorError(f"{problem} this replica serves {list_chains(chains)}")
         return chain
 
 
 def list_chains(key_ids: Iterable[KeyId]) -> str:
     """Return a comma-separated list of the chains that these keys belong to, for error messages."""
-    return ", ".join(dict.fromkeys(map(chain_of, key_ids))) or "no chain"
+    return ", ".join(dict.fromkeys(map(chain_of, key_ids))) or "no chains"

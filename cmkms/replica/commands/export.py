@@ -29,7 +29,7 @@ def export_key(context: Context, request: ExportKey) -> ExportReply:
     if any(key.key_handover.is_return_announced for key in keys.usable):
         return ExportReply(stopped=0, is_returning=True)
     if not all(key.healthy for key in keys.current[1:]):
-        raise OperatorError("the guard of a new key cannot be used here: run this on another replica")
+        raise OperatorError("the guard of a new key is unusable on this replica; run this command on another replica")
     keys.apply(keys.usable, lambda key: key.key_handover.give_away())
     return ExportReply(**asdict(keys.state()))
 
@@ -38,7 +38,7 @@ def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:
     keys = _ChainKeys(context.replica, context.key(request))
     for key in keys.usable:
         if conflict := key.rivals.why_stopped:
-            raise OperatorError(f"{conflict}: stop that first")
+            raise OperatorError(f"{conflict}; stop that signer first")
     keys.apply(keys.usable, lambda key: key.key_handover.take_back())
     return keys.state(needs_second_replica=any(key.key_handover.needs_second_return for key in keys.current))
 

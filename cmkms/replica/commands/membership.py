@@ -84,7 +84,7 @@ def change(context: Context, request: Change) -> Progress:
     planned = plan_change(context.replica, chain, request.as_plan())
     summary = planned.summary
     if summary.generation != request.generation:
-        raise OperatorError("who signs has changed since this was planned; look at it once more")
+        raise OperatorError("the membership has changed since this change was planned; review the plan again")
     if chain.sharing is not None and planned.lowers_to is None:
         chain.sharing.hand_to({machine.id: machine.identity for machine in planned.machines}, summary.quorum_size)
     if summary.has_effect:

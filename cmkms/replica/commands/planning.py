@@ -26,7 +26,7 @@ from cmkms.replica.control.requests import (
 from cmkms.replica.home.guard_recovery import check_may_lower
 from cmkms.replica.replica import Replica
 
-_MALFORMED_MEMBERS: Final = "expected a list of replica ids, each once, and identities in hex digits"
+_MALFORMED_MEMBERS: Final = "expected a list of unique replica IDs and hex-encoded identities"
 
 
 class PlannedChange(Struct, frozen=True):
@@ -59,7 +59,7 @@ def plan_change(replica: Replica, chain: Chain, request: Plan) -> PlannedChange:
     approvals = chain.roster_change.approvals
     needed = request.threshold or approvals.needed_for(machines)
     if not len(machines) // 2 < needed <= len(machines):
-        raise OperatorError(f"expected {majority(len(machines))} to {len(machines)} that sign together")
+        raise OperatorError(f"the quorum size must be between {majority(len(machines))} and {len(machines)}")
     roles = _roles(replica, chain, roster, machines)
     new, away = ([member for member in roles if roles[member] is role] for role in (_Role.NEW, _Role.AWAY))
     dropped = [member.id for member in roster.members if member.id not in roles]
@@ -67,17 +67,15 @@ def plan_change(replica: Replica, chain: Chain, request: Plan) -> PlannedChange:
     # With key shares, the command also updates this host's approved list, even if the peers have already completed the
     # change.
     if not has_effect and chain.sharing is None and not request.allow_no_effect:
-        gone = f"; {', '.join(away)} cannot be used or reached, and would stay so" if away else ""
+        gone = f"; {', '.join(away)} would remain unusable or unreachable" if away else ""
         unlisted = " ".join(member for member in away if member not in replica.listed)
-        hint = f". Editing `peer` removes no member: run `cmkms cluster remove {unlisted}`" if unlisted else ""
-        raise OperatorError(f"these replicas sign for chain {chain.chain_id} already: nothing to change{gone}{hint}")
+        hint = f". Editing `peer` does not remove a member; run `cmkms cluster remove {unlisted}`" if unlisted else ""
+        raise OperatorError(f"nothing to change: these replicas already sign for chain {chain.chain_id}{gone}{hint}")
     highest = chain.guards.highest_vote
     if lowers_to is not None and away:
-        raise OperatorError(
-            f"{', '.join(away)}: not there, and all guards are lowered at once. Start it, and run this again"
-        )
+        raise OperatorError(f"a watermark reset needs every member online; start {', '.join(away)} and try again")
     if lowers_to is not None and highest <= lowers_to:
-        raise OperatorError(f"the guards stand at {highest} at most, which is not above {lowers_to}: nothing to lower")
+        raise OperatorError(f"nothing to reset: the highest watermark is {highest}, which is not above {lowers_to}")
     summary = PlanReply(
         key_id=chain.key_id,
         has_effect=has_effect,
@@ -101,10 +99,12 @@ def _current_roster(chain: Chain) -> Roster:
     if chain.roster is None:
         armed = [member.member_id for member in chain.guards.all.values() if member.claim.phase is GuardPhase.ARMED]
         if armed:
-            raise OperatorError(f"this replica is no member yet: run this on {' or '.join(armed)}")
+            raise OperatorError(f"this replica is not a member yet; run this command on {' or '.join(armed)}")
         raise OperatorError(f"chain {chain.chain_id} is not active yet: {chain.waiting_for}")
     if chain.key_handover.gone:
-        raise OperatorError("another signer has the key: take it back first, with `cmkms cluster begin`")
+        raise OperatorError(
+            "the key has been exported to another signer; reclaim it first with `cmkms cluster activate`"
+        )
     return chain.roster
 
 
@@ -112,7 +112,9 @@ def _lowers_to(request: Plan) -> HRS | None:
     if request.lower_to is None:
         return None
     if request.members is not None or not 0 <= request.lower_to <= MAX_HEIGHT:
-        raise OperatorError("expected a height to lower to, and no members: all guards begin again at once")
+        raise OperatorError(
+            "a watermark reset takes a valid height and no member list, because it applies to all guards at once"
+        )
     return end_of(request.lower_to)
 
 
@@ -127,8 +129,11 @@ def _roles(replica: Replica, chain: Chain, roster: Roster, machines: Iterable[Ma
         except OperatorError as error:
             unfit.append(str(error))
     unfit += [
-        f"{member} has a guard that signs with others, or did: if that is over, stop the replica, run "
-        f"`cmkms guard replace {quote(chain.chain_id)}` there, start it, and run this again"
+        (
+            f"{member} has a guard that belongs, or belonged, to another cluster; if that cluster no longer "
+            f"signs, stop the replica, run `cmkms guard replace {quote(chain.chain_id)}` there, restart it and "
+            "try again"
+        )
         for member, role in roles.items()
         if role is _Role.NEW and chain.roster_change.is_foreign(member)
     ]
@@ -142,19 +147,20 @@ def _role(machine: Machine, chain: Chain, roster: Roster, *, is_connected: bool)
     guard = chain.guards.all.get(machine.id)
     if guard is None and former is None and is_connected:
         if chain.sharing is None:
-            raise OperatorError(f"{machine.id} is connected, but lacks the key {chain.key.address}")
+            raise OperatorError(f"{machine.id} is connected but does not have the key {chain.key.address}")
         return _Role.NEW  # With key shares, it creates its guard only after receiving a share.
     if guard is None or guard.identity != machine.identity:
         if former:
             return _Role.AWAY
         raise OperatorError(
-            f"{machine.id} is not connected. Start it. If it runs already, run this on a replica that its `peer` names"
+            f"{machine.id} is not connected; start it or, if it is already running, run this command on a replica "
+            "listed in its `peer` setting"
         )
     claim = guard.claim
     if claim.phase in {GuardPhase.REFUSED, GuardPhase.FUSED} or claim.nonce == NO_NONCE:
         if former:
             return _Role.AWAY
-        raise OperatorError(f"{machine.id} has a guard that cannot be used: {claim.reason or claim.phase.name.lower()}")
+        raise OperatorError(f"{machine.id} has an unusable guard: {claim.reason or claim.phase.name.lower()}")
     return _Role.KEPT if guard.member == former else _Role.NEW
 
 
@@ -185,7 +191,9 @@ def _machines(replica: Replica, chain: Chain, roster: Roster, request: Plan) -> 
     if unknown := sorted(machine.id for machine in machines if not machine.identity):
         names = ", ".join(unknown)
         if chain.sharing is not None:
-            raise OperatorError(f"{names}: its key was not typed on {replica.others.me}. Use `cmkms cluster add LINE`")
+            raise OperatorError(
+                f"{names}: fingerprint has not been approved on {replica.others.me}; run `cmkms cluster add LINE`"
+            )
         raise OperatorError(f"{names}: not in the peer list ({', '.join(sorted({**listed, **present}))})")
     return tuple(sorted(machines, key=lambda machine: machine.id))
 

@@ -52,7 +52,7 @@ def set_peers(context: Context, request: SetPeers) -> SetPeersReply:
 
 def announce_maintenance(context: Context, request: AnnounceMaintenance) -> MaintenanceReply:
     if request.seconds > MAINTENANCE_SECONDS:
-        raise OperatorError("a maintenance takes 24h at most: longer, and a fault would pass for one")
+        raise OperatorError("a maintenance window cannot exceed 24h, because a longer one could mask a real outage")
     history = context.process.history
     history.announce(request.seconds)
     return MaintenanceReply(history.maintained_until)

@@ -43,12 +43,12 @@ def abort_rotation(context: Context, request: AbortRotation) -> AbortRotationRep
     if request.key_id:
         return AbortRotationReply(request.key_id, context.replica.key_rotation.abort(keys, request.key_id))
     if not keys.pending:
-        raise OperatorError(f"no key of {keys.chain} is pending, so there is nothing to abort. See `cmkms key show`")
+        raise OperatorError(f"nothing to abort: {keys.chain} has no pending key; see `cmkms key show`")
     return AbortRotationReply(keys.pending, [])
 
 
 def _keys(replica: Replica, request: AnyRequest) -> ValidatorKeys:
     keys = None if request.chain is None else replica.key_rotation.keys(chain_named(request.chain))
     if keys is None:
-        raise OperatorError(f"which chain? This replica serves {list_chains(replica.chains)}")
+        raise OperatorError(f"specify a chain; this replica serves {list_chains(replica.chains)}")
     return keys

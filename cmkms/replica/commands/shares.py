@@ -25,7 +25,7 @@ from cmkms.replica.control.requests import (
 from cmkms.replica.replica import Replica
 from cmkms.signing.shares.sharing import Sharing, whole_key_status
 
-_IS_WHOLE: Final = "each replica has the whole key; `cmkms cluster change --shares` puts it into shares"
+_IS_WHOLE: Final = "every replica holds the whole key; run `cmkms cluster change --shares` to split it into shares"
 
 
 def get_shares(context: Context, request: GetShares) -> SharesReply:
@@ -48,7 +48,9 @@ def set_threshold(context: Context, request: SetThreshold) -> SharesReply:
     served = context.replica.chains.get(sharing.key_id)
     roster = None if served is None else served.roster
     if roster is not None and roster.needed != request.threshold:
-        raise OperatorError(f"{roster.needed} sign together: `cmkms shares threshold` of this release changes that")
+        raise OperatorError(
+            f"the current threshold is {roster.needed}; use this release's `cmkms shares threshold` to change it"
+        )
     sharing.set_threshold(request.threshold, request.reason)
     return _status(sharing)
 
@@ -64,7 +66,7 @@ def split_key(context: Context, request: SplitKey) -> SharesReply:
     if not isinstance(found, Sharing):
         raise OperatorError(_IS_WHOLE)
     if not found.is_whole:
-        raise OperatorError("the key is in shares already")
+        raise OperatorError("the key is already split into shares")
     found.put_into_shares()
     return _status(found)
 
@@ -80,7 +82,7 @@ def _find(replica: Replica, request: AnyRequest) -> Sharing | Chain:
     if (sharing := replica.sharings.get(key_id)) is not None:
         return sharing
     if (chain := replica.chains.get(key_id)) is None:
-        raise OperatorError(f"which chain? This replica serves {list_chains(known)}")
+        raise OperatorError(f"specify a chain; this replica serves {list_chains(known)}")
     if reason := KEY_TYPES[chain.key.type_name].why_not_in_shares:
         raise OperatorError(reason)
     if chain.files.alone:

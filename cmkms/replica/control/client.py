@@ -71,21 +71,21 @@ def call(path: Path, request: Request[_Reply]) -> _Reply:
             answer = _exchange(path, request)  # The replica hung up without reading, as in a restart.
     except (FileNotFoundError, ConnectionRefusedError):
         raise NotRunningError(
-            f"no replica is running in this home directory, or its release is too old ({path} does not answer). Run "
-            f"`{start_command(path.parent.parent)}`, or give the right --home"
+            f"no replica is running in this home directory, or its release is too old (cannot connect to {path}); run "
+            f"`{start_command(path.parent.parent)}`, or pass the correct --home"
         ) from None
     except PermissionError:
         raise OperatorError(
-            f"{path}: permission denied for user {os.geteuid()}. Run {as_user(path.parent.stat().st_uid)}"
+            f"{path}: permission denied for user {os.geteuid()}; run {as_user(path.parent.stat().st_uid)}"
         ) from None
     except OSError as error:
         raise UnavailableError(
-            f"{path}: the replica did not answer ({error.strerror or error}). Check its log, then run the "
-            f"command again. It may have worked already"
+            f"{path}: the replica did not respond ({error.strerror or error}); the command may still have taken "
+            "effect, so check the replica's log before retrying"
         ) from None
     try:
         return decode_reply(answer, request.reply_type())
     except ValueError:
         raise UnavailableError(
-            f"{path}: the answer is not from a cmkms of this release. Use the cmkms that started the replica"
+            f"{path}: the reply is not compatible with this release of cmkms; use the release that started the replica"
         ) from None

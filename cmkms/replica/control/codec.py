@@ -55,10 +55,10 @@ def decode_request(line: bytes) -> AnyRequest:
     """
     document = parse_line(line)
     if document is None:
-        raise OperatorError("expected one JSON object on one line")
+        raise OperatorError("expected a JSON object on a single line")
     tag = document.get("do")
     if not isinstance(tag, str) or not isinstance(document.get("chain"), str | None):
-        raise OperatorError(f"expected what to do, and the id of a chain, in words: {quote_value(document)}")
+        raise OperatorError(f"the request type and the chain ID must be strings: {quote_value(document)}")
     if tag not in REQUEST_TYPES:
         raise UnknownRequestError(quote_value(tag))
     try:

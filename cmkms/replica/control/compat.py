@@ -34,8 +34,8 @@ UNKNOWN_REQUEST: Final = "unknown-request"
 """The `Refusal.code` for an unknown request."""
 _UNKNOWN_SUFFIX: Final = "is nothing that this release does"
 """The earliest releases have no `code` and send or expect this text instead, so it must not change."""
-_OTHER_RELEASE: Final = "the running replica is of another release, and"
-_REMEDY: Final = "Use the cmkms that started it, or restart it with this one"
+_OTHER_RELEASE: Final = "the running replica is from a different release and"
+_REMEDY: Final = "Use the release that started it, or restart it with this one"
 
 _Reply = TypeVar("_Reply", bound=Struct)
 
@@ -88,7 +88,7 @@ def refuse_unknown(quoted_tag: str) -> Refusal:
 def error_for(refusal: Refusal) -> OperatorError:
     """Convert a refusal from any release into an exception."""
     if refusal.code == UNKNOWN_REQUEST or refusal.reason.endswith(_UNKNOWN_SUFFIX):
-        return UnknownRequestError(f"{_OTHER_RELEASE} does not know this command. {_REMEDY}")
+        return UnknownRequestError(f"{_OTHER_RELEASE} does not support this command. {_REMEDY}")
     return OperatorError(refusal.reason)
 
 

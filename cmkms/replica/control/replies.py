@@ -18,7 +18,7 @@ from cmkms.signing.shares.status import SharesStatus
 class Refusal(Struct, frozen=True, omit_defaults=True):
     """The reply to any request that fails. `code` identifies the failures that clients handle specially."""
 
-    reason: str = field(name="why", default="the replica refused, and gave no reason")
+    reason: str = field(name="why", default="the replica refused the request without giving a reason")
     code: str | None = None
 
 

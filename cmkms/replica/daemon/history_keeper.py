@@ -40,7 +40,7 @@ class HistoryKeeper:
         if not self._is_loaded:
             self._is_loaded = True  # Do not load the file again if this job restarts after a failure.
             await asyncio.to_thread(history.load)
-            history.note("note", f"{self._replica.others.me} was started (cmkms {__version__})")
+            history.note("note", f"{self._replica.others.me} started (cmkms {__version__})")
         while True:
             self.sample(time.monotonic())
             try:
@@ -67,6 +67,6 @@ class HistoryKeeper:
             history.check_disks(self._recent.sync_seconds)
 
     def finish(self) -> None:
-        self._history.note("note", f"{self._replica.others.me} has stopped")
+        self._history.note("note", f"{self._replica.others.me} stopped")
         with contextlib.suppress(OSError):
             self._history.write()

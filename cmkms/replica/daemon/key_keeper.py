@@ -67,7 +67,7 @@ class KeyKeeper:
         # missing their public key.
         if known is None or known.has_ended or (key is not None and now > self._added.get(key_id, 0) + _LOAD_SECONDS):
             self._added[key_id] = now
-            event = f"the validator has a new key: {key.address}" if key else "the replicas make a new key in shares"
+            event = f"the validator has a new key: {key.address}" if key else "generating a new key as shares"
             self._write(key_id, event, partial(self._store, key_id, key, entry))
 
     def _store(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
@@ -75,7 +75,7 @@ class KeyKeeper:
         # file.
         config = self._config.with_saved_chains()
         if not config.keys_of(chain_of(key_id)):
-            raise ConfigError(f"{config.home.config_file}: chain {chain_of(key_id)} is missing, or has a mistake")
+            raise ConfigError(f"{config.home.config_file}: chain {chain_of(key_id)} is missing or invalid")
         store_key(config, key_id, key, entry)
 
     def discard(self, key_id: KeyId, reason: Problem, *, is_foreign: bool = False) -> None:
@@ -85,7 +85,7 @@ class KeyKeeper:
 
     def retire(self, key: LoadedKey, last_height: int, successor: KeyId) -> None:
         write = partial(store_retirement, key.files.home, key.config, key.key.pub_key, last_height, successor)
-        self._write(key.config.id, f"this key is retired: it signed last at height {last_height}", write)
+        self._write(key.config.id, f"this key is retired; it last signed at height {last_height}", write)
 
     def rename(self, key: LoadedKey, key_id: KeyId) -> None:
         write = partial(store_renamed_key, key.files.home, key.config, key_id)

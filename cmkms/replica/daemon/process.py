@@ -132,7 +132,7 @@ def _give_up_guard(chain: LoadedKey, roster: Roster | None, log: Log) -> None:
     try:
         what = f"set aside as {', '.join(map(str, set_guard_aside(chain.files, Disk(), roster)))}"
     except CmkmsError as error:
-        what = f"it cannot be given up: {error}"
+        what = f"cannot set it aside: {error}"
     log.warning("the lost guard is replaced, as an operator asked", chain=chain.files.key_id, what=what)
 
 
@@ -212,11 +212,11 @@ class _Daemon:
         await self._chains.start(self._errors)
         jobs: dict[str, Callable[[], Awaitable[None]]] = {
             "saving the last signatures": self._chains.keep_released,
-            "polling the nodes": self._chains.keep_watching,
+            "polling RPC endpoints": self._chains.keep_watching,
             "logging reminders": self._remind,
             "serving HTTP": partial(self._servers.serve_http, self._can_sign, self._create_http),
             COMMANDS: partial(self._servers.serve_control, self._control),
-            "recording the history": self._history_keeper.run,
+            "recording history": self._history_keeper.run,
             "reloading config.toml": self._reloader.run,
         }
         tasks = [self._faults.start(subject, job) for subject, job in jobs.items()]

@@ -91,4 +91,4 @@ def _combined(errors: list[CmkmsError]) -> BaseException:
             return error.__cause__ or error  # Show the traceback.
     transient = RefusedError if any(isinstance(error, RefusedError) for error in errors) else UnavailableError
     kind = OperatorError if all(map(needs_operator, errors)) else transient
-    return kind("\n".join(map(str, errors)) or "no chain is configured")
+    return kind("\n".join(map(str, errors)) or "no chains are configured")

@@ -60,16 +60,16 @@ def diagnose_guard(loaded: LoadedKey) -> Finding:
     report = inspect_guard(loaded.files)
     chain = report.chain_id
     if not report.problems:
-        return Finding("good", chain, "its guard is ready")
+        return Finding("good", chain, "the guard is ready")
     problem = Several(report.problems)
     code = report.problems[0].code
     if report.disabled is None and not may_have_answered(loaded.files):
-        return Finding("doubt", chain, f"its guard: {problem}", code)
+        return Finding("doubt", chain, f"guard: {problem}", code)
     if report.successors:
-        return Finding("doubt", chain, f"{problem}: stop it, and remove its key", code)
+        return Finding("doubt", chain, f"{problem}; stop it and remove its key", code)
     hint = recovery_hint(loaded.files)
     has_hint = any(hint in one.causes for one in report.problems)
-    return Finding("bad", chain, f"its guard: {problem}" + f". What to do: {hint}" * (not has_hint), code)
+    return Finding("bad", chain, f"guard: {problem}" + f". What to do: {hint}" * (not has_hint), code)
 
 
 def _diagnose_peer(peer: PeerStatus, notes: str) -> Finding:
@@ -87,7 +87,7 @@ def diagnose_validators(rpc: str, chains: list[LoadedKey]) -> Iterator[Finding]:
         keys = [chain for chain in chains if signs_for(chain.config.id, network)]
         if not keys:
             ours = ", ".join(dict.fromkeys(key.config.chain_id for key in chains))
-            ours = ours or "no chain, because no key is ready"
+            ours = ours or "no chain, because none of the keys is ready"
             other = node.endpoint.quote(network)
             yield Finding.of("bad", "validator", RpcOfOtherChain(node.name, other, ours))
             return
@@ -112,12 +112,12 @@ def diagnose_witnesses(chain: LoadedKey) -> Iterator[Finding]:
             case []:
                 problems.append(text_of(witness.problem))
             case [observed, *_] if not signs_for(chain.config.id, observed.chain_id):
-                problems.append(f"{node.name} is a node of {node.endpoint.quote(observed.chain_id)}")
+                problems.append(f"{node.name} is on chain {node.endpoint.quote(observed.chain_id)}")
             case [*_, observed] if observed.is_own:
                 pass
             case [_]:
                 problems.append(
-                    f"{node.name} does not show votes: {str(witness.problem).removeprefix(f'{node.name}: ')}"
+                    f"{node.name} does not report votes: {str(witness.problem).removeprefix(f'{node.name}: ')}"
                 )
             case _:
                 sentries.append(node.name)
@@ -130,8 +130,8 @@ def _summarize_sentries(name: str, sentries: list[str], problems: list[str]) -> 
     if problems:
         return Finding.of("doubt", "rpc", SentriesUnusable(". ".join(problems), name))
     if sentries:
-        shows = f"{' and '.join(sentries)} show{'s' * (len(sentries) == 1)}"
-        return Finding("good", "rpc", f"{shows} what the key of {name} has signed")
+        shows = f"{' and '.join(sentries)} report{'s' * (len(sentries) == 1)}"
+        return Finding("good", "rpc", f"{shows} what the {name} key has signed")
     return Finding.of("doubt", "rpc", NoSentry(name))
 
 
@@ -143,7 +143,7 @@ def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedKey]) -> Iterator[Fi
     if excluded := exclusion(replace(report, is_outside=power is None)):
         yield Finding("bad", "validator", f"{name}: {excluded}", excluded.code)
     else:
-        text = f"{address} is in the set of {name}, with voting power {power} at {node.name}"
+        text = f"{address} is in the validator set of {name} with voting power {power}, according to {node.name}"
         yield Finding("good", "validator", text)
     if report.incomplete:
         yield Finding.of("doubt", "validator", NoSlashingFigures(report.incomplete))

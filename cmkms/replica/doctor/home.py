@@ -81,7 +81,7 @@ def diagnose_chains(config: NodeConfig, loaded: list[LoadedKey]) -> Iterator[Fin
         except (OperatorError, UnavailableError) as error:
             yield Finding("bad", chain.chain_id, str(error))
         else:
-            yield Finding("good", chain.chain_id, f"the key of validator {opened.key.address} is there")
+            yield Finding("good", chain.chain_id, f"loaded the key for validator {opened.key.address}")
             if missing:
                 yield Finding("bad", chain.chain_id, str(missing))
 
@@ -121,15 +121,15 @@ _UNTRUSTED: Final = {
     0x47504653: ("gpfs", "a cluster file system"),
     0x19830326: ("beegfs", "a cluster file system"),
     0x73757245: ("coda", "a network file system"),
-    0x786F4256: ("vboxsf", "a host's folder shared into a virtual machine"),
-    0xBACBACBC: ("vmhgfs", "a host's folder shared into a virtual machine"),
+    0x786F4256: ("vboxsf", "a host directory shared with a virtual machine"),
+    0xBACBACBC: ("vmhgfs", "a host directory shared with a virtual machine"),
     0x65735546: ("fuse", "a user-space file system"),
-    0x01021997: ("9p", "a host's folder shared into a virtual machine"),
-    0x01021994: ("tmpfs", "memory, gone at the next reboot"),
-    0x858458F6: ("ramfs", "memory, gone at the next reboot"),
-    0x958458F6: ("hugetlbfs", "memory, gone at the next reboot"),
-    0x794C7630: ("overlay", "a container's layer, gone with the container"),
-    0x61756673: ("aufs", "a container's layer, gone with the container"),
+    0x01021997: ("9p", "a host directory shared with a virtual machine"),
+    0x01021994: ("tmpfs", "an in-memory file system, erased on reboot"),
+    0x858458F6: ("ramfs", "an in-memory file system, erased on reboot"),
+    0x958458F6: ("hugetlbfs", "an in-memory file system, erased on reboot"),
+    0x794C7630: ("overlay", "a container layer, deleted with the container"),
+    0x61756673: ("aufs", "a container layer, deleted with the container"),
 }
 _F_TYPE_MASK: Final = 0xFFFFFFFF
 

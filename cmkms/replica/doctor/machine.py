@@ -46,7 +46,7 @@ def diagnose_machine(config: NodeConfig) -> Iterator[Finding]:
     if ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES)) == _TIME_ERROR:
         yield Finding.of("doubt", "clock", ClockUnsynchronised())
     else:
-        yield Finding("good", "clock", "synchronised")
+        yield Finding("good", "clock", "synchronized")
 
 
 def _is_optimised() -> bool:
@@ -91,5 +91,5 @@ def _diagnose_disk(config: NodeConfig) -> Finding:
         return Finding.of("bad", "disk", DiskUnwritable(folder, str(error.strerror)))
     usual, longest = short_duration(median(times)), short_duration(max(times))
     if median(times) < SLOW_SYNC_SECONDS:
-        return Finding("good", "disk", f"a write takes {usual}, at most {longest}")
+        return Finding("good", "disk", f"median write latency is {usual} (maximum {longest})")
     return Finding.of("doubt", "disk", DiskSlow(usual, longest))

@@ -92,7 +92,7 @@ async def _check_peer(peer: Peer) -> Finding:
         (await dial(link.host, peer.addr.port)).close()
     except (OSError, UnicodeError) as error:
         return Finding("bad", peer.id, explain_dial_error(error, link))
-    return Finding("good", peer.id, f"something listens at {peer.addr}")
+    return Finding("good", peer.id, f"{peer.addr} accepts connections")
 
 
 async def _check_node(address: ValidatorAddress) -> Finding:
@@ -109,7 +109,7 @@ async def _check_node(address: ValidatorAddress) -> Finding:
             received = b"" if address.scheme is Scheme.UNIX else await reader.read(len(EPHEMERAL_PREFIX))
     except TimeoutError:
         if address.scheme is Scheme.NOISE:
-            return Finding("good", about, "something listens there, as a node does at noise://")
+            return Finding("good", about, "the port accepts connections, as expected of a noise:// node")
         return Finding.of("doubt", about, NodeSendsNothing())
     except OSError as error:
         return Finding("bad", about, from_lost_connection(error, has_sent=False).detail)
@@ -118,7 +118,7 @@ async def _check_node(address: ValidatorAddress) -> Finding:
     if address.scheme is Scheme.NOISE and received == EPHEMERAL_PREFIX:
         return Finding.of("bad", about, WrongScheme())
     if address.scheme is Scheme.UNIX or received == EPHEMERAL_PREFIX:
-        return Finding("good", about, "a node is ready for its signer there")
+        return Finding("good", about, "a node is listening and waiting for a signer")
     if not received:
         return Finding("bad", about, from_lost_connection(None, has_sent=False).detail)
     return Finding.of("bad", about, NotANode())

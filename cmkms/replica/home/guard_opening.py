@@ -69,7 +69,7 @@ from cmkms.problems.membership import GuardAwaitsMembers, GuardNotActivated, Ina
 from cmkms.replica.home.guard_index import GuardIndex
 
 SYSTEM_CLOCKS: Final = GuardClocks(wall=time.time, monotonic=lambda: time.clock_gettime(time.CLOCK_BOOTTIME))
-SIGNED_ELSEWHERE: Final = "another signer has signed with this key: nothing is signed there or below any more"
+SIGNED_ELSEWHERE: Final = "another signer has signed with this key; nothing at or below that point will be signed"
 UNNAMED: Final = ("others",)
 """Placeholder for other replicas that may be signing but are not named in any local file."""
 
@@ -160,12 +160,12 @@ def _repaired_marker(
         GuardRefusedError: If the guard must not sign.
     """
     for why in file.damage:
-        tell(f"the guard's file had a damaged copy, mended from the other ({why})")
+        tell(f"repaired a damaged copy of the guard record from the intact one ({why})")
     if objections := _objections(files, file.record, marker, proofs):
         raise GuardRefusedError(objections[0])
     if marker is None and (marker := reconstruct_marker(files, file.record, proofs)) is not None:
         write_expected_guard(files, disk, file.record, marker.link, marker.members)
-        tell(f"{files.marker_file} was missing, and is written again")
+        tell(f"{files.marker_file} was missing and has been recreated")
     return marker
 
 
@@ -186,13 +186,13 @@ def _resume(
     3. Neither: the guard is between two rosters and keeps its promises, or it has not been activated yet.
     """
     if _finish_installing(guard, record, proofs):
-        tell(f"ready: member list {guard.record.roster_id if guard.record else record.roster_id}")
+        tell(f"ready: membership version {guard.record.roster_id if guard.record else record.roster_id}")
         return guard
     if marker is not None and marker.roster_id == record.roster_id:
         if not record.armed:
             # Rewrite the marker, because it may have reached only the page cache.
             guard.resume(last_known_signature(files, record))
-            tell(f"ready: member list {record.roster_id}, at {record.hrs}")
+            tell(f"ready: membership version {record.roster_id}, watermark {record.hrs}")
             return guard
         if (beyond := last_known_signature(files, record)) != UNKNOWN:
             guard.raise_to(beyond.hrs, beyond.sign_bytes, elsewhere=True)
@@ -289,7 +289,7 @@ def _under_another_name(files: GuardFiles, index: GuardIndex) -> Problem | None:
 
 def _key_objection(files: GuardFiles) -> Problem:
     """Refuse a guard that belongs to another key. It keeps its watermark in case the old key is used again."""
-    new = "cmkms init --alone" if files.alone else "cmkms cluster init --key FILE"
+    new = "cmkms init --standalone" if files.alone else "cmkms cluster init --key FILE"
     return OtherConsensusKey(files.key_id, files.path, new)
 
 

@@ -97,9 +97,9 @@ def refuse_export(files: GuardFiles) -> None:
     """Raise `GuardRefusedError` if there is nothing to export. Works whether or not the replica is running."""
     report = inspect_guard(files)
     if report.successors:
-        raise GuardRefusedError(f"{report.problems[0]}: run `cmkms state export` there")
+        raise GuardRefusedError(f"{report.problems[0]}; run `cmkms state export` there")
     if report.disabled is None and not may_have_answered(files):
-        raise GuardRefusedError(f"nothing was signed here for chain {files.key_id}: {report.problems[0]}")
+        raise GuardRefusedError(f"this replica has not signed for chain {files.key_id}: {report.problems[0]}")
 
 
 def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
@@ -120,8 +120,8 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
         # The highest readable record may be stale, and a node that continued from it would sign the latest height
         # again.
         raise GuardRefusedError(
-            f"chain {files.key_id} has no guard to export from: {report.problems[0]}. Nothing in this home says for "
-            f"certain what was signed last. What to do: {recovery_hint(files)}"
+            f"chain {files.key_id} has no usable guard to export from: {report.problems[0]}. The last signature "
+            f"cannot be determined from this home directory. What to do: {recovery_hint(files)}"
         )
     lowered = released is not None and released.hrs > record.hrs and is_forgotten(released, record.roster_id.number)
     states = (None if lowered else released, home_state(files))
@@ -161,7 +161,7 @@ def _opened(files: GuardFiles, disk: Disk, command: str) -> Generator[Guard]:
         guard = open_guard(without_state, disk, OFFLINE, lambda _note: None)
         try:
             if guard.disabled:
-                why = f"the guard of {files.key_id} is disabled ({guard.disabled.reason})"
+                why = f"the guard for {files.key_id} is disabled ({guard.disabled.reason})"
                 raise GuardRefusedError(f"{why}. What to do: {recovery_hint(files)}")
             if guard.phase is not GuardPhase.ARMED:
                 raise GuardRefusedError(_not_activated(files))
@@ -172,9 +172,9 @@ def _opened(files: GuardFiles, disk: Disk, command: str) -> Generator[Guard]:
 
 def _not_activated(files: GuardFiles) -> str:
     return (
-        f"the guard of chain {files.key_id} is not activated yet: start all replicas, and run `cmkms cluster begin "
-        f"{quote(files.chain_id)} --from FILE` on one. If others sign already, run `cmkms cluster renew-guard "
-        f"{files.member_id}` here instead, while all run"
+        f"the guard for chain {files.key_id} has not been activated; start all replicas and run `cmkms cluster "
+        f"activate {quote(files.chain_id)} --from FILE` on one of them. If the others are already signing, run `cmkms "
+        f"cluster renew-guard {files.member_id}` here instead, with all replicas running"
     )
 
 
@@ -199,7 +199,7 @@ def read_state(files: GuardFiles, path: Path) -> SignState:
 
 def _check_height(height: int, *, lowest: int = 1) -> None:
     if not lowest <= height <= MAX_HEIGHT:
-        raise OperatorError(f"{height} is no height; expected {lowest} to {MAX_HEIGHT}")
+        raise OperatorError(f"invalid height {height}: must be between {lowest} and {MAX_HEIGHT}")
 
 
 # --------------------------------------------------------------------------------------------- replacement in a cluster
@@ -242,7 +242,7 @@ def set_guard_aside(files: GuardFiles, disk: Disk, roster: Roster | None = None)
     answered = may_have_answered(files)
     if files.alone and (answered or others_that_sign(files)):
         _require_standalone(files)
-        raise GuardRefusedError(f"there is no other guard to join. Run {recovery_hint(files)}")
+        raise GuardRefusedError(f"there are no other guards to join; run {recovery_hint(files)}")
     if answered:
         write_joins_note(files, disk, roster)
     # Rename the rosters last. If the marker describes a standalone replica, they are the only evidence that others may
@@ -262,16 +262,18 @@ def restart_activation(files: GuardFiles, disk: Disk) -> Path:
         HomeLockedError, GuardBusyError: If another process is using the home or the guard.
         DiskError: If the file cannot be renamed.
     """
-    with HomeLock(files.home, "cmkms cluster birth --restart"):
+    with HomeLock(files.home, "cmkms cluster retry-activation --restart"):
         _refuse_if_busy(files, disk)
         if may_have_answered(files):
             raise GuardRefusedError(
-                f"the activation of the guard of chain {files.key_id} is finished, or the guard was given up or "
-                f"joins the others. A guard that may have answered never starts over. If it is in trouble: "
-                f"{recovery_hint(files)}"
+                f"cannot restart the activation of chain {files.key_id}: its guard has already been activated or "
+                "replaced, or is joining the cluster. A guard that may have accepted votes must never start over. If "
+                f"it is unusable: {recovery_hint(files)}"
             )
         if not files.path.exists():
-            raise GuardRefusedError(f"chain {files.key_id} has no guard here: the next start makes one")
+            raise GuardRefusedError(
+                f"chain {files.key_id} has no guard on this replica; one will be created at the next start"
+            )
         return _set_aside(disk, files.path, "restarted")
 
 
@@ -286,7 +288,9 @@ def _refuse_if_busy(files: GuardFiles, disk: Disk) -> None:
     try:
         disk.open_locked(files.path).close()
     except LockHeldError as error:
-        raise GuardBusyError(f"{error}: two signers on one home would sign twice. Stop it first") from error
+        raise GuardBusyError(
+            f"{error}; two signers in one home directory could double-sign, so stop the other process first"
+        ) from error
     except OSError:
         return
 
@@ -327,21 +331,23 @@ def plan_replacement(files: GuardFiles, source: Path | int, *, lowers: bool = Fa
         seal, origin = state.hrs, f"{source.name} (at {state.hrs})"
     else:
         _check_height(source, lowest=0 if lowers else 1)
-        seal, origin = end_of(source), f"the operator's word (--above {source})"
+        seal, origin = end_of(source), f"the height given by the operator (--above {source})"
     readable, released = readable_record(files.path), load_released(files)
     if lowers:
         check_may_lower(files.state_file)
         return Replacement(source, readable, seal, origin, lowers=True, state=state)
     if seal == NEVER:
-        raise GuardRefusedError(f"{origin} says that nothing was ever signed; a guard that is activated has signed")
-    bounds = {"the old guard's record, which can still be read, stands at": readable.hrs if readable else NEVER}
+        raise GuardRefusedError(
+            f"{origin} claims that the key has never signed, which cannot be true of an activated guard"
+        )
+    bounds = {"the old guard's record is still readable and has the watermark": readable.hrs if readable else NEVER}
     # A signature is proof that the key signed there, regardless of the guard's record.
     bounds[f"{files.home.released_file(files.key_id)} holds a signature at"] = released.hrs if released else NEVER
     for what, hrs in bounds.items():
         if hrs > seal:
             raise GuardRefusedError(
-                f"{what} {hrs}, above {seal}: the given point is too low, and more may have been signed since. Name a "
-                f"height above the newest block of the chain"
+                f"{what} {hrs}, which is above {seal}; the starting point is too low, and more may have been signed "
+                "since. Choose a height above the chain's latest block"
             )
     return Replacement(source, readable, seal, origin, state=state)
 
@@ -413,9 +419,7 @@ def _keep_a_copy(path: Path, disk: Disk) -> None:
 def check_may_lower(state_file: Path) -> None:
     """Raise `GuardRefusedError` if the home has a state file, which would undo a watermark reset."""
     if state_file.exists():
-        raise GuardRefusedError(
-            f"{state_file} lies there, and would raise the guard again to what was signed before: take it away first"
-        )
+        raise GuardRefusedError(f"{state_file} would raise the watermark again and undo the reset; remove it first")
 
 
 def _require_standalone(files: GuardFiles) -> None:
@@ -423,12 +427,12 @@ def _require_standalone(files: GuardFiles) -> None:
     others = others_that_sign(files) or tuple(member for member in files.members if member != files.member_id)
     if not others:
         return
-    listed = f"put the peer list with {', '.join(others)} back, and " if files.alone else ""
+    listed = f"restore the peer list that includes {', '.join(others)}, and " if files.alone else ""
     raise GuardRefusedError(
-        f"a height or a state file is for a replica that signs alone, and {', '.join(others)} may sign for chain "
-        f"{files.key_id} too: a guard made anew here could sign what they have signed otherwise. What to do: {listed}"
-        f"{recovery_hint(replace(files, members=(files.member_id, *others)))}. If none of them can ever sign again, "
-        f"only new homes help, from above all that was signed"
+        f"a height or state file can be used only for a standalone replica, but {', '.join(others)} may also be "
+        f"signing for chain {files.key_id}, so a guard recreated here could double-sign. What to do: "
+        f"{listed}{recovery_hint(replace(files, members=(files.member_id, *others)))}. If none of them can ever sign "
+        "again, the only option is to create new home directories and activate them above the last signed height"
     )
 
 

@@ -56,8 +56,8 @@ def delete_key(
     else:
         if users := sorted({*served, *_chains_using(config, pub_key)}):
             raise KeyInUseError(
-                f"key {address_of(pub_key)} was not deleted, because it still signs for {', '.join(users)}. Keep it "
-                f"and its backups until you have rotated the key there too, or removed that chain"
+                f"key {address_of(pub_key)} was not deleted because it still signs for {', '.join(users)}; keep it "
+                "and its backups until you have rotated that chain's key too, or removed the chain"
             )
         retired = [name for name, key in read_rotated_keys(config.home).items() if key.pub_key == pub_key.hex()]
         shares = [file for name in retired for file in share_files(config.home, name)]
@@ -94,8 +94,8 @@ def _chains_using(config: NodeConfig, pub_key: bytes) -> set[str]:
             continue
         except CmkmsError as error:
             raise KeyInUseError(
-                f"key {address_of(pub_key)} was not deleted, because {chain.chain_id} may sign with it. Fix or "
-                f"remove that chain, whose key cannot be read: {error}"
+                f"key {address_of(pub_key)} was not deleted because {chain.chain_id} may sign with it; fix or remove "
+                f"that chain, whose key cannot be read: {error}"
             ) from error
     return users
 

@@ -163,8 +163,8 @@ def _load_key(
     if (marker := read_key_marker(config.home, chain.id)) is not None:
         if not marker.key:
             raise KeyToComeError(
-                f"chain {chain.id} has no key here yet. The replicas make it when all of them have met. If they made "
-                f"it before, run `cmkms shares show`"
+                f"this replica has no key for chain {chain.id} yet; the replicas generate it once they are all "
+                "connected. If they have already generated it, run `cmkms shares show`"
             )
         return KeyInShares(marker.key), ""
     if former is not None and former.config.key == chain.key and not trouble_of(former.key):
@@ -173,12 +173,13 @@ def _load_key(
         markers = {*config.home.shares_marker(chain.id).parent.glob("*.shares")}
         if markers and (others := sorted(markers - {config.home.shares_marker(key.id) for key in config.chains})):
             raise SecretFileError(
-                f"chain {chain.id} has no key here, and {others[0].stem} has one in shares: if that is its former id, "
-                f"stop this replica and run `cmkms shares rename {quote(others[0].stem)} {quote(chain.id)}`"
+                f"this replica has no key for chain {chain.id}, but has key shares for {others[0].stem}; if that is "
+                f"the chain's former ID, stop this replica and run `cmkms shares rename {quote(others[0].stem)} "
+                f"{quote(chain.id)}`"
             )
         raise SecretFileError(
-            f"{chain.key.path}: no such file; the configuration has the key of chain {chain.id} there. Put it there "
-            f"(mode 0600), or correct the configuration{hint_if_hidden(str(chain.key.path)) if is_service() else ''}"
+            f"{chain.key.path}: no such file; put the key for chain {chain.id} there (mode 0600), or correct the path "
+            f"in the configuration{hint_if_hidden(str(chain.key.path)) if is_service() else ''}"
         )
     stores, owner = KeyStores(config.home.path, config.key_stores, log or SILENT), Owner(config.id, chain.id)
     if log is not None:

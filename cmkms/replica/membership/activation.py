@@ -110,9 +110,13 @@ class Activation:
         """
         guard = self._guards.local
         if self._said.refused or guard.phase is not GuardPhase.UNBOUND or not self._takes_part:
-            raise OperatorError(self._said.refused or f"the guard of this replica has no part in it: {self.waiting}")
+            raise OperatorError(
+                self._said.refused or (f"this replica's guard cannot take part in the activation: {self.waiting}")
+            )
         if not self._is_majority_with_me(members):
-            raise OperatorError(f"{', '.join(members)} are no majority of the replicas with this one")
+            raise OperatorError(
+                f"the members ({', '.join(members)}) must be a majority of the replicas and include this one"
+            )
         self._said.initial, self.members = initial, members
 
     def begin_with(self, members: tuple[str, ...]) -> None:
@@ -186,7 +190,9 @@ class Activation:
         if self._said.refused:
             self._wait(self._said.refused, b"", progress=False)
         if self._said.beyond != before[0]:
-            self._log.info("found in this home", chain=self._guards.key_id, signed_at=str(self._said.beyond.hrs))
+            self._log.info(
+                "found a state file in this home", chain=self._guards.key_id, signed_at=str(self._said.beyond.hrs)
+            )
         return (self._said.beyond, self._said.refused) != before
 
     def _next_step(self, guard: Guard) -> NextStep:
@@ -220,7 +226,7 @@ class Activation:
                     # found it.
                     self._said.beyond = joined((self._said.beyond, above))
                     hrs, replicas = self._guards.own.claim.hrs, ", ".join(self.members)
-                    self._log.info("this key begins", chain=self._guards.key_id, after=hrs.words, replicas=replicas)
+                    self._log.info("activating this key", chain=self._guards.key_id, after=hrs.words, replicas=replicas)
                     self._on_activated()
                     return True
                 case Activated():

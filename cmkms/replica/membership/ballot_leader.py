@@ -165,8 +165,10 @@ class Election:
         asked = [member for member in reachable if member in available]
         if len(asked) < roster.needed:
             silent = ", ".join(member for member in reachable if member not in available)
-            old = f"; {silent} may be an older release: update it first" if silent else ""
-            raise RosterError(f"{len(asked)} of the {roster.needed} members are there that choose who signs next{old}")
+            old = f"; {silent} may be running an older release and need an upgrade first" if silent else ""
+            raise RosterError(
+                f"only {len(asked)} of the {roster.needed} members needed for a membership change are available{old}"
+            )
         self._approvals.check_start_height(roster, roster.renewed if approved is None else approved.plan)
         self._promised[self._info.me] = OLD_BALLOT if closed is None else closed.promised
         # Pick the lowest ballot that a quorum can accept. A single member may be far ahead because it is lying or was

@@ -129,7 +129,9 @@ class RosterChange:
         """
         roster = self._guards.roster
         if roster is None or all(member.identity != self._info.identity for member in roster.members):
-            raise OperatorError("this replica does not sign, and approves nothing: run this at one that does")
+            raise OperatorError(
+                "this replica is not a member, so it cannot approve a change; run this command on a member"
+            )
         self.approvals.approve(roster, machines, needed, lowers_to)
         self._send_news()
         self.step()
@@ -158,7 +160,7 @@ class RosterChange:
         try:
             message = unpack(MESSAGE, data)
         except ValueError as error:
-            raise PeerError(f"{member} sends what is no message of an election: {error}") from error
+            raise PeerError(f"{member} sent an invalid membership message: {error}") from error
         self._peer_rosters.setdefault(member, None)
         self._handle_message(member, message)
 
@@ -293,7 +295,7 @@ class RosterChange:
         guard, roster = self._guards.local, self._guards.roster
         promised = 0 if guard.closed is None else guard.closed.promised
         if guard.record is None or guard.disabled or roster is None:
-            return Rejected(promised, "its guard cannot be used")
+            return Rejected(promised, "its guard is unusable")
         try:
             match message:
                 case Prepare(ballot=ballot):
@@ -314,9 +316,9 @@ class RosterChange:
     def _may_close(self, member: str, message: Prepare | AskToClose, roster: Roster) -> ApprovedPlan | None:
         """Validate a leader's request to close, and return its approved plan, if any. May raise `RosterError`."""
         if message.roster != roster.id.hash:
-            raise RosterError(f"this replica knows member list {roster.id}")
+            raise RosterError(f"this replica is on membership version {roster.id}")
         if all(member.identity != self._info.identity for member in roster.members):
-            raise RosterError("this replica is no member")
+            raise RosterError("this replica is not a member")
         approved = message.approved
         if approved is not None:
             # Accept an expired approval, because a guard that closed long ago can reopen only through a vote to keep
@@ -326,7 +328,7 @@ class RosterChange:
         election = self._election(roster)
         election.offered = approved or election.offered
         if not election.leads(member):
-            raise RosterError("another member leads in this turn")
+            raise RosterError("it is another member's turn to lead")
         return approved
 
     def _agree(self, message: AskToAgree, roster: Roster) -> SignedStatement:
@@ -342,7 +344,7 @@ class RosterChange:
             and self.approvals.can_start(before, roster)
             and bound_to(statements(message.statements, roster, choice.ballot)) is None
         ):
-            raise RosterError("the new members are there")
+            raise RosterError("the new members are available")
         in_shares = self._sharing is not None
         return guard.agree(choice, message.statements, message.approved, self._sign, signed=signed, in_shares=in_shares)
 
@@ -388,9 +390,9 @@ class RosterChange:
         ids = {last.before.id, last.roster.id}
         named = (member for member, roster in self._peer_rosters.items() if roster is not None and roster.id in ids)
         if not any(self._introduces(member, last.before) for member in named):
-            raise RosterError("nobody whom its operator typed knows it")
+            raise RosterError("no replica in this host's peer list vouches for it")
         if not last.roster.has(self._guards.own.member):
-            raise RosterError("it does not name the guard of this replica")
+            raise RosterError("it does not include this replica's guard")
         if (sharing := self._sharing) is not None:
             # This replica has no earlier roster to check against, so count only votes from identities that an operator
             # entered on this host.

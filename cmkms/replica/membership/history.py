@@ -46,16 +46,16 @@ class KeptRoster(Struct, frozen=True):
     @property
     def origin(self) -> str:
         if self.elected is None:
-            origins = {0: "in place of a guard that was lost", 1: "the first members"}
-            return origins.get(self.roster.number, "this home does not keep who approved it")
+            origins = {0: "replaced a lost guard", 1: "initial membership"}
+            return origins.get(self.roster.number, "this home directory has no record of who approved it")
         if self.approvals:
             return f"approved on {', '.join(self.approvals)}"
         before = self.elected.before.members
         if len(before) == len(self.roster.members) == 1 and not self.elected.approvals:
             return f"the guard of {before[0].id} was replaced (cmkms guard replace)"
         if self.roster.members == before:
-            return "the same members again, after a change that was not completed"
-        return "its approvals are not kept"
+            return "same members retained after an incomplete change"
+        return "approvals not recorded"
 
 
 def roster_history(proofs: Iterable[MembershipProof], named: Roster | None) -> tuple[KeptRoster, ...]:
@@ -103,19 +103,19 @@ def _check_first(roster: Roster, identities: Mapping[str, bytes]) -> None:
     # Require an exact match. Otherwise, one member could sign a forged roster with fewer members.
     if members.keys() != identities.keys():
         raise RosterError(
-            f"its members are {', '.join(members)}, and you gave the keys of {', '.join(sorted(identities))}"
+            f"its members are {', '.join(members)}, but you supplied keys for {', '.join(sorted(identities))}"
         )
     if wrong := [member for member, identity in members.items() if identities[member] != identity]:
-        raise RosterError(f"{', '.join(wrong)}: has another identity key there than the one that you gave")
+        raise RosterError(f"{', '.join(wrong)}: the identity key does not match the one you supplied")
     if not can_sign(roster.members, roster.needed):
-        raise RosterError("fewer than a majority could sign")
+        raise RosterError("its quorum is smaller than a majority")
 
 
 def _check_successor(kept: KeptRoster, proved: Roster | None) -> None:
     if proved is None:
-        raise RosterError("no member list before it is proved")
+        raise RosterError("no earlier membership could be verified")
     if kept.elected is None:
-        raise RosterError("this home does not keep its proof")
+        raise RosterError("this home directory does not have its proof")
     if kept.roster.previous != proved.id.hash:
-        raise RosterError(f"it does not follow member list {proved.number}, the last one that is proved")
+        raise RosterError(f"it does not follow membership version {proved.number}, the last one that was verified")
     kept.elected.check(proved)

@@ -75,21 +75,21 @@ class LeaderPlacement:
         leadership = self._others.leadership
         leader, _ = self._others.leader()
         if to and to == leader:
-            raise OperatorError(f"{to} is the leader already")
+            raise OperatorError(f"{to} is already the leader")
         if to and to != self._others.me and not self._others.reaches(to):
-            raise OperatorError(f"{to}: no such replica is connected")
+            raise OperatorError(f"{to} is not a connected replica")
         if not leadership.leads:
             if not leader:
-                raise OperatorError("no replica is the leader: wait a moment")
+                raise OperatorError("there is currently no leader; try again in a moment")
             if not leadership.request_leadership(leader):
-                raise OperatorError(f"{leader} is the leader: run this there")
+                raise OperatorError(f"{leader} is the leader; run this command there")
             self._next = None if to == self._others.me else to
             # Nodes are still sending requests to the old leader, and some replicas have not yet heard that it should
             # not lead again.
             self._looked = self._clock() + LOOK_AFTER_REQUEST_SECONDS
             return
         if not leadership.hand_over(to or self.better_leader()):
-            raise OperatorError("no other replica would follow at this moment; see `cmkms status`")
+            raise OperatorError("no other replica can take over right now; see `cmkms status`")
         self._left = True
 
     @property

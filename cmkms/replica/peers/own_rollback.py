@@ -94,6 +94,7 @@ class SignedSequences:
         forgot = record.sequence < before.sequence if before.boot == self._boot else began <= before.sequence
         if forgot:
             guard.disable(
-                f"this guard went backwards: it was at {before.sequence}, and stands at {record.sequence}. It was "
-                f"restored, its disk loses what was flushed, or two processes use a copied home"
+                f"this guard was rolled back from sequence number {before.sequence} to {record.sequence}; it was "
+                "restored from a backup, its disk lost flushed writes, or two processes are using copies of one home "
+                "directory"
             )

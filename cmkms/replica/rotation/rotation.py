@@ -151,13 +151,14 @@ class KeyRotation:
             _check_new_key(signing, shares=shares)
             if not keys.has_room or len(self._chains) >= MAX_GUARDS:
                 raise OperatorError(
-                    f"{keys.chain} has too many keys. Run `cmkms key delete-retired --discarded` on every replica"
+                    f"{keys.chain} has too many keys; run `cmkms key delete-retired --discarded` on every replica"
                 )
             key_id = key_id_of(keys.chain, self.exchange.newest_number(keys) + 1)
             if len(key_id.encode()) > MAX_CHAIN_ID_BYTES:
                 raise OperatorError(
-                    f"cannot rotate the key of {keys.chain}: the chain id and the key's number must fit into "
-                    f"{MAX_CHAIN_ID_BYTES} bytes. Use new homes with `cmkms cluster init --generate-key` instead"
+                    f"cannot rotate the key for {keys.chain}: the chain ID and key number must fit in "
+                    f"{MAX_CHAIN_ID_BYTES} bytes; create new home directories with `cmkms cluster init "
+                    "--generate-key` instead"
                 )
         height = keys.heights[signing.key_id]
         return RotationPlan(
@@ -169,8 +170,8 @@ class KeyRotation:
         state = keys.states.get(key_id)
         if key_id != self.plan(keys, shares=shares).key_id:
             raise OperatorError(
-                f"the new key is {state or 'out of date'} by now, so there is no transaction to send. See "
-                f"`cmkms key show`, and run `cmkms key rotate` on one replica if you still need a new key"
+                f"the new key is now {state or 'out of date'}, so there is no transaction to send; see `cmkms key "
+                "show`, and run `cmkms key rotate` on one replica if you still need a new key"
             )
         if state is None:
             return self._why_not_create(keys) or self._create(keys, key_id, shares=shares)
@@ -185,7 +186,7 @@ class KeyRotation:
     def abort(self, keys: ValidatorKeys, key_id: KeyId) -> list[str]:
         """Discard a key, and return the connected members (including this one) on which it is still pending."""
         if keys.states.get(key_id) not in {KeyState.PENDING, KeyState.DISCARDED}:
-            raise OperatorError(f"it is too late to abort: the key is {keys.states.get(key_id, 'unknown')}")
+            raise OperatorError(f"too late to abort: the key is {keys.states.get(key_id, 'unknown')}")
         if not keys.entry(key_id).is_discarded:
             self.home.discard(key_id, RotationAborted())
             return [self._others.me]
@@ -264,12 +265,13 @@ def _check_signing_key(signing: Chain) -> None:
     signed = (last and last.sign_bytes) or (record.sign_bytes if record else None)
     if signed and place_of(signed)[0] != chain:
         raise OperatorError(
-            f"cannot rotate the key of {signing.key_id}: its chain id ends in the suffix that numbers rotated keys"
+            f"cannot rotate the key for {signing.key_id}: its chain ID ends in a suffix that is reserved for rotated "
+            "keys"
         )
     if not signing.config.rpc:
         raise OperatorError(
-            f"rpc is missing for chain {chain}: the replicas read there which key votes. Add the RPC of a node to "
-            f"config.toml on every machine"
+            f"chain {chain} has no `rpc` setting, which the replicas need to find out which key is voting; add a "
+            "node's RPC endpoint to config.toml on every host"
         )
 
 
@@ -278,11 +280,11 @@ def _check_new_key(signing: Chain, *, shares: bool) -> None:
     if shares and (reason := KEY_TYPES[signing.key.type_name].why_not_in_shares):
         raise OperatorError(reason)
     if shares and signing.config.raw_bytes:
-        raise OperatorError(f"{chain} has raw_bytes, which a new key in shares cannot sign yet")
+        raise OperatorError(f"{chain} uses raw_bytes, which is not yet supported for a new key generated as shares")
     if not shares and not isinstance(signing.key, WholeKey):
         raise OperatorError(
-            f"the key of {chain} is in {signing.config.key.store}, which gives the other replicas no copy. Run "
-            f"`cmkms key rotate --shares`, so that no machine has the new key"
+            f"the key for {chain} is in {signing.config.key.store}, which cannot give the other replicas a copy; run "
+            "`cmkms key rotate --shares` so that no host holds the whole new key"
         )
 
 

@@ -38,29 +38,35 @@ def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[Chain]) 
     if (pending := keys.pending) is not None:
         if (obstacle := rotation.obstacle(keys, pending)) is None:
             yield (
-                f"the pending key {_address(keys, pending)} is ready, and signs two blocks after its transaction, "
-                f"which `cmkms key rotate` prints"
+                f"the pending key {_address(keys, pending)} is ready and will start signing two blocks after its "
+                "transaction, which `cmkms key rotate` prints"
             )
         else:
-            remedy = "" if obstacle.needs_operator else ". `cmkms key rotate` finishes the rotation"
+            remedy = "" if obstacle.needs_operator else "; run `cmkms key rotate` to finish the rotation"
             yield f"the pending key is not ready, so do not send its transaction: {obstacle.problem}{remedy}"
     if replaced := [key_id for key_id in keys.having(KeyState.SIGNING) if key_id != keys.in_use.key_id]:
         since = max(keys.heights.get(key_id, 0) for key_id in replaced) + 1
-        yield f"a new key signs since height {since}. The old one is retired once it has left the validator set"
+        yield (
+            f"a new key has been signing since height {since}; the old one will be retired once it leaves the "
+            "validator set"
+        )
     elif retired := [key_id for key_id in keys.having(KeyState.RETIRED) if not keys.entry(key_id).is_discarded]:
         yield _retired_note(max(map(keys.entry, retired), key=lambda entry: entry.last_height), served)
     if keys.having(KeyState.DISCARDED):
-        yield "a discarded key is kept in case its transaction was sent: see `cmkms key show`"
+        yield "a discarded key is being kept in case its transaction was sent; see `cmkms key show`"
 
 
 def _retired_note(key: RotatedKey, served: Iterable[Chain]) -> str:
-    since, address = f"a new key signs since height {key.last_height + 1}", address_of(bytes.fromhex(key.pub_key))
+    since, address = (
+        (f"a new key has been signing since height {key.last_height + 1}"),
+        address_of(bytes.fromhex(key.pub_key)),
+    )
     if users := sorted({one.chain_id for one in served if one.key.address == address}):
         return (
-            f"{since}. Keep the retired key {address}: it still signs for {', '.join(users)}, so `cmkms key "
-            f"delete-retired` will not delete it"
+            f"{since}; keep the retired key {address}, which still signs for {', '.join(users)} (`cmkms key "
+            "delete-retired` will not delete it)"
         )
-    return f"{since}. Delete the retired key {address} with `cmkms key delete-retired`: {danger_of(key)}"
+    return f"{since}; delete the retired key {address} with `cmkms key delete-retired`: {danger_of(key)}"
 
 
 def _address(keys: ValidatorKeys, key_id: KeyId) -> str:
@@ -75,6 +81,6 @@ def danger_of(key: RotatedKey) -> str:
     until = (
         f"until both {rfc3339(key.evidence_until)[:10]} and height {key.evidence_height} have passed"
         if key.evidence_until
-        else "until its evidence has expired, after the unbonding period"
+        else "until the unbonding period ends and evidence against it expires"
     )
-    return f"{until}, a thief who double-signs with it costs the validator its stake"
+    return f"{until}, anyone who steals it can get the validator slashed by double-signing"

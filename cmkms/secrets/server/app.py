@@ -96,7 +96,7 @@ class _BusyError(ProofError):
     """The client has exceeded the rate limit, or the server is overloaded."""
 
     def __init__(self, seconds: int) -> None:
-        super().__init__(429, "too many requests at once; ask again after the time that retry-after says")
+        super().__init__(429, "too many requests; try again after the delay in the Retry-After header")
         self.seconds = seconds
 
 
@@ -225,7 +225,7 @@ class _Routes:
             answer = self._part(release, sealing) | {"public_env": release.public_env}
         answer |= {"encrypted_env": release.encrypted_env, "image_digest": release.image_digest}
         _log.info(
-            "released a part of a key",
+            "issued a partial key",
             app=release.app_id,
             image=release.image_digest,
             proof=method,
@@ -239,7 +239,7 @@ class _Routes:
         sealing, releases = SealingKey(query.rsa_pubkey_tmp), self._releases(query.app_id)
         release = check_challenge(releases, "", query.attest_time, sealing, query)
         part = self._part(release, sealing)
-        _log.info("released a part of a key", app=release.app_id, proof=query.public_key, address=_address(request))
+        _log.info("issued a partial key", app=release.app_id, proof=query.public_key, address=_address(request))
         return self._reply(part, sealing.digest)
 
     def _releases(self, app_id: str) -> Sequence[Release]:
@@ -247,14 +247,14 @@ class _Routes:
         if not releases:
             # In development mode, the application should keep retrying until its secrets have been encrypted.
             is_pending = self._server.chain_id == TRIAL_CHAIN and not self._server.service.releases
-            raise ProofError(503 if is_pending else 404, f"app_id: there is no release of {app_id}")
+            raise ProofError(503 if is_pending else 404, f"app_id: no release found for {app_id}")
         return releases
 
     def _current(self, rsa_digest: str = "") -> Answers:
         """Return the responses for the current share, or raise `ProofError` if this server has none."""
         master = self._server.master
         if (answers := master.answers) is None:
-            why = master.loss or master.why or "soon"
+            why = master.loss or master.why or "it should receive one shortly"
             raise _NoShareError(f"key server {self._server.id} has no share of the master key yet: {why}", rsa_digest)
         return answers
 
@@ -339,10 +339,10 @@ class _Routes:
         try:
             question = open_question(server.known_operators, data)
         except PeerError as error:
-            raise ProofError(401, f"only key servers ask here: {error}") from None
+            raise ProofError(401, f"this endpoint is only for key servers: {error}") from None
         if (question.chain_id, question.recipient) != (server.chain_id, server.id):
-            why = f"this is key server {server.id} of chain {server.chain_id}"
-            raise ProofError(409, f"{why}, not {question.recipient} of {question.chain_id}")
+            why = f"this is key server {server.id} on chain {server.chain_id}"
+            raise ProofError(409, f"{why}, not {question.recipient} on chain {question.chain_id}")
         answer = question.seal_answer(server.key, server.answer(question))
         return Response(answer, media_type="application/octet-stream")
 
@@ -362,7 +362,7 @@ class _Routes:
     async def not_found(self, _request: Request, error: Exception) -> Response:
         status = error.status_code if isinstance(error, HTTPException) else 500
         is_path = status == HTTPStatus.METHOD_NOT_ALLOWED
-        why = "this path takes another method" if is_path else "no such path; applications ask POST /secrets"
+        why = "method not allowed for this path" if is_path else "not found; applications should use POST /secrets"
         return JSONResponse({"error": why}, status)
 
 
@@ -375,14 +375,14 @@ def _page(status: Mapping[str, Any]) -> dict[str, Any]:
     having = [*status["holders"].values()].count(ShareState.PRESENT)
     spare = having - status["needed"]
     is_good = bool(status["epoch"]) and spare >= 0 and not status["loss"]
-    title = "Applications get their secrets" if is_good else "Applications get no secrets"
+    title = "Applications can retrieve their secrets" if is_good else "Applications cannot retrieve their secrets"
     lines = [status["loss"], status["trouble"], status["why"]]
     if is_good:
-        more = f"{spare} more can fail" if spare else "no other one may fail"
-        lines.insert(0, f"{having} key servers have a share, and an application needs {status['needed']}: {more}.")
+        more = f"{spare} more can fail" if spare else "no more can fail"
+        lines.insert(0, f"{having} key servers have a share and an application needs {status['needed']}, so {more}.")
         age = duration(max(0, time.time() - status["since"]))
         lines.append(
-            f"The shares (set {status['epoch']}) are {age} old, and renewed every {status['renew_seconds']} s."
+            f"The shares (set {status['epoch']}) are {age} old and are renewed every {status['renew_seconds']} s."
         )
     return {**status, "title": title, "is_good": is_good, "lines": [*filter(None, lines)], "ShareState": ShareState}
 
@@ -396,9 +396,9 @@ async def _body(request: Request, limit: int) -> bytes:
         async for chunk in request.stream():
             data += chunk
             if len(data) > limit:
-                raise ProofError(413, f"the request is longer than {limit} bytes")
+                raise ProofError(413, f"the request exceeds {limit} bytes")
     except ClientDisconnect:
-        raise ProofError(400, "the request was broken off") from None
+        raise ProofError(400, "the client disconnected before completing the request") from None
     return data
 
 
@@ -430,14 +430,14 @@ async def _attested(
         case "challenge":
             signed = _read(_Challenge, attestation)
             if not isinstance(query.attest_time, int):
-                raise ProofError(400, "attest_time: expected whole Unix seconds, as they are signed")
+                raise ProofError(400, "attest_time: expected the integer Unix time that was signed")
             release = check_challenge(releases, signed.image_digest, query.attest_time, sealing, signed)
         case "none" if is_trial:
             release = check_unproven(releases, attestation)
         case "none":
-            why = "attestation_method none: counts on chain 31337 alone"
-            raise ProofError(400, f"{why}; ask with an attestation, or with a key that the release names (--key-file)")
+            why = "attestation_method none is accepted only on chain 31337"
+            raise ProofError(400, f"{why}; use an attestation, or a key listed in the release (--key-file)")
         case _:
             known = "jwt, challenge" + ", none" * is_trial
-            raise ProofError(400, f"attestation_method {method[:40]}: cannot be checked here; there are {known}")
+            raise ProofError(400, f"unsupported attestation_method {method[:40]}; supported methods: {known}")
     return release, method

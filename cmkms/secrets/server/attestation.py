@@ -80,10 +80,12 @@ class SealingKey:
             key = load_pem_public_key(pem)
         except (ValueError, UnsupportedAlgorithm):
             raise ProofError(
-                400, "rsa_pubkey_tmp: expected a PEM public key in base64; is it cut off, or a placeholder?"
+                400,
+                "rsa_pubkey_tmp: expected a base64-encoded PEM public key; check that it is not truncated or a "
+                "placeholder",
             ) from None
         if not isinstance(key, RSAPublicKey) or not _RSA_BITS[0] <= key.key_size <= _RSA_BITS[1]:
-            raise ProofError(400, f"rsa_pubkey_tmp: expected an RSA key of {_RSA_BITS[0]} bits or more")
+            raise ProofError(400, f"rsa_pubkey_tmp: expected an RSA key of at least {_RSA_BITS[0]} bits")
         self._key = key
         self.digest = hashlib.sha256(pem).hexdigest()
         """The nonce that an attestation must contain."""
@@ -93,7 +95,7 @@ class SealingKey:
         try:
             return to_base64(self._key.encrypt(secret, RSA_PADDING))
         except ValueError:
-            raise ProofError(400, "rsa_pubkey_tmp: this key cannot encrypt. Make another one") from None
+            raise ProofError(400, "rsa_pubkey_tmp: cannot encrypt with this key; generate a new one") from None
 
 
 _log: Final = Log()
@@ -111,15 +113,15 @@ def check_challenge(releases: Sequence[Release], digest: str, at: int, sealing: 
     """Verify a signed request and return its release (the latest, if `digest` is empty). May raise `ProofError`."""
     app_id = releases[-1].app_id
     if not any(release.keys for release in releases):
-        raise ProofError(403, f"the release of {app_id} names no keys, so signed requests are refused")
+        raise ProofError(403, f"the release for {app_id} lists no keys, so signed requests are not accepted")
     if abs(time.time() - at) > CHALLENGE_SECONDS:
-        raise ProofError(401, f"attest_time: more than {CHALLENGE_SECONDS} s from the clock of this key server")
+        raise ProofError(401, f"attest_time: differs from this key server's clock by more than {CHALLENGE_SECONDS} s")
     key, signature = (decoded(from_base64, text) for text in (signed.public_key, signed.signature))
     if not verify(key, statement(app_id, digest, at, sealing.digest), signature):
-        raise ProofError(401, "the signature does not fit public_key, application, time and rsa_pubkey_tmp")
+        raise ProofError(401, "the signature does not match public_key, app_id, attest_time and rsa_pubkey_tmp")
     with_key = [release for release in releases if key in release.keys]
     if not with_key:
-        raise ProofError(403, f"the release of {app_id} does not name this public_key")
+        raise ProofError(403, f"the release for {app_id} does not list this public_key")
     return _release_for(with_key, digest) if digest else with_key[-1]
 
 
@@ -139,8 +141,8 @@ def _release_for(releases: Sequence[Release], digest: Any) -> Release:
     for release in releases:
         if release.image_digest == wanted:
             return release
-    which = wanted[:_MAX_DIGEST] or "(the attestation has none)"
-    raise ProofError(403, f"attestation: {releases[-1].app_id} has no release with the image digest {which}")
+    which = wanted[:_MAX_DIGEST] or "(none in the attestation)"
+    raise ProofError(403, f"attestation: {releases[-1].app_id} has no release for image digest {which}")
 
 
 # --------------------------------------------------------------------------------------------------------------- tokens
@@ -167,7 +169,7 @@ class TokenKeys:
         for max_age in (_JWKS_SECONDS, _JWKS_RETRY_SECONDS):
             if key := (await self._read(rules, max_age)).get((key_id, algorithm)):
                 return key
-        raise ProofError(401, f"attestation: signed by a key that {rules.jwks} does not have")
+        raise ProofError(401, f"attestation: signed by a key that is not in {rules.jwks}")
 
     async def check(self, rules: TokenRules) -> None:
         await self._read(rules, 0)
@@ -184,7 +186,7 @@ class TokenKeys:
             try:
                 keys = _usable(read_json(normalise_utf8(await self._load(where))))
             except (CmkmsError, OSError, ValueError) as error:
-                why = f"the keys of {rules.issuer} cannot be read from {where}: {error}"
+                why = f"cannot read the keys for {rules.issuer} from {where}: {error}"
                 if not cached:
                     raise ProofError(503, why) from None
                 self.trouble = IssuerKeysStale()
@@ -220,7 +222,7 @@ def _header(token: bytes) -> dict[str, Any]:
     encoded = token.partition(b".")[0]
     header = read_json(base64.urlsafe_b64decode(encoded + b"=" * (-len(encoded) % 4)))
     if not isinstance(header, dict):
-        raise ValueError("is no token")  # noqa: TRY004 - the input is untrusted
+        raise ValueError("not a JWT")  # noqa: TRY004 - the input is untrusted
     return header
 
 
@@ -240,11 +242,11 @@ async def _claims(rules: TokenRules, keys: TokenKeys, attestation: bytes) -> dic
         )
     except (jwt.InvalidAudienceError, jwt.InvalidIssuerError) as error:
         raise ProofError(
-            401, f"attestation: {error}: expected the audience {rules.audience}, from the issuer {rules.issuer}"
+            401, f"attestation: {error}: expected audience {rules.audience} and issuer {rules.issuer}"
         ) from None
     except (jwt.PyJWTError, ValueError) as error:
         if attestation.startswith(b"{"):
-            raise ProofError(401, "attestation: has no signature, which is accepted on chain 31337 only") from None
+            raise ProofError(401, "attestation: unsigned attestations are accepted only on chain 31337") from None
         raise ProofError(401, f"attestation: {error}") from None
 
 
@@ -257,15 +259,17 @@ async def check_token(
         ProofError: If the token is invalid or matches no release.
     """
     if rules is None:
-        raise ProofError(400, "attestation_method jwt: the file here has no [jwt], so no token is accepted")
+        raise ProofError(
+            400, "attestation_method jwt: this key server has no [jwt] section configured, so it accepts no tokens"
+        )
     claims = await _claims(rules, keys, attestation)
     if sealing.digest not in _as_set(claims.get("eat_nonce", claims.get("nonce", ()))):
-        raise ProofError(401, "attestation: its nonce (eat_nonce) is not the SHA-256 of rsa_pubkey_tmp")
+        raise ProofError(401, "attestation: the nonce (eat_nonce) is not the SHA-256 of rsa_pubkey_tmp")
     if "dbgstat" in claims and claims["dbgstat"] not in _NO_DEBUGGER:
-        raise ProofError(403, "attestation: of a machine that can be debugged (dbgstat)")
+        raise ProofError(403, "attestation: debugging is not disabled on this machine (dbgstat)")
     app_id = releases[-1].app_id
     if claims.get("app_id", app_id) != app_id:
-        raise ProofError(403, f"attestation: of the application {claims['app_id']}, not of {app_id}")
+        raise ProofError(403, f"attestation: issued for application {claims['app_id']}, not {app_id}")
     release = _release_for(releases, claims.get("image_digest") or _claim(claims, "submods.container.image_digest"))
     is_supported = claims.get("swname") != _SPACE or _SUPPORTED in _as_set(_claim(claims, _SUPPORT))
     if not is_supported and _SUPPORT not in release.claims and _unsupported.should_log(app_id, time.monotonic()):
@@ -277,7 +281,9 @@ async def check_token(
     for name, value in release.claims.items():
         wanted, found = _as_set(value), _claim(claims, name)
         if wanted and not (wanted <= _as_set(found) if isinstance(found, list) else found in wanted):
-            raise ProofError(403, f"attestation: {name} is not {', '.join(sorted(wanted))}, as {app_id} wants it")
+            raise ProofError(
+                403, f"attestation: claim {name} does not match {', '.join(sorted(wanted))}, which {app_id} requires"
+            )
     return release
 
 

@@ -26,7 +26,7 @@ _POLL_SECONDS: Final = 0.5
 def serve_here(folder: Path, app_id: str, env_file: Path, port: int) -> int:
     """Serve from the home directory `folder` until a signal, and return the exit code. May raise `OperatorError`."""
     if not env_file.is_file():
-        raise OperatorError(f"{env_file}: no such file. Write the secrets there, one NAME=VALUE in each line")
+        raise OperatorError(f"{env_file}: no such file; create it with one NAME=VALUE secret per line")
     release = _Release(folder, app_id, env_file, port)
     release.write()
     threading.Thread(target=release.follow, daemon=True).start()
@@ -66,5 +66,5 @@ class _Release:
                 else:
                     served, trouble = version, ""
                     command = "cmkms", "kms-client", "run", "--config", str(self.config), "--app-id", self._app_id
-                    self._log.info("the secrets are served", variables=count, start=f"{shlex.join(command)} PROGRAM")
+                    self._log.info("serving the secrets", variables=count, start=f"{shlex.join(command)} PROGRAM")
             time.sleep(_POLL_SECONDS)

@@ -32,14 +32,14 @@ def diagnose_file(service: Service, path: Path) -> Iterator[Finding]:
     for warning in service.warnings:
         yield Finding("doubt", str(path), warning)
     if len(service.operators) == usual_threshold(len(service.operators)):
-        yield Finding("doubt", str(path), "no key server may fail: list three or more")
+        yield Finding("doubt", str(path), "no fault tolerance; list at least three key servers")
 
 
 def diagnose_changes(old: Service, new: Service, path: Path) -> Iterator[Finding]:
     """Report what a new configuration changes. A changed developer key is a warning for each operator to check."""
     for change in changes(old, new):
         doubtful = change.is_developer_key and change.edit is not Edit.ADDED
-        yield Finding("doubt" if doubtful else "good", f"not as in {path}", str(change))
+        yield Finding("doubt" if doubtful else "good", f"differs from {path}", str(change))
 
 
 async def diagnose_issuer(service: Service, ca_file: Path | None) -> Finding | None:
@@ -49,8 +49,8 @@ async def diagnose_issuer(service: Service, ca_file: Path | None) -> Finding | N
         try:
             await TokenKeys(http).check(service.tokens)
         except CmkmsError as error:
-            return Finding("bad", "tokens", f"{error}. Is jwks in [jwt] right, and may this machine connect there?")
-    return Finding("good", "tokens", f"the keys of {service.tokens.issuer} can be read")
+            return Finding("bad", "tokens", f"{error}; check jwks in [jwt], and that this host can connect to it")
+    return Finding("good", "tokens", f"the keys for {service.tokens.issuer} are readable")
 
 
 def diagnose_servers(reported: Mapping[str, ServerStatus | str], service: Service) -> Iterator[Finding]:
@@ -58,17 +58,24 @@ def diagnose_servers(reported: Mapping[str, ServerStatus | str], service: Servic
     for url, status in reported.items():
         yield _server(url, status, service)
     if others := [status.operator for status in statuses.values() if status.file not in {"", service.digest}]:
-        text = f"key server {', '.join(others)} has another file than this one: copy the same file to all"
-        yield Finding("bad", "files", f"{text}. While files differ, applications may get no secrets")
+        text = (
+            f"the configuration file on key server {', '.join(others)} differs from this one; copy the same file "
+            "to all servers"
+        )
+        yield Finding(
+            "bad", "files", f"{text}. While the files differ, applications may be unable to retrieve their secrets"
+        )
     having, needed = count_shares(reported)
     count = f"{having} of {len(reported)} key servers have a share"
     if having < needed:
-        what_to_do = "start those that are offline, or remove from the file those that are lost"
-        yield Finding("bad", "applications", f"they get no secrets: {count}, and {needed} are needed: {what_to_do}")
+        what_to_do = "start the ones that are offline, or remove the lost ones from the configuration file"
+        yield Finding(
+            "bad", "applications", f"cannot retrieve their secrets: {count}, but {needed} are needed; {what_to_do}"
+        )
     elif having == needed:
-        yield Finding("doubt", "applications", f"they get their secrets, but no other key server may fail: {count}")
+        yield Finding("doubt", "applications", f"can retrieve their secrets, but no more key servers can fail: {count}")
     else:
-        yield Finding("good", "applications", f"they get their secrets: {count}, and {needed} are enough")
+        yield Finding("good", "applications", f"can retrieve their secrets: {count}, and {needed} are needed")
 
 
 def count_shares(reported: Mapping[str, ServerStatus | str]) -> tuple[int, int]:
@@ -82,20 +89,22 @@ def count_shares(reported: Mapping[str, ServerStatus | str]) -> tuple[int, int]:
 
 def _server(url: str, status: ServerStatus | str, service: Service) -> Finding:
     if isinstance(status, str):
-        return Finding("bad", url, f"{status}. Is `cmkms kms-server` running there, and does its port let others in?")
+        return Finding(
+            "bad", url, f"{status}; check that `cmkms kms-server` is running there and that its port is reachable"
+        )
     name = f"key server {status.operator}"
     if status.loss or not status.epoch:
         return Finding(
-            "bad", url, f"{name} has no share: {status.loss or status.why or 'it will have one in a moment'}"
+            "bad", url, f"{name} has no share: {status.loss or status.why or 'it should receive one shortly'}"
         )
     if status.trouble:
         return Finding("doubt", url, f"{name}: {status.trouble}")
     if status.apart > _CLOCK_SECONDS:
         return Finding(
-            "bad", url, f"{name}: its clock and this one differ by {duration(status.apart)}. Run chrony on both"
+            "bad", url, f"{name}: its clock differs from this host's by {duration(status.apart)}; run chrony on both"
         )
     age = max(0, time.time() - status.since)
     if age > _RENEWALS * service.interval:
-        why = status.why or f"its log says why ({', '.join(f'{it} {has}' for it, has in status.holders.items())})"
-        return Finding("doubt", url, f"{name}: the shares are {duration(age)} old and were to be renewed: {why}")
-    return Finding("good", url, f"{name} has a share, {duration(age)} old; cmkms {status.release}")
+        why = status.why or f"see its log ({', '.join(f'{it} {has}' for it, has in status.holders.items())})"
+        return Finding("doubt", url, f"{name}: the shares are {duration(age)} old and overdue for renewal: {why}")
+    return Finding("good", url, f"{name} has a share ({duration(age)} old) and runs cmkms {status.release}")

@@ -46,8 +46,9 @@ def check_signed(body: bytes) -> None:
     if b'"AppID"' in body:
         raise ProofError(
             401,
-            "AppID alone proves nothing. Here /app/sign needs app_id, rsa_pubkey_tmp, attest_time, and the public_key "
-            "and signature of a key that the release names (docs/secrets/README.md)",
+            "AppID alone does not authenticate a request; /app/sign requires app_id, rsa_pubkey_tmp, "
+            "attest_time, and the public_key and signature of a key listed in the release (see "
+            "docs/secrets/README.md)",
         )
 
 

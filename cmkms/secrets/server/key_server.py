@@ -128,7 +128,7 @@ def run(options: Options, create_app: Callable[[Server], ASGIApp]) -> int:
         lock = HomeLock(home, f"cmkms kms-server --node-id {options.node_id}")
     except HomeLockedError:
         raise UnavailableError(
-            f"{home.path}: another kms-server uses this folder. Stop it, or choose another --home"
+            f"{home.path} is in use by another kms-server; stop it or choose another --home"
         ) from None
     with lock:
         server = Server(options, home, log)
@@ -139,7 +139,7 @@ def run(options: Options, create_app: Callable[[Server], ASGIApp]) -> int:
 def _open_home(options: Options) -> Home:
     home, found = Home(options.home), classify_folder(options.home)
     if found.kind not in {*NEW, Kind.KEY_SERVER} and not is_missing(home.config_file):
-        raise OperatorError(f"{found.description}. A key server needs its own folder. Choose another --home")
+        raise OperatorError(f"{found.description}; a key server needs its own directory, so choose another --home")
     options.home.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     for folder in (home.path, home.data_dir, home.priv_dir):
         make_private_dir(folder)
@@ -166,7 +166,8 @@ def _read_key(options: Options, home: Home) -> SigningKey:
             key = SigningKey(from_base64(options.private_key)[:32])
         except ValueError:
             raise ConfigError(
-                "--p2p-private-key: expected an Ed25519 key in base64; without it, one is made and kept in --home"
+                "--p2p-private-key: expected a base64-encoded Ed25519 key; omit it to generate one and store it in "
+                "--home"
             ) from None
     elif options.chain_id == TRIAL_CHAIN:
         key = _trial_key(options)
@@ -176,7 +177,7 @@ def _read_key(options: Options, home: Home) -> SigningKey:
         key = SigningKey(load_identity(home.identity_file).seed)
     public = to_base64(bytes(key.verify_key))
     if "".join(options.public_key.split()) not in {"", public}:
-        raise ConfigError(f"--p2p-public-key: does not belong to the private key, whose public side is {public}")
+        raise ConfigError(f"--p2p-public-key: does not match the private key, whose public key is {public}")
     return key
 
 
@@ -206,7 +207,7 @@ class Server:
             self.service, _ = self._developers.judge(self._read_service(), None)
         except ConfigError as error:
             own = _entry(options, self.key, f"http://HOST:{options.address(None).port}")
-            raise ConfigError(f"{error}\nThe entry of this server:\n{own}") from None
+            raise ConfigError(f"{error}\nThis server's entry is:\n{own}") from None
         self._by_developers = self.published.releases(self.service.developers)
         self._saved: Mapping[str, Operator] = self._read_known()
         self.known_operators: Mapping[str, Operator] = {**self._saved, **self.service.operators}
@@ -260,8 +261,9 @@ class Server:
             return replace(service, operators=self._listed)
         if not service.operators:
             raise ConfigError(
-                f"chain {self.chain_id}: which key servers? --config (KMS_CONFIG) names the file that lists them "
-                "and the releases, --rpc-url and --registry (KMS_RPC_URL, KMS_REGISTRY) a contract that lists them"
+                f"no key servers are configured for chain {self.chain_id}; pass --config (KMS_CONFIG) with a file "
+                "that lists them and the releases, or --rpc-url and --registry (KMS_RPC_URL, KMS_REGISTRY) with a "
+                "contract that lists them"
             )
         own = service.operators.get(self.id)
         if own is not None and own.public_key != bytes(self.key.verify_key):
@@ -270,7 +272,8 @@ class Server:
                 self.key = _trial_key(self._options)
                 return service
             raise ConfigError(
-                f"{self._options.config}: key server {self.id} has another public_key there than in this home"
+                f"{self._options.config}: the public_key for key server {self.id} does not match the key in this home "
+                "directory"
             )
         return service
 
@@ -287,8 +290,10 @@ class Server:
             self._log.error(
                 "the file names another developer, whose releases are not taken",
                 app=app,
-                what_to_do="sign the new key with the old one: cmkms kms-client hand-over. Or, if the developer asks, "
-                f"run on each machine: {join([*accept, *where, '--', app])}",
+                what_to_do=(
+                    "sign the new key with the old one, using cmkms kms-client hand-over; or, at the developer's "
+                    f"request, run this on every host: {join([*accept, *where, '--', app])}"
+                ),
             )
         return service
 

@@ -57,7 +57,7 @@ class Question(Struct, frozen=True):
         """Verify and decode a response. Raises `PeerError` if it is from another server or for another request."""
         signature, answer = data[:_SIGNATURE_BYTES], data[_SIGNATURE_BYTES:]
         _check(operator, self._signed_part(answer), signature)
-        return ANSWER.unpack(answer, "an answer")
+        return ANSWER.unpack(answer, "a response")
 
     def _signed_part(self, data: bytes) -> bytes:
         return b"cmkms kms answer v2" + hashlib.sha256(_QUESTION.write(self)).digest() + data
@@ -68,17 +68,17 @@ _QUESTION: Final = Record(Question)
 
 def open_question(operators: Mapping[str, Operator], data: bytes) -> Question:
     """Verify and decode a request. Raises `PeerError` unless one of `operators` signed it."""
-    question = _QUESTION.unpack(data[_SIGNATURE_BYTES:], "a question")
+    question = _QUESTION.unpack(data[_SIGNATURE_BYTES:], "a request")
     sender = operators.get(question.sender)
     if sender is None:
-        raise PeerError(f"key server {question.sender} is not in the file here")
+        raise PeerError(f"key server {question.sender} is not in this server's configuration file")
     _check(sender, b"cmkms kms question v2" + data[_SIGNATURE_BYTES:], data[:_SIGNATURE_BYTES])
     return question
 
 
 def _check(operator: Operator, signed: bytes, signature: bytes) -> None:
     if not verify(operator.public_key, signed, signature):
-        raise PeerError(f"not signed with the public_key that the file has for key server {operator.id}")
+        raise PeerError(f"not signed with the configured public_key for key server {operator.id}")
 
 
 class Answer(Struct, frozen=True):

@@ -31,7 +31,7 @@ class Metrics(Collector):
         self._registry = CollectorRegistry()
         self._requests = Counter(
             "cmkms_kms_requests",
-            "Applications' requests, by how they ended.",
+            "Application requests, by path and result.",
             ["path", "result"],
             registry=self._registry,
         )
@@ -60,20 +60,29 @@ class Metrics(Collector):
     def collect(self) -> Iterator[Metric]:
         epoch, status = self._master.current, self._master.status()
         gauges = {
-            "cmkms_kms_has_share": ("1 while this key server has a share of the master key.", epoch is not None),
-            "cmkms_kms_key_lost": ("1 once too few shares of it are left anywhere.", bool(self._master.loss)),
+            "cmkms_kms_has_share": ("1 if this key server has a share of the master key.", epoch is not None),
+            "cmkms_kms_key_lost": (
+                ("1 if too few shares of the master key remain across all key servers."),
+                bool(self._master.loss),
+            ),
             "cmkms_kms_trouble": (
-                "1 while something does not work, as its file, though applications are served.",
+                (
+                    "1 if the server is degraded (for example, by an invalid configuration file) but still "
+                    "serves applications."
+                ),
                 bool(self._trouble()),
             ),
             "cmkms_kms_shares_age_seconds": (
-                "Since the shares were made; 0 without one.",
+                "Age of the current shares; 0 if this key server has none.",
                 0 if epoch is None else time.time() - epoch.since,
             ),
-            "cmkms_kms_renew_seconds": ("How often they are renewed.", status.renew_seconds),
-            "cmkms_kms_shares_needed": ("Key servers with a share that an application needs.", status.needed),
+            "cmkms_kms_renew_seconds": ("Interval between share renewals.", status.renew_seconds),
+            "cmkms_kms_shares_needed": (
+                ("Number of key servers with a share that an application must reach."),
+                status.needed,
+            ),
             "cmkms_kms_shares_connected": (
-                "Key servers with such a share that this one reaches, itself among them.",
+                "Number of key servers with a current share that this one can reach, including itself.",
                 [*status.holders.values()].count(ShareState.PRESENT),
             ),
         }

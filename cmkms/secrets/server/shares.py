@@ -27,10 +27,10 @@ def open_shares(home: Home, operator: str, passphrase: str) -> ShareStore:
     sealer = None
     if passphrase:
         if not is_source(passphrase):
-            raise ConfigError(f"--passphrase: expected its source: {FORMS}")
+            raise ConfigError(f"--passphrase: expected a passphrase source: {FORMS}")
 
         def read(*, again: bool) -> bytes:
-            return read_source(passphrase, home.path, "passphrase of the shares", again=again) or b""
+            return read_source(passphrase, home.path, "passphrase for the shares", again=again) or b""
 
         sealer = OwnSealer("share", operator, KEY_NAME, read)
     store = ShareStore(home, KEY_NAME, read_key_marker(home, KEY_NAME) or KeyMarker(), sealer=sealer)
@@ -53,14 +53,15 @@ def recover_shares(
     """
     store = open_shares(Home(left), operator, passphrase)
     if not store.epochs:
-        raise OperatorError(f"{left}: has no share. Expected the --home of key server {operator}")
+        raise OperatorError(f"{left} contains no share; expected the --home of key server {operator}")
     found = dict[str, Epoch]()
     for share in open_kept(store, group, key_file):
         [owner] = [operator for operator, index in share.holders.items() if index == share.index]
         found[owner] = max(share, found.get(owner, share), key=attrgetter("number"))
     if not found:
         raise OperatorError(
-            f"{left}: has no share for the recovery key {key_file}. Was `recovery` in the configuration file?"
+            f"{left} contains no share for the recovery key {key_file}; check that `recovery` was set in the "
+            "configuration file"
         )
     return {owner: _write(out / f"node-{owner}", epoch) for owner, epoch in found.items()}
 

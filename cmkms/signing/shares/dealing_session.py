@@ -94,9 +94,9 @@ def _check_plan(plan: DealingPlan) -> None:
     receiving = {member.index for member in plan.members} - {0}
     dealing = {dealer.index for dealer in plan.dealers} - {0} if plan.group_key else dealers
     if not len(members) == len(receiving) == len(plan.members) or not 0 < plan.threshold <= len(members):
-        raise ValueError("a plan whose members or threshold cannot be")
+        raise ValueError("the plan has invalid members or an invalid threshold")
     if not len(dealers) == len(dealing) == len(plan.dealers):
-        raise ValueError("a plan whose dealers cannot be")
+        raise ValueError("the plan has invalid dealers")
 
 
 PLAN: Final = Record(DealingPlan, _check_plan)
@@ -117,7 +117,7 @@ def plan_next(
     Raises `ValueError` if there are too few of them. A replica that receives a plan checks it by recomputing it.
     """
     if len({*dealers} & {*old.holders}) < old.threshold or {*dealers} - {*old.holders}:
-        raise ValueError(f"it takes {old.threshold} of the holders {', '.join(sorted(old.holders))}")
+        raise ValueError(f"resharing requires {old.threshold} of the holders {', '.join(sorted(old.holders))}")
     last, receivers = old.last_index, []
     for member in sorted(members):
         if member not in old.holders:
@@ -254,7 +254,7 @@ class DealingSession:
                 if self._is_new(self._boxes, sender, message) and {*self._boxes} >= {*self._index}:
                     self._deal()
             case _Deal(box=box) if box != self._box_key:
-                self._blame(self._me, f"it was restarted: {sender} has another box key of it")
+                self._blame(self._me, f"it was restarted: {sender} used a different encryption key for it")
             case _Deal() if self._me in self._index:
                 if self._is_new(self._deals, sender, message) and {*self._deals} >= {*self._dealers}:
                     self._add_up()
@@ -266,7 +266,7 @@ class DealingSession:
 
     def _is_new(self, received: dict[str, _T], sender: str, message: _T) -> bool:
         if sender in received and received[sender] != message:
-            self._blame(sender, "it sent two different messages, as after a restart")
+            self._blame(sender, "it sent two different messages, possibly because it restarted")
         return received.setdefault(sender, message) is message
 
     # -------------------------------------------------------------------------------------------------- the three steps
@@ -284,7 +284,7 @@ class DealingSession:
             try:
                 sealed = SealedBox(PublicKey(box)).encrypt(share)
             except CryptoError:
-                self._blame(member, "nothing can be encrypted for its box key")
+                self._blame(member, "its encryption key is invalid")
                 return
             self._send([member], _Deal(commitments, proof, box, sealed))
 
@@ -299,7 +299,7 @@ class DealingSession:
                 share = self._open(dealer, deal)
                 public = {index: commitment_at(group, deal.commitments, index) for index in self._index.values()}
                 if group.base(share) != public[mine]:
-                    raise ValueError("the share that it sent does not fit its commitments")  # noqa: TRY301
+                    raise ValueError("the share that it sent does not match its commitments")  # noqa: TRY301
             except ValueError as error:
                 self._blame(dealer.id, str(error))
                 return
@@ -317,7 +317,7 @@ class DealingSession:
             self._key = b""
         if not self._key or self._key != (plan.group_key or self._key):
             # Each part is valid on its own, so the last dealer must have chosen its part based on the others.
-            self._blame("", "the new shares are not those of this key")
+            self._blame("", "the new shares do not belong to this key")
             return
         digests = tuple(hashlib.sha256(b"".join(self._deals[dealer].commitments)).digest() for dealer in self._dealers)
         self._send(self._parties, _Dealt(digests, self._prove(self._share, self._public[mine], b"member")))
@@ -326,16 +326,16 @@ class DealingSession:
         """Decrypt and return a dealer's share. Raises `ValueError` if any part of its message is invalid."""
         group, threshold = self._group, self.plan.threshold
         if len(deal.commitments) != threshold:
-            raise ValueError(f"it made {len(deal.commitments)} commitments for a threshold of {threshold}")
+            raise ValueError(f"it sent {len(deal.commitments)} commitments for a threshold of {threshold}")
         for commitment in deal.commitments:
             group.check_element(commitment)
         if dealer.public_share and deal.commitments[0] != dealer.public_share:
-            raise ValueError("it did not use its present share")
+            raise ValueError("it did not use its current share")
         self._check(deal.proof, deal.commitments[0], dealer.id, b"dealer")
         try:
             share = SealedBox(self._box).decrypt(deal.sealed) if self._box is not None else b""
         except CryptoError:
-            raise ValueError("the share that it sent cannot be opened") from None
+            raise ValueError("the share that it sent cannot be decrypted") from None
         group.check_scalar(share)
         return share
 
@@ -343,7 +343,7 @@ class DealingSession:
         """Compare the members' digests, and complete the session if they all match."""
         first = min(self._index)
         if others := [member for member, dealt in self._dealt.items() if len(dealt.digests) != len(self._dealers)]:
-            self._blame(others[0], "it names other dealers")
+            self._blame(others[0], "it reported a different set of dealers")
             return
         for member, dealt in self._dealt.items():
             for dealer, one, other in zip(self._dealers, dealt.digests, self._dealt[first].digests, strict=True):
@@ -404,7 +404,7 @@ class DealingSession:
         group.check_scalar(proof.response)
         challenge = self._challenge(public, proof.commitment, prover, role)
         if group.base(proof.response) != group.combine(proof.commitment, group.scale(challenge, public)):
-            raise ValueError("it does not prove that it knows its share")
+            raise ValueError("it failed to prove that it knows its share")
 
     def _challenge(self, public: bytes, commitment: bytes, prover: str, role: bytes) -> bytes:
         parts = [b"cmkms knows v1", role, self.id, prover.encode(), public, commitment]

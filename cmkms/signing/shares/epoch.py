@@ -158,7 +158,7 @@ def decode_epoch(data: bytes) -> Epoch:
             | {"public_shares": {at: bytes.fromhex(share) for at, share in body["public_shares"].items()}}
         )
     except (ValueError, KeyError, TypeError, ValidationError):
-        raise ValueError("damaged: its checksum does not fit") from None
+        raise ValueError("corrupt: checksum mismatch") from None
 
 
 def _checksum(body: Any) -> str:

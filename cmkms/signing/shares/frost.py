@@ -85,7 +85,7 @@ class Signing:
     """One message and the commitments of all its signers."""
 
     def __init__(self, group_key: bytes, message: bytes, signatories: Signatories, roster: bytes = b"") -> None:
-        """Bind the signing to `roster`, so that shares for different rosters never form a signature.
+        """Bind the signing to `roster`, so that shares bound to different values never form a signature.
 
         Raises `ValueError` if the signatories are unsorted or contain duplicates.
         """
@@ -94,7 +94,7 @@ class Signing:
         self._commitments = dict(signatories)
         self._indices = tuple(self._commitments)
         if self._indices != tuple(sorted({at for at, _ in signatories})) or len(self._indices) != len(signatories):
-            raise ValueError("the signatories are not in order, each once")
+            raise ValueError("the signatories are unsorted or contain duplicates")
         encoded = b"".join([ED25519.scalar(at) + hiding + binding for at, (hiding, binding) in signatories])
         self.digest: Final = group_key + _hash(b"msg" + message) + _hash(b"com" + encoded + roster)
         """Identifies the message, its signers and their commitments."""

@@ -204,7 +204,9 @@ class Sharing(Dealing):
         if member not in self._held.connected:
             return "away"
         held = sorted(self._held.of(member), key=lambda epoch: epoch.number)
-        numbers = [f"{epoch.number} (not all have it yet)" if epoch.staged else f"{epoch.number}" for epoch in held]
+        numbers = [
+            (f"{epoch.number} (not all holders have it yet)") if epoch.staged else f"{epoch.number}" for epoch in held
+        ]
         return f"set {', '.join(numbers)}" if numbers else "no share"
 
     # -------------------------------------------------------------------------------------------- called on peer events
@@ -285,7 +287,7 @@ class Sharing(Dealing):
         if not self.under_way and not changing and now >= self._next_try:
             plan = self._plan_due()
             if isinstance(plan, DealingPlan):
-                self._begin(plan, "by schedule")
+                self._begin(plan, "on schedule")
                 return
             self._next_try = now + LOOK_SECONDS
             self.why = plan
@@ -303,7 +305,7 @@ class Sharing(Dealing):
         plan = self._plan_next(self.listed.members)
         if isinstance(plan, Problem):
             raise OperatorError(plan)
-        self._begin(plan, "by `cmkms shares renew`")
+        self._begin(plan, "with `cmkms shares renew`")
 
     def put_into_shares(self) -> None:
         """Split the whole key that every replica holds into shares. The command must be run on each host.
@@ -327,7 +329,10 @@ class Sharing(Dealing):
         """Set the threshold for future epochs, or 0 for the default. Raises `OperatorError` on failure."""
         count = len(self.listed.members)
         if threshold and not count // 2 < threshold <= count:
-            raise OperatorError(f"expected {majority(count)} to {count}: a majority of the {count} at least")
+            raise OperatorError(
+                f"expected {majority(count)} to {count}: the threshold must be at least a majority of the {count} "
+                "replicas"
+            )
         failure = self._write(lambda: self._store.mark(replace(self._store.marker, threshold=threshold, why=why)))
         self._send_list(self._connected)
         if failure:
@@ -337,7 +342,7 @@ class Sharing(Dealing):
         """Delete the old epoch that rule 4 in `holdings.py` retains. Raises `OperatorError` on failure."""
         kept = self._held.kept
         if kept is None:
-            raise OperatorError("no old shares are kept here")
+            raise OperatorError("this replica has no old shares to delete")
         failure = self._write(lambda: self._store.wipe(kept.id))
         self._choose_epoch()
         self._announce()
@@ -370,7 +375,7 @@ class Sharing(Dealing):
             return plan
         # Several replicas run the same command, so randomize which one starts.
         if self._ports.clock() >= self._refused_at + AGAIN_SECONDS and not self._ports.random(1)[0] % len(takers):
-            self._begin(plan, "by `cmkms cluster change`")
+            self._begin(plan, "with `cmkms cluster change`")
         return self._refusal or DealingUnderWay()
 
     # --------------------------------------------------------------------------------------------------------- schedule
@@ -459,7 +464,7 @@ class Sharing(Dealing):
             return
         if self._started_by[1] != name:
             # We do not know who started it: that replica runs an older release, or chose not to tell us.
-            self._started_by = "somebody", name, f"as {member} tells"
+            self._started_by = "somebody", name, f"according to {member}"
         self._open(plan)
 
     def _begin(self, plan: DealingPlan, why: str) -> None:
@@ -505,7 +510,8 @@ class Sharing(Dealing):
             needed = f"{plan.threshold} of {len(plan.members)}"
             self._log.info("shares are renewed", chain=self.key_id, holders=holders, needed=needed, asked=asked)
             self._ports.on_dealt(
-                f"{holders} get new shares of the key of {self.key_id}, {needed} sign: asked for by {asked}"
+                f"{holders} are receiving new shares of the key for {self.key_id} (threshold {needed}), requested by "
+                f"{asked}"
             )
 
     def _finish(self, outcome: Made | Failed) -> None:
@@ -562,7 +568,7 @@ class Sharing(Dealing):
         if self._write(lambda: self._store.use(epoch.id)):
             return
         self._log.info(
-            "the key is in new shares",
+            "switched to the new shares",
             chain=self.key_id,
             epoch=epoch.number,
             needed=f"{epoch.threshold} of {len(epoch.holders)}",
@@ -598,7 +604,7 @@ class Sharing(Dealing):
             for epoch in outdated:
                 self._write(partial(self._store.wipe, epoch.id))
             if not self._store.epochs:
-                self._log.info("the key is in other hands: the share of it that was here is wiped", chain=self.key_id)
+                self._log.info("no longer a share holder; the local share was wiped", chain=self.key_id)
             self._write(lambda: self._store.drop_sealed(outdated[-1].number + 1))
             self._choose_epoch()
             self._announce()

@@ -116,7 +116,7 @@ class SharedKey(SigningKey):
         extension = request.vote.extension
         message = extension_of(granted, extension)
         if message is None:
-            raise BrokenInvariantError("an extension belongs to a precommit for a block")
+            raise BrokenInvariantError("only a precommit for a block can have an extension")
         if message in self._extended:
             take(self._extended[message])
             return

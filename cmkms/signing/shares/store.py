@@ -64,7 +64,7 @@ def read_key_marker(home: Home, key_id: KeyId) -> KeyMarker | None:
         return None
     except (ValueError, KeyError, TypeError):
         raise OperatorError(
-            f"{path}: is damaged; restore it from the backup, or copy it from another replica"
+            f"{path} is corrupt; restore it from your backup, or copy it from another replica"
         ) from None
 
 
@@ -122,11 +122,13 @@ class ShareStore:
 
     def _unsealed(self, content: bytes, path: Path) -> bytes:
         if self._sealer is None:
-            raise OperatorError(f"{path}: is encrypted; config.toml has to name its passphrase, in [encrypted-file]")
+            raise OperatorError(f"{path} is encrypted; configure its passphrase under [encrypted-file] in config.toml")
         try:
             return self._sealer.open(content, path)
         except SecretFileError as error:
-            raise OperatorError(f"{error}. Of a damaged one, remove the file: a renewal brings another share") from None
+            raise OperatorError(
+                f"{error}. If the file is corrupt, remove it, and the next resharing will provide a new share"
+            ) from None
 
     def check_disk(self) -> None:
         """Raise `DiskError` if there would be no room to store a new epoch."""
@@ -147,7 +149,7 @@ class ShareStore:
 
     def disown(self, epoch: Epoch) -> None:
         """Ignore a share that belongs to another replica. Its file is deleted when the next epoch is stored."""
-        self.damage.append(f"{self._paths.pop(epoch.id)}: is another replica's share, or was changed")
+        self.damage.append(f"{self._paths.pop(epoch.id)} is another replica's share, or has been modified")
         self.epochs = tuple(other for other in self.epochs if other is not epoch)
         self.staged -= {epoch.id}
 
@@ -225,7 +227,9 @@ def open_kept(store: ShareStore, group: Group, key_file: Path) -> list[Epoch]:
     try:
         box = SealedBox(PrivateKey(bytes.fromhex(read_secret(key_file, _MAX_KEY_BYTES).decode())))
     except (ValueError, CryptoError):
-        raise OperatorError(f"{key_file}: is no recovery key, as `cmkms shares recovery-key` writes it") from None
+        raise OperatorError(
+            f"{key_file} is not a recovery key; expected a file written by `cmkms shares recovery-key`"
+        ) from None
     found = list[Epoch | None]()
     for sealed in store.sealed():
         with suppress(ValueError, CryptoError):  # another holder could have sent anything
@@ -249,4 +253,4 @@ def overwrite(path: Path) -> None:
             os.fsync(file.fileno())
         path.unlink()
     except OSError as error:
-        raise DiskError(f"{path}: could not be wiped: {error.strerror}") from error
+        raise DiskError(f"cannot wipe {path}: {error.strerror}") from error
