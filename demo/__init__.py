@@ -1,3 +1,3 @@
-"""`make demo`: the signer shown at work to whoever has just cloned the repository. No part of the product."""
+"""`make demo`: a live demonstration of failover and double-sign protection. It is not part of the package."""
 
 __all__: list[str] = []

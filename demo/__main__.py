@@ -1,4 +1,4 @@
-"""`python -m demo`: an interrupt ends it in good order from the first import on."""
+"""Entry point of `python -m demo`, which handles interrupts cleanly even while it is still importing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The command: chooses the validator, runs the show, clears everything away, exits 0 if every promise was kept."""
+"""The demo's command line: choose the node, run the demo, clean up, and exit with 0 if every check passed."""
 
 from __future__ import annotations
 
@@ -31,25 +31,26 @@ _EXIT_INTERRUPTED: Final = 130
 
 
 def arguments(argv: list[str]) -> argparse.Namespace:
-    """Read the command line."""
     parser = argparse.ArgumentParser(
         prog="python -m demo",
-        description="Three replicas of cmkms sign for a validator; one is killed, one is stopped.",
+        description="Run three cmkms replicas for a validator while one is killed and another is stopped.",
     )
-    parser.add_argument("--seconds", type=float, default=18.0, help="how long the chain runs (18)")
+    parser.add_argument("--seconds", type=float, default=18.0, help="how long to run the chain (default: 18)")
     parser.add_argument(
-        "--replicas", type=_replicas, default=_DEFAULT_REPLICAS, help="how many sign together; 1 signs alone"
+        "--replicas", type=_replicas, default=_DEFAULT_REPLICAS, help="cluster size; 1 runs a standalone replica"
     )
-    parser.add_argument("--transport", choices=["tcp", "unix"], default="tcp", help="how node and signer speak (tcp)")
-    parser.add_argument("--plain", action="store_true", help="plain lines also in a terminal")
-    parser.add_argument("--simulated", action="store_true", help="the simulated node, even with cometbft on PATH")
-    parser.add_argument("--node", type=Path, metavar="FILE", help="this cometbft as the node")
-    parser.add_argument("--build-node", action="store_true", help=f"{COMETBFT} as the node, built by Go")
+    parser.add_argument(
+        "--transport", choices=["tcp", "unix"], default="tcp", help=("transport to the node (default: tcp)")
+    )
+    parser.add_argument("--plain", action="store_true", help="print plain lines, even on a terminal")
+    parser.add_argument("--simulated", action="store_true", help="use the simulated node, even if cometbft is on PATH")
+    parser.add_argument("--node", type=Path, metavar="FILE", help="use this cometbft executable as the node")
+    parser.add_argument("--build-node", action="store_true", help=f"build {COMETBFT} with Go and use it as the node")
     return parser.parse_args(argv)
 
 
 def _replicas(text: str) -> int:
-    """An odd number that one machine can show."""
+    """Parse a cluster size that is small enough to run on one machine."""
     number = int(text)
     if number not in _REPLICAS:
         raise argparse.ArgumentTypeError(f"{number}: expected {', '.join(map(str, _REPLICAS))}")
@@ -57,10 +58,10 @@ def _replicas(text: str) -> int:
 
 
 def choose_node(wanted: argparse.Namespace, console: Console) -> Path | None:
-    """The real node's executable, or None for the simulated one. Raises NotBuiltError, or FileNotFoundError."""
+    """Return the real node's executable, or None to use the simulated node."""
     if wanted.build_node:
         if cached(COMETBFT) is None and shutil.which("go"):
-            console.print(f"building {COMETBFT}, this once: a minute or two ...", highlight=False)
+            console.print(f"building {COMETBFT} (first run only; this takes a minute or two) ...", highlight=False)
         return build(COMETBFT)
     if wanted.node is not None and shutil.which(wanted.node) is None:
         raise FileNotFoundError(f"--node {wanted.node}: no such executable")
@@ -69,7 +70,7 @@ def choose_node(wanted: argparse.Namespace, console: Console) -> Path | None:
 
 
 async def perform(stage: Stage, story: Story, view: View, node: Path | None, transport: str) -> None:
-    """Run the show and refresh the view beside it."""
+    """Run the demo while refreshing the view."""
     address = "tcp://127.0.0.1:0" if transport == "tcp" else f"unix://{stage.directory}/node.sock"
     play = simulated.play(stage, story, address) if node is None else real_node.play(stage, story, address, node)
     show = asyncio.create_task(play)
@@ -83,7 +84,7 @@ async def perform(stage: Stage, story: Story, view: View, node: Path | None, tra
 
 
 def main(argv: list[str]) -> int:
-    """Run the demo; returns its exit code: 0 all kept, 1 something was not, 2 it could not begin, 130 interrupted."""
+    """Run the demo and return its exit code: 0 on success, 1 on failure, 2 if it cannot start, 130 on Ctrl-C."""
     wanted, console = arguments(argv), Console()
     try:
         node = choose_node(wanted, console)
@@ -97,7 +98,7 @@ def main(argv: list[str]) -> int:
         try:
             asyncio.run(perform(stage, story, view, node, wanted.transport))
         except (asyncio.CancelledError, KeyboardInterrupt):
-            story.tell("interrupted; everything is cleared away")
+            story.tell("interrupted; cleaning up")
             return _EXIT_INTERRUPTED
         except (NodeSideError, OSError, RuntimeError, subprocess.SubprocessError) as error:
             story.broken.append(str(error))

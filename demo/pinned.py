@@ -1,6 +1,6 @@
-"""Programs of CometBFT at pinned versions, built by Go into a cache when they are wanted.
+"""Build pinned versions of CometBFT's programs with Go on demand, and cache them.
 
-Nothing is built that was not asked for, and nothing is put anywhere else.
+Nothing is installed outside the cache directory.
 """
 
 from __future__ import annotations
@@ -19,27 +19,27 @@ PRIV_VAL_SERVER: Final = "priv_val_server@v0.38.27"
 
 _PACKAGES: Final = "github.com/cometbft/cometbft/cmd/"
 _CACHE: Final = Path(os.environ.get("CMKMS_TEST_CACHE") or Path(__file__).resolve().parents[1] / ".cache" / "go-bin")
-"""One folder per program and version. The tests against real nodes use the same, by the same variable."""
+"""The cache, with one directory per program and version. The real-node tests share it."""
 
 _BUILD_SECONDS: Final = 900
-"""A cold build downloads and compiles for a minute or two on a small machine."""
+"""Build timeout. A cold build takes a minute or two on a small machine."""
 
 
 class NotBuiltError(RuntimeError):
-    """The program is not here and cannot be built; the text says why and what to do."""
+    """The program is not cached and cannot be built. The message explains why and what to do."""
 
 
 def cached(program: str) -> Path | None:
-    """The executable of `name@version` if it was built before."""
+    """Return the cached executable for `name@version`, if there is one."""
     path = _CACHE / program / program.partition("@")[0]
     return path if os.access(path, os.X_OK) else None
 
 
 def build(program: str) -> Path:
-    """The executable of `name@version`, built by `go install` if it was not yet.
+    """Return the executable for `name@version`, building it with `go install` if it is not cached.
 
     Raises:
-        NotBuiltError: there is no Go, or the build failed.
+        NotBuiltError: If Go is not installed or the build fails.
     """
     ready = cached(program)
     if ready is not None:
@@ -47,7 +47,7 @@ def build(program: str) -> Path:
     go = shutil.which("go")
     if go is None:
         raise NotBuiltError(
-            f"{program} has to be built by Go, and there is no `go` on PATH: see https://go.dev/doc/install"
+            f"building {program} requires Go, but there is no `go` on PATH; see https://go.dev/doc/install"
         )
     _CACHE.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=_CACHE, prefix=f"{program}.") as scratch:
@@ -58,7 +58,7 @@ def build(program: str) -> Path:
                 command, env=environment, capture_output=True, text=True, timeout=_BUILD_SECONDS, check=False
             )
         except subprocess.TimeoutExpired as error:
-            raise NotBuiltError(f"`{' '.join(command)}` did not end within {_BUILD_SECONDS} s") from error
+            raise NotBuiltError(f"`{' '.join(command)}` timed out after {_BUILD_SECONDS} s") from error
         if done.returncode:
             raise NotBuiltError(f"`{' '.join(command)}` failed:\n{done.stderr.strip()}")
         target = _CACHE / program / program.partition("@")[0]

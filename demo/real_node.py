@@ -1,6 +1,6 @@
-"""The demo with a real CometBFT node: a sole validator's chain whose key lies with cmkms and nowhere else.
+"""The demo with a real CometBFT node: a single-validator chain whose key is held only by cmkms.
 
-Heights come from the node's RPC, and each commit's signature is verified here by the judge's own code.
+Heights come from the node's RPC endpoint, and the judge independently verifies the signature in each commit.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ __all__ = ["play"]
 _POLL_SECONDS: Final = 0.03
 _RPC_SECONDS: Final = 5.0
 _STANDSTILL_SECONDS: Final = 15.0
-"""Without a block for so long, the chain has stopped for good."""
+"""How long without a block before the chain is considered halted."""
 
 _BLOCK_SIGNED: Final = 2
-"""`block_id_flag` of a commit signature for the block (`types/block.go`)."""
+"""The `block_id_flag` of a commit signature that votes for the block (`types/block.go`)."""
 
 _SETTINGS: Final = {
     "p2p": {"pex": "false", "addr_book_strict": "false", "laddr": '"tcp://127.0.0.1:0"'},
@@ -46,11 +46,11 @@ _SETTINGS: Final = {
         "timeout_commit": '"80ms"',
     },
 }
-"""About ten blocks a second, and no word to anybody else."""
+"""Node settings for about ten blocks per second, with peer discovery disabled."""
 
 
 class _Node:
-    """A CometBFT node with the built-in key-value store, its files in the stage's directory."""
+    """A CometBFT node that runs the built-in key-value application in the stage's directory."""
 
     def __init__(self, executable: Path, stage: Stage, address: str) -> None:
         self.address = address.replace("127.0.0.1:0", f"127.0.0.1:{free_port()}")
@@ -100,12 +100,12 @@ class _Node:
 
 
 async def play(stage: Stage, story: Story, address: str, executable: Path) -> None:
-    """Run the whole show into `story`. Raises RuntimeError when the node or its chain stops."""
-    story.unit, story.cost_unit = "block", "the longest time without a block"
-    story.measured_by = "as the replicas' logs say"
+    """Run the demo, recording it in `story`. Raises RuntimeError if the node exits or the chain halts."""
+    story.unit, story.cost_unit = "block", "longest gap between blocks"
+    story.measured_by = "from the replicas' logs"
     node = await asyncio.to_thread(_Node, executable, stage, address)
     story.validator = f"{executable.name} at {node.address}"
-    story.tell(f"{executable.name} init: a chain of one validator")
+    story.tell(f"{executable.name} init: created a single-validator chain")
     pub_key = await stage.prepare(node.address, story, node.key_file)
     node.key_file.unlink()
     try:
@@ -116,10 +116,10 @@ async def play(stage: Stage, story: Story, address: str, executable: Path) -> No
 
 
 async def _watch(node: _Node, stage: Stage, story: Story, pub_key: bytes) -> None:
-    """Follow the chain while the script is performed."""
+    """Follow the chain while the script runs."""
 
     async def strike(member: str) -> None:
-        # The block in the making, and with bad luck the next, may have been signed before: the one after was not.
+        # The current block, and possibly the next, may already be signed. The one after that cannot be.
         height = await _height(node)
         stage.crash(story, member, f"at height {height}", resumes_at=height + 3)
         if stage.replicas == 1:
@@ -139,14 +139,14 @@ async def _watch(node: _Node, stage: Stage, story: Story, pub_key: bytes) -> Non
 
 
 async def _heights(node: _Node, stage: Stage, story: Story, pub_key: bytes) -> AsyncGenerator[int]:
-    """Look at the chain again and again, judge every commit, and yield the height. Raises RuntimeError if it stops."""
+    """Poll the chain, verify every commit and yield the height. Raises RuntimeError if the chain halts."""
     oracle, journals = Oracle([stage.chain_id]), [_journal(log_file) for log_file in stage.log_files]
     seen, moved_at = 0, time.monotonic()
     while True:
         height, now = await _height(node), time.monotonic()
         if height > seen:
             if not seen:
-                story.tell("the first block: the node has no key any more, cmkms signed it", Tone.GOOD)
+                story.tell("first block committed: cmkms signed it, and the node no longer has the key", Tone.GOOD)
                 story.signing_since = moved_at = now
             story.advance(height, now, now - moved_at)
             moved_at = now
@@ -154,7 +154,7 @@ async def _heights(node: _Node, stage: Stage, story: Story, pub_key: bytes) -> A
                 _judge(story, oracle, await _commit(node, one), stage.chain_id, pub_key)
             seen = height
         if node.ended or now - moved_at > _STANDSTILL_SECONDS:
-            raise RuntimeError(f"the chain stands still at height {seen}\n{_tail(node.log_file)}")
+            raise RuntimeError(f"the chain is halted at height {seen}\n{_tail(node.log_file)}")
         for journal in journals:
             story.latencies += next(journal)
         yield height
@@ -162,7 +162,7 @@ async def _heights(node: _Node, stage: Stage, story: Story, pub_key: bytes) -> A
 
 
 async def _height(node: _Node) -> int:
-    """The newest block's height; 0 until the node answers."""
+    """Return the latest block height, or 0 until the node responds."""
     try:
         status = await asyncio.to_thread(_rpc, f"{node.rpc}/status")
     except (OSError, HTTPException):
@@ -177,14 +177,14 @@ async def _commit(node: _Node, height: int) -> dict[str, Any]:
 
 
 def _rpc(url: str) -> dict[str, Any]:
-    """What the node's RPC answers to a GET."""
+    """Return the JSON response to a GET request."""
     with urllib.request.urlopen(url, timeout=_RPC_SECONDS) as response:  # noqa: S310 - our own node
         answer: dict[str, Any] = json.load(response)
     return answer
 
 
 def _judge(story: Story, oracle: Oracle, commit: dict[str, Any], chain_id: str, pub_key: bytes) -> None:
-    """Hand a commit's precommit to the oracle, as if it had been seen on the signer's wire."""
+    """Pass a commit's precommit to the oracle as if it had been observed on the signer connection."""
     (signature,) = commit["signatures"]
     if signature["block_id_flag"] != _BLOCK_SIGNED:
         story.broken.append(f"height {commit['height']} was committed without the validator's signature")
@@ -202,13 +202,13 @@ def _judge(story: Story, oracle: Oracle, commit: dict[str, Any], chain_id: str, 
 
 
 def _time(text: str) -> Time:
-    """RFC 3339 in UTC with up to nine decimals, which is more than datetime keeps."""
+    """Parse an RFC 3339 UTC timestamp with nanosecond precision, which `datetime` cannot represent."""
     whole, _, fraction = text.removesuffix("Z").partition(".")
     return Time(int(datetime.fromisoformat(f"{whole}+00:00").timestamp()), int(fraction.ljust(9, "0") or 0))
 
 
 def _journal(log_file: Path) -> Iterator[list[float]]:
-    """The milliseconds of the signatures that the signer's log has told since the last look; never ends."""
+    """Tail a replica's log, yielding the latencies in milliseconds of the signatures since the last iteration."""
     with log_file.open(encoding="utf-8", errors="replace") as log:
         rest = ""
         while True:

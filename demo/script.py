@@ -1,6 +1,6 @@
-"""What is done to the replicas while the chain runs, in order: one is killed, comes back, another is stopped politely.
+"""The demo's fault schedule: kill the leader, restart it, then stop another replica gracefully.
 
-The same for a simulated and a real node; only who strikes, and when exactly, is theirs.
+The schedule is the same for simulated and real nodes, which only differ in how they time the kill.
 """
 
 from __future__ import annotations
@@ -16,22 +16,22 @@ __all__ = ["Strike", "all_of_it", "is_over"]
 
 _KILL_AT: Final = 0.2
 _STOP_AT: Final = 0.55
-"""Shares of the show after which the leader is killed, and another replica is stopped."""
+"""The fractions of the demo after which the leader is killed and another replica is stopped."""
 
 _ABSENCE: Final = 0.1
-"""The share of the show for which a replica stays away: the chain goes on without it meanwhile."""
+"""The fraction of the demo for which a replica stays down while the chain continues without it."""
 
 Strike = Callable[[str], Awaitable[None]]
-"""Kills the named replica at a moment of its choosing; returns once the chain has been seen to cope, or not to."""
+"""Kills the named replica at a suitable moment, and returns once the effect on the chain is known."""
 
 
 def all_of_it(stage: Stage, story: Story, strike: Strike) -> tuple[Coroutine[None, None, None], ...]:
-    """What has to run beside the chain from its first block on: the script, and who watches the replicas."""
+    """Return the tasks to run alongside the chain from its first block: the script and the status watcher."""
     return _perform(stage, story, strike), stage.watch(story)
 
 
 def is_over(story: Story, tasks: Sequence[asyncio.Task[None]]) -> bool:
-    """Whether the script, begun as the first of `tasks`, and the time are over. Raises what any of them raised."""
+    """Return whether the script (the first of `tasks`) and the time have both ended, re-raising any task's error."""
     for task in tasks:
         if task.done():
             task.result()
@@ -39,7 +39,7 @@ def is_over(story: Story, tasks: Sequence[asyncio.Task[None]]) -> bool:
 
 
 async def _perform(stage: Stage, story: Story, strike: Strike) -> None:
-    """Run the whole script. Raises SignerProcessError where a replica does not come back."""
+    """Run the script, raising SignerProcessError if a replica does not restart."""
     await _until(story, _KILL_AT)
     await stage.look(story)
     killed = await stage.holder()
@@ -59,7 +59,7 @@ async def _perform(stage: Stage, story: Story, strike: Strike) -> None:
 
 
 async def _another(stage: Stage, killed: str) -> str:
-    """Whom to stop: who serves the node, or else who leads, or else anybody, but not the same one again."""
+    """Choose a replica other than `killed` to stop, preferring the one that serves the node, then the leader."""
     for member in (await stage.served_by(), await stage.holder(), *stage.cluster.members):
         if member is not None and member != killed:
             return member

@@ -1,7 +1,7 @@
-"""`python -m demo.secrets`: operators who hold one key together, and an application that opens its secret by it.
+"""`make demo-secrets`: key servers share a master key, and an application uses it to decrypt its secret.
 
-Three servers make the key; one is killed; the shares are renewed; a fourth server joins, and a first one leaves. The
-same ciphertext opens each time.
+Three servers generate the key. One is then killed, the shares are renewed, a fourth server joins and the first one
+leaves. The same ciphertext is decrypted after every step.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _SECRET: Final = b"DATABASE_PASSWORD=swordfish"
 
 
 class Operators:
-    """Their servers, in one temporary folder."""
+    """A set of key server processes in one temporary directory."""
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.config = folder, folder / "kms.toml"
@@ -41,12 +41,12 @@ class Operators:
         self.encrypted_env = ""
         self.http = httpx.Client(timeout=5, trust_env=False)
         self.more = ""
-        """What else their file says, behind the release."""
+        """Extra text to append to the configuration file, after the release."""
         self.options: list[str] = []
-        """What every server is given besides."""
+        """Extra command-line options for every server."""
 
     def write_config(self, *listed: int) -> None:
-        """List these operators, in the file that all of them read."""
+        """Write the shared configuration file with these servers."""
         for one in listed:
             if one not in self.ports:
                 with socket.create_server(("127.0.0.1", 0)) as free:
@@ -69,13 +69,13 @@ class Operators:
             self.running[one] = subprocess.Popen(command, stderr=log)
 
     def kill(self, one: int, number: signal.Signals = signal.SIGKILL) -> None:
-        """End a server."""
+        """Stop a server with a signal."""
         process = self.running.pop(one)
         process.send_signal(number)
         process.wait()
 
     def epoch(self, one: int) -> dict[str, object]:
-        """What a server says of the key; nothing while it has no share."""
+        """Return a server's description of the master key, which is empty while it has no share."""
         with contextlib.suppress(httpx.HTTPError):
             answer = self.http.get(f"http://127.0.0.1:{self.ports[one]}/pubkey")
             if answer.status_code == httpx.codes.OK:
@@ -83,7 +83,7 @@ class Operators:
         return {}
 
     def wait(self, what: str, is_so: Callable[[list[dict[str, object]]], bool]) -> dict[str, object]:
-        """Wait until this is so of what all running servers say. Raises RuntimeError."""
+        """Wait until all running servers agree and their reports satisfy `is_so`, or raise RuntimeError."""
         end = time.monotonic() + _PATIENCE_SECONDS
         while time.monotonic() < end:
             reported = [self.epoch(one) for one in self.running]
@@ -93,10 +93,10 @@ class Operators:
                 break
             time.sleep(0.2)
         logs = "".join(path.read_text() for path in sorted(self.folder.glob("*.log")))
-        raise RuntimeError(f"waited in vain: {what}\n{logs}")
+        raise RuntimeError(f"timed out waiting for {what}\n{logs}")
 
     def close(self) -> None:
-        """Leave nothing behind."""
+        """Stop the servers and delete their files."""
         self.http.close()
         for one in [*self.running]:
             self.kill(one)
@@ -112,8 +112,8 @@ def _perform(operators: Operators) -> None:
     def application() -> None:
         secrets = KMSClient(config=operators.config).retrieve_secrets(_APP, _DIGEST)
         if secrets.env != _SECRET:
-            raise RuntimeError("the application's secret is another one")
-        tell(f"  the application proves what it runs, and opens its secret: {secrets.env.decode()}")
+            raise RuntimeError("the application decrypted the wrong secret")
+        tell(f"  the application authenticates and decrypts its secret: {secrets.env.decode()}")
 
     operators.write_config(1, 2, 3)
     for one in (1, 2, 3):
@@ -121,20 +121,20 @@ def _perform(operators: Operators) -> None:
     tell("three servers: cmkms kms-server --node-id N --port PORT --chain-id 31337 --dkg-at 0")
     first = operators.wait("a master key", lambda _: True)
     key = str(first["master_public_key"])
-    tell(f"they hold a master key that none of them has: {key[:16]}..., {first['threshold']} of 3")
+    tell(f"they generated a shared master key that no single server holds: {key[:16]}..., {first['threshold']} of 3")
     operators.encrypted_env = KMSClient(config=operators.config).encrypt(_APP, _SECRET)
     operators.write_config(1, 2, 3)
-    tell(f"a secret encrypted to the application: {operators.encrypted_env[:24]}..., now in its release")
+    tell(f"a secret is encrypted to the application and added to its release: {operators.encrypted_env[:24]}...")
     time.sleep(1)
     application()
 
     operators.kill(1)
-    tell("kill -9 to server 1")
+    tell("kill -9 server 1")
     application()
     operators.start(1)
     version = int(str(first["version"]))
     reported = operators.wait("a renewal", lambda reported: int(str(reported[0]["version"])) > version)
-    tell(f"server 1 is back, and the shares are renewed: epoch {reported['version']}; stolen older ones are worthless")
+    tell(f"server 1 is back and the shares are renewed (epoch {reported['version']}), so any stolen ones are useless")
     application()
 
     operators.write_config(1, 2, 3, 4)
@@ -150,25 +150,25 @@ def _perform(operators: Operators) -> None:
     end = time.monotonic() + _PATIENCE_SECONDS
     while [*(operators.folder / "node-1").rglob("share-*")]:
         if time.monotonic() > end:
-            raise RuntimeError("server 1 has left, and keeps its share")
+            raise RuntimeError("server 1 has left, but still has its share")
         time.sleep(0.2)
-    tell(f"server 1 has left, and wiped its share: {reported['threshold']} of 3")
+    tell(f"server 1 has left and wiped its share: {reported['threshold']} of 3")
     operators.kill(1, signal.SIGTERM)
     application()
     if reported["master_public_key"] != key:
-        raise RuntimeError("the master key is another one")
-    tell("the master public key was the same all the time")
+        raise RuntimeError("the master key has changed")
+    tell("the master public key never changed")
 
 
 def main() -> int:
-    """Run the demo; returns 0 if everything went as told."""
+    """Run the demo, and return 0 if every check passed."""
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     operators = Operators(Path(tempfile.mkdtemp(prefix="cmkms-secrets-")))
     try:
         _perform(operators)
     except (CmkmsError, RuntimeError) as error:
-        print(f"NOT as promised: {error}")
+        print(f"FAILED: {error}")
         return 1
     except KeyboardInterrupt:
         return 130

@@ -1,4 +1,4 @@
-"""The demo without a node: the judge's simulated node plays a sole validator's chain, and its oracle watches."""
+"""The demo with a simulated node: the judge runs a single-validator chain, and its oracle checks every response."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ from judge.values import MessageType, Time, Vote
 __all__ = ["play"]
 
 _PLAN: Final = ChainPlan(heights=None, block_seconds=0.1, late_round_every=25)
-"""Ten blocks a second; now and then a height needs a second round."""
+"""Ten blocks per second, with an occasional second round."""
 
 _PREVOTE_STEP: Final = 2
 _CONNECT_SECONDS: Final = 10.0
 
 _ANOTHER_ROUND: Final = 999
-"""The seeded chain's block of a round that it never reaches: some other block."""
+"""A round that the chain never reaches, used to derive a conflicting block ID."""
 
 
 async def play(stage: Stage, story: Story, address: str) -> None:
-    """Run the whole show into `story`.
+    """Run the demo, recording it in `story`.
 
     Raises:
-        NodeSideError: the signer did not come, or the chain did not go on.
-        SignerProcessError: a replica did not come up, or not come back.
+        NodeSideError: If the signer does not connect or the chain halts.
+        SignerProcessError: If a replica does not start or restart.
     """
     oracle = Oracle([stage.chain_id])
     async with SimulatedNode(address, stage.chain_id, name="demo", witness=oracle) as node:
@@ -41,8 +41,10 @@ async def play(stage: Stage, story: Story, address: str) -> None:
         pub_key = await stage.prepare(node.address, story)
         await node.endpoint.wait_served(_CONNECT_SECONDS)
         if await node.boot() != pub_key:
-            raise RuntimeError("the signer answers another public key than that of its key file")
-        story.tell("the node is connected: proposal, prevote, precommit, height after height", Tone.GOOD)
+            raise RuntimeError("the signer's public key does not match its key file")
+        story.tell(
+            "the node is connected and requests a proposal, a prevote and a precommit for every height", Tone.GOOD
+        )
         story.signing_since = time.monotonic()
         blow = _Blow(stage, story, node)
         tasks = [asyncio.create_task(one) for one in script.all_of_it(stage, story, blow.strike)]
@@ -55,7 +57,7 @@ async def play(stage: Stage, story: Story, address: str) -> None:
 
 
 async def _run(node: SimulatedNode, story: Story, oracle: Oracle, blow: _Blow, tasks: list[asyncio.Task[None]]) -> None:
-    """Play the chain until the script and the time are over."""
+    """Run the chain until the script has finished and the time is up."""
     async with aclosing(run_chain(node, _PLAN)) as chain:
         async for step in chain:
             _note(story, step, oracle)
@@ -66,7 +68,7 @@ async def _run(node: SimulatedNode, story: Story, oracle: Oracle, blow: _Blow, t
 
 
 class _Blow:
-    """The kill: asked for by the script, struck by the chain right after a prevote, when it hurts most."""
+    """Kills a replica at the worst moment, immediately after a prevote has been signed."""
 
     def __init__(self, stage: Stage, story: Story, node: SimulatedNode) -> None:
         self._stage = stage
@@ -76,12 +78,12 @@ class _Blow:
         self._fallen = asyncio.Event()
 
     async def strike(self, victim: str) -> None:
-        """Have it fall after the next prevote, and wait until it has."""
+        """Schedule the kill for after the next prevote, and wait for it."""
         self._victim = victim
         await self._fallen.wait()
 
     async def fall(self, signed: StepSigned) -> None:
-        """If it was asked for: kill, and ask whoever is left for a second prevote where one was signed."""
+        """If a kill is scheduled, carry it out and then request a conflicting prevote."""
         if self._victim is None or self._fallen.is_set():
             return
         self._stage.crash(self._story, self._victim, f"after the prevote at {signed.hrs}")
@@ -91,10 +93,10 @@ class _Blow:
         self._fallen.set()
 
     async def _tempt(self, signed: StepSigned) -> None:
-        """A double sign, if anybody obeys."""
+        """Request a conflicting prevote, which would be a double-sign if it were signed."""
         other = block_id(signed.hrs.height, _ANOTHER_ROUND)
-        asked = "the survivors are" if self._stage.replicas > 1 else "started again, it is"
-        asked += f" asked for another block at {signed.hrs}"
+        asked = "the survivors are" if self._stage.replicas > 1 else "after restarting, it is"
+        asked += f" asked to sign a different block at {signed.hrs}"
         begun = time.monotonic()
         try:
             await self._node.sign_vote(

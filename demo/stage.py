@@ -1,4 +1,4 @@
-"""Sets the scene and clears it away: a temporary directory, replicas of cmkms in it, and nothing left of either."""
+"""Set up and tear down the demo's cluster: cmkms replicas in a temporary directory."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from judge.signer_process import CmkmsProcess, SignerProcessError
 __all__ = ["Stage"]
 
 _READY_SECONDS: Final = 60.0
-"""Three on a quiet machine; a busy one has its time."""
+"""Startup timeout. About 3 s is enough on an idle machine."""
 
 _POLL_SECONDS: Final = 0.02
 
 _LOOK_SECONDS: Final = 0.2
-"""How often the replicas are asked for their status: often enough to be called live, too seldom to slow them."""
+"""Status polling interval, short enough to look live without slowing the replicas."""
 
 
 class Stage:
-    """A directory and the replicas in it. As a context manager it leaves no process and no file behind."""
+    """A temporary directory and the replicas in it. As a context manager, it cleans up all processes and files."""
 
     def __init__(self, chain_id: str, replicas: int) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="cmkms-demo-"))
@@ -49,58 +49,62 @@ class Stage:
 
     @property
     def cluster(self) -> CmkmsCluster:
-        """The replicas. Raises RuntimeError before `prepare`."""
+        """The replicas. Raises RuntimeError if `prepare` has not been called."""
         if self._cluster is None:
-            raise RuntimeError("no signer on this stage yet")
+            raise RuntimeError("the stage has not been prepared")
         return self._cluster
 
     @property
     def log_files(self) -> list[Path]:
-        """Where the replicas write their logs."""
+        """The replicas' log files."""
         return [self.cluster.replica(member).log_file for member in self.cluster.members]
 
     async def prepare(self, address: str, story: Story, key_file: Path | None = None) -> bytes:
-        """Homes, a key, `cmkms start` for each replica; returns the public key once the cluster can sign."""
+        """Create the homes and the key, start the replicas, and return the public key once the cluster can sign."""
         cluster = CmkmsCluster(self.directory, self.chain_id, [address], replicas=self.replicas)
         self._cluster, self._address = cluster, address
         await asyncio.to_thread(cluster.make_homes)
-        each = f"--peer ID=HOST:PORT ..., for each of {', '.join(cluster.members)}" if self.replicas > 1 else "--alone"
+        each = (
+            f"--peer ID=HOST:PORT ..., for each of {', '.join(cluster.members)}"
+            if self.replicas > 1
+            else "--standalone"
+        )
         story.tell(f"cmkms init {each}")
         pub_key = await asyncio.to_thread(cluster.give_key, key_file)
         if key_file is None:
             story.tell("cmkms key generate" + ("; every replica gets a copy" if self.replicas > 1 else ""))
         else:
-            story.tell("the validator's key moved from the node's home to the signer")
+            story.tell("moved the validator's key from the node's home to the signer")
         begun = time.monotonic()
         cluster.start_all()
         peers = " --peer ID=HOST:PORT ..." if self.replicas > 1 else ""
         story.tell(f"cmkms start --never-signed {self.chain_id} --allow-unsafe-disk{peers}")
-        story.tell("  --never-signed: the key is new, as only its operator can know")
-        story.tell("  --allow-unsafe-disk: the guards lie in a temporary folder here")
+        story.tell("  --never-signed: the operator declares that the key is new")
+        story.tell("  --allow-unsafe-disk: this demo keeps the guards in a temporary directory")
         await self.wait_ready()
         await self.look(story)
         activated = "guards activated together" if self.replicas > 1 else "guard activated"
         story.tell(f"ready after {time.monotonic() - begun:.1f} s: {self.replicas} {activated}", Tone.GOOD)
-        story.tell(f"to look at meanwhile: http://{cluster.replica(cluster.members[-1]).http_addr}/")
+        story.tell(f"status page: http://{cluster.replica(cluster.members[-1]).http_addr}/")
         return pub_key
 
     async def wait_ready(self) -> None:
-        """Wait until every replica that runs sees the others and can sign. Raises SignerProcessError."""
+        """Wait until every running replica is connected to the others and can sign, or raise SignerProcessError."""
         living, deadline = self.cluster.alive, time.monotonic() + _READY_SECONDS
-        # Looked at from here, one look in a thread at a time: a thread that waits would outlive an interrupt.
+        # Poll from here rather than waiting in a thread, which would outlive an interrupt.
         while not await asyncio.to_thread(self.cluster.ready):
             if self.cluster.alive != living or time.monotonic() > deadline:
-                raise SignerProcessError(f"the replicas do not come up:\n{self.cluster.logs()}")
+                raise SignerProcessError(f"the replicas did not start:\n{self.cluster.logs()}")
             await asyncio.sleep(_POLL_SECONDS)
 
     async def watch(self, story: Story) -> None:
-        """Keep the story's lines about the replicas true, until cancelled."""
+        """Keep the story's replica states up to date until canceled."""
         while True:
             await self.look(story)
             await asyncio.sleep(_LOOK_SECONDS)
 
     async def look(self, story: Story) -> None:
-        """Ask every replica how it is, and tell of a new leader."""
+        """Query every replica's status, and report a change of leader."""
         before = story.holder
         cluster = self.cluster
         statuses = await asyncio.to_thread(cluster.statuses)
@@ -109,10 +113,10 @@ class Stage:
             self._line(cluster.replica(member), statuses.get(member), holder) for member in cluster.members
         )
         if self.replicas > 1 and holder is not None and holder.id != before:
-            story.tell(f"{holder.id} leads (term {holder.term})")
+            story.tell(f"{holder.id} is the leader (term {holder.term})")
 
     def crash(self, story: Story, member: str, where: str, *, resumes_at: int = 0) -> None:
-        """`kill -9` to one replica. An answer at height `resumes_at` or above proves that the others go on."""
+        """Kill a replica with SIGKILL. A response at height `resumes_at` or above proves that signing has resumed."""
         replica = self.cluster.replica(member)
         pid, title = replica.pid, self._title(story, member)
         replica.kill()
@@ -121,7 +125,7 @@ class Stage:
         story.outages.append(Outage(f"kill -9 of {title}", resumes_at, over=True))
 
     async def stop(self, story: Story, member: str) -> None:
-        """SIGTERM to one replica, and wait for its end."""
+        """Stop a replica with SIGTERM and wait for it to exit."""
         replica = self.cluster.replica(member)
         title = self._title(story, member)
         story.tell(f"SIGTERM {replica.pid}: {title}", Tone.CRASH)
@@ -131,25 +135,25 @@ class Stage:
         took = await asyncio.to_thread(replica.terminate)
         outage.over = True
         if replica.exit_code:
-            story.broken.append(f"{member} ended with exit code {replica.exit_code} after SIGTERM")
-        story.tell(f"{member} ended by itself after {took * 1e3:.0f} ms, exit code {replica.exit_code}")
+            story.broken.append(f"{member} exited with code {replica.exit_code} after SIGTERM")
+        story.tell(f"{member} shut down in {took * 1e3:.0f} ms, exit code {replica.exit_code}")
 
     async def restart(self, story: Story, member: str) -> None:
-        """Start one replica again if it does not run, as a supervisor would, and wait until it is back."""
+        """Restart a replica if it is not running, as a supervisor would, and wait until it is ready."""
         self._gone.pop(member, None)
         begun = time.monotonic()
         if not self.cluster.replica(member).alive:
             self.cluster.start(member)
         await self.wait_ready()
-        story.tell(f"{member} started again, back at work after {time.monotonic() - begun:.1f} s")
+        story.tell(f"{member} restarted and was ready after {time.monotonic() - begun:.1f} s")
 
     async def served_by(self) -> str | None:
-        """Which replica the node is connected to."""
+        """Return the replica that the node is connected to."""
         return await asyncio.to_thread(self.cluster.connected_to, self._address)
 
     async def holder(self) -> str:
-        """Who leads; waits until somebody does."""
-        while (holder := await asyncio.to_thread(self.cluster.holder)) is None:  # noqa: ASYNC110 - others' state
+        """Return the leader, waiting until there is one."""
+        while (holder := await asyncio.to_thread(self.cluster.holder)) is None:  # noqa: ASYNC110 - polls other processes
             await asyncio.sleep(_POLL_SECONDS)
         return holder
 
@@ -167,7 +171,7 @@ class Stage:
         )
 
     def _title(self, story: Story, member: str) -> str:
-        """A replica's name, and whether it leads and serves the node, as last seen."""
+        """Return a replica's name and its last known roles."""
         if self.replicas == 1:
             return "the signer"
         line = next((line for line in story.replicas if line.id == member), None)

@@ -1,4 +1,4 @@
-"""What has happened so far in a demo: written by whoever drives it, read by whoever shows it."""
+"""The record of a demo run, which the drivers write and the views read."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ __all__ = ["Event", "Outage", "ReplicaLine", "ReplicaState", "Story", "Tone"]
 
 
 class Tone(StrEnum):
-    """How an event feels; the values are rich styles."""
+    """The tone of an event, as a Rich style."""
 
     PLAIN = "default"
     GOOD = "green"
@@ -21,7 +21,7 @@ class Tone(StrEnum):
 
 
 class ReplicaState(StrEnum):
-    """What a replica does, in words for the reader."""
+    """A replica's process state, as displayed."""
 
     STARTING = "starting"
     UP = "up"
@@ -31,7 +31,7 @@ class ReplicaState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """Something worth a line: seconds since the beginning, text, tone."""
+    """One line of the demo's output. `at` is the number of seconds since the start."""
 
     at: float
     text: str
@@ -40,7 +40,7 @@ class Event:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaLine:
-    """One replica at a glance. `serves`: the node is connected to it; `watermark`: its guard's height/round/step."""
+    """A summary of one replica. `serves` means that the node is connected to it."""
 
     id: str
     state: ReplicaState
@@ -52,10 +52,10 @@ class ReplicaLine:
 
 @dataclass(slots=True)
 class Outage:
-    """One replica taken away, and what that cost the validator.
+    """The loss of one replica, and what it cost the validator.
 
-    `cost` is the longest time (s) that the chain stood still for one answer, or one block, from the blow until the
-    first answer at height `resumes_at` or above after the replica was gone (`over`).
+    `cost` is the longest wait in seconds for a response or a block. It is measured from the fault until the first
+    response at height `resumes_at` or above after the replica has exited (`over`).
     """
 
     label: str
@@ -67,12 +67,15 @@ class Outage:
 
 @dataclass(slots=True)
 class Story:
-    """The demo so far.
+    """The demo's state so far. All times are from CLOCK_MONOTONIC.
 
-    `length` is how long the chain shall run (s), from `signing_since` on (CLOCK_MONOTONIC, as all moments here).
-    `answered` holds the moments of signatures or blocks, `latencies` the milliseconds they took,
-    `verified` how many signatures were verified independently, `violations` what the oracle holds against them,
-    `broken` whatever else went wrong.
+    Attributes:
+        length: How many seconds the chain runs, starting at `signing_since`.
+        answered: The time of each signature or block.
+        latencies: The latency of each signature, in milliseconds.
+        verified: The number of signatures that were verified independently.
+        violations: The violations that the oracle found.
+        broken: Any other failures.
     """
 
     title: str
@@ -89,8 +92,8 @@ class Story:
     first_height: int = 0
     height: int = 0
     unit: str = "signature"
-    cost_unit: str = "the longest wait for an answer"
-    measured_by: str = "as the node waits"
+    cost_unit: str = "longest wait for a signature"
+    measured_by: str = "measured at the node"
     verified: int = 0
     refusals: int = 0
     double_signs: int = 0
@@ -98,57 +101,57 @@ class Story:
     broken: list[str] = field(default_factory=list[str])
 
     def tell(self, text: str, tone: Tone = Tone.PLAIN) -> None:
-        """Add an event that happens now."""
+        """Record an event at the current time."""
         self.events.append(Event(self.elapsed, text, tone))
 
     @property
     def elapsed(self) -> float:
-        """Seconds since the beginning."""
+        """Seconds since the start."""
         return time.monotonic() - self.began
 
     @property
     def count(self) -> str:
-        """How many signatures or blocks there were, in words."""
+        """The number of signatures or blocks, with its unit."""
         return f"{len(self.answered)} {self.unit}" + ("" if len(self.answered) == 1 else "s")
 
     @property
     def progress(self) -> float:
-        """How much of the show is over, from 0 to 1 and beyond."""
+        """The fraction of the demo that has elapsed, which may exceed 1."""
         return 0.0 if self.signing_since is None else (time.monotonic() - self.signing_since) / self.length
 
     @property
     def holder(self) -> str:
-        """Who leads; empty if nobody is known to."""
+        """The leader's ID, or an empty string if it is unknown."""
         return next((replica.id for replica in self.replicas if replica.leads), "")
 
     @property
     def went_on(self) -> bool:
-        """Whether a replica was taken away, and the chain has gone on each time."""
+        """Whether there has been an outage, and the chain has resumed after each one."""
         return bool(self.outages) and all(outage.settled for outage in self.outages)
 
     @property
     def good(self) -> bool:
-        """Whether every promise was kept so far, and the chain survived."""
+        """Whether the chain has survived and every check has passed so far."""
         return self.went_on and not (self.violations or self.broken or self.double_signs)
 
     @property
     def heights(self) -> int:
-        """How many heights the chain has gone through."""
+        """The number of heights that the chain has advanced through."""
         return self.height - self.first_height + 1 if self.first_height else 0
 
     @property
     def latency(self) -> Distribution:
-        """Percentiles of the latencies, in ms."""
+        """The latency distribution, in milliseconds."""
         return Distribution.of(self.latencies)
 
     def waited(self, seconds: float) -> None:
-        """The chain stood still for so long: outages that are not settled are charged with it."""
+        """Charge a pause in the chain to every outage that is still open."""
         for outage in self.outages:
             if not outage.settled:
                 outage.cost = max(outage.cost, seconds)
 
     def advance(self, height: int, at: float, waited: float) -> None:
-        """The chain got a signature or block at this height, at this moment, after `waited` seconds."""
+        """Record a signature or block that arrived at time `at`, after a wait of `waited` seconds."""
         self.first_height = self.first_height or height
         self.height = max(self.height, height)
         self.answered.append(at)
@@ -157,4 +160,4 @@ class Story:
             if outage.over and not outage.settled and height >= outage.resumes_at:
                 outage.settled = True
                 cost = f"{self.cost_unit}: {outage.cost * 1e3:.0f} ms"
-                self.tell(f"the chain goes on at height {height}; {cost}", Tone.GOOD)
+                self.tell(f"the chain resumes at height {height}; {cost}", Tone.GOOD)

@@ -1,4 +1,4 @@
-"""Shows a story: alive in a terminal, as plain lines anywhere else. Reads the story and changes nothing in it."""
+"""Display a demo run, as a live panel on a terminal or as plain lines elsewhere."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ __all__ = ["LiveView", "PlainView", "View", "show_summary"]
 
 _BARS: Final = "▁▂▃▄▅▆▇█"
 _BAR_SAMPLES: Final = 34
-"""With its figures beside it a row fits into a terminal of 80 columns."""
+"""Number of bars in the latency chart, chosen so that the row fits in 80 columns."""
 _PLAIN_EVERY_SECONDS: Final = 2.0
 _LABEL_WIDTH: Final = 13
 
 _FACT_LINES: Final = 7
-"""Lines of the frame that are neither replicas nor events."""
+"""The number of lines in the panel other than replicas and events."""
 
 
 class PlainView:
-    """One line for each event, and one for the chain every two seconds."""
+    """Prints one line per event, and a chain summary every two seconds."""
 
     def __init__(self, story: Story, console: Console) -> None:
         self._story = story
@@ -36,7 +36,7 @@ class PlainView:
         self._next = 0.0
 
     def refresh(self) -> None:
-        """Print what is new."""
+        """Print any new events."""
         story = self._story
         for event in story.events[self._told :]:
             self._console.print(_event_line(event), soft_wrap=True)
@@ -46,13 +46,13 @@ class PlainView:
             self._console.print(f"{story.elapsed:6.1f} s  {_chain_text(story)}", highlight=False, soft_wrap=True)
 
     def close(self) -> None:
-        """Print what is left."""
+        """Print the remaining events."""
         self._next = float("inf")
         self.refresh()
 
 
 class LiveView:
-    """A frame that is drawn anew a few times a second."""
+    """A panel that is redrawn several times a second."""
 
     def __init__(self, story: Story, console: Console) -> None:
         self._story = story
@@ -61,11 +61,11 @@ class LiveView:
         self._live.start()
 
     def refresh(self) -> None:
-        """Draw the frame."""
+        """Redraw the panel."""
         self._live.update(self._frame(), refresh=True)
 
     def close(self) -> None:
-        """Leave the events on the screen, in place of the frame."""
+        """Replace the panel with the full list of events."""
         self._live.stop()
         for event in self._story.events:
             self._console.print(_event_line(event), soft_wrap=True)
@@ -78,13 +78,13 @@ class LiveView:
             facts.add_row("" if number else "signer", _replica_text(replica))
         facts.add_row("height", _height_text(story))
         facts.add_row("latency", _latency_text(story))
-        facts.add_row("double signs", Text(str(story.double_signs), style=_tone(good=not story.double_signs)))
+        facts.add_row("double-signs", Text(str(story.double_signs), style=_tone(good=not story.double_signs)))
         facts.add_row("", ProgressBar(total=1.0, completed=min(story.progress, 1.0), width=_BAR_SAMPLES))
         events = Group(*(_event_line(event) for event in story.events[-self._room() :]))
         return Panel(Group(facts, events), title=story.title, title_align="left", border_style="cyan")
 
     def _room(self) -> int:
-        """Lines left for events: a frame that is higher than the terminal would be cut at its end."""
+        """Return the number of lines available for events, so that the panel fits in the terminal."""
         return max(1, self._console.height - _FACT_LINES - len(self._story.replicas))
 
 
@@ -92,19 +92,19 @@ View = PlainView | LiveView
 
 
 def show_summary(story: Story, console: Console) -> None:
-    """The last word: what was signed, what each blow cost, and the oracle's verdict."""
+    """Print the summary: what was signed, what each outage cost, and the oracle's result."""
     latency = story.latency
     table = _grid()
     table.add_row("heights", f"{story.heights} ({story.first_height} to {story.height})")
-    table.add_row("signatures", f"{story.verified}, each verified by a second implementation")
+    table.add_row("signatures", f"{story.verified}, each verified by an independent implementation")
     table.add_row("latency", f"p50 {latency.p50:.2f} ms, p99 {latency.p99:.2f} ms ({story.measured_by})")
     for number, outage in enumerate(story.outages):
         table.add_row("" if number else "outages", _outage_text(story, outage))
     if story.refusals:
-        table.add_row("refused", f"{story.refusals} attempt at a second signature")
-    table.add_row("double signs", str(story.double_signs))
-    verdict = "every promise kept" if story.good else "NOT as promised"
-    table.add_row("verdict", Text(verdict, style=_tone(good=story.good)))
+        table.add_row("refused", f"{story.refusals} attempted double-sign")
+    table.add_row("double-signs", str(story.double_signs))
+    verdict = "all checks passed" if story.good else "FAILED"
+    table.add_row("result", Text(verdict, style=_tone(good=story.good)))
     for line in (*story.violations, *story.broken):
         table.add_row("", Text(line, style=Tone.BAD))
     console.print(Panel(table, title="summary", title_align="left", border_style=_tone(good=story.good)))
@@ -123,12 +123,12 @@ def _tone(*, good: bool) -> Tone:
 
 def _outage_text(story: Story, outage: Outage) -> Text:
     if not outage.settled:
-        return Text(f"{outage.label}: the chain did not go on", style=Tone.BAD)
+        return Text(f"{outage.label}: the chain did not resume", style=Tone.BAD)
     return Text(f"{outage.label}:\n  {story.cost_unit} {outage.cost * 1e3:.0f} ms")
 
 
 def _replica_text(replica: ReplicaLine) -> Text:
-    """Such as `node-1  pid 4711  guard at 120/0/3  leader  node`."""
+    """Format a replica's row, such as `node-1  pid 4711  guard at 120/0/3  leader  node`."""
     if replica.state is not ReplicaState.UP:
         tone = Tone.PLAIN if replica.state is ReplicaState.STARTING else Tone.CRASH
         return Text(f"{replica.id}  {replica.state}", style=tone)
@@ -143,9 +143,9 @@ def _event_line(event: Event) -> Text:
 
 def _chain_text(story: Story) -> str:
     parts = [f"height {story.height}"]
-    parts += [f"leader {story.holder or 'nobody'}"] if len(story.replicas) > 1 else []
+    parts += [f"leader {story.holder or 'none'}"] if len(story.replicas) > 1 else []
     parts += [f"p50 {story.latency.p50:.2f} ms"] if story.latencies else []
-    return ", ".join([*parts, f"double signs {story.double_signs}"])
+    return ", ".join([*parts, f"double-signs {story.double_signs}"])
 
 
 def _height_text(story: Story) -> Text:
@@ -162,7 +162,7 @@ def _latency_text(story: Story) -> Text:
 
 
 def _bars(samples: Sequence[float]) -> str:
-    """The latest samples as bars, the highest of them full."""
+    """Render the latest samples as bars, scaled to the largest."""
     latest = samples[-_BAR_SAMPLES:]
     top = max(latest)
     return "".join(_BARS[min(int(sample / top * len(_BARS)), len(_BARS) - 1)] for sample in latest)
