@@ -1,8 +1,8 @@
-"""`python -m benchmarks.application_burst [APPLICATIONS]`: many applications ask three key servers in the same second.
+"""Benchmark a burst of applications that request their secrets from three key servers in the same second.
 
-All come from one address, as from behind a NAT, with tokens and RSA keys that were made beforehand. Their own work with
-the answers is not timed: real ones have machines of their own. Prints how long they waited, and what a request costs a
-server.
+All requests come from one address, as they would from behind a NAT, and use tokens and RSA keys generated in advance.
+Client-side processing is not timed, since real applications run on their own hosts. Reports the waiting time and the
+servers' CPU time per request.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from demo.secrets import Operators
 _APP, _DIGEST, _SECRET = "shop", "sha256:shop-image", b"DATABASE_PASSWORD=swordfish"
 _NEEDED: Final = 2
 _KEYS: Final = 50
-"""To a server each request is the first of its key. More would take minutes to make."""
+"""Number of RSA keys to reuse. Servers do not cache them, and generating more would take minutes."""
 _OK: Final = 200
 _PATIENCE_SECONDS: Final = 60.0
 
@@ -59,7 +59,7 @@ def _new_key(_number: int) -> bytes:
 
 @dataclass
 class _Application:
-    """One that starts: its key, what it sends, and what it was answered."""
+    """A starting application: its key, its request and the responses it has received."""
 
     key: rsa.RSAPrivateKey
     request: bytes
@@ -68,7 +68,7 @@ class _Application:
     answers: Mapping[str, Part] = field(default_factory=dict)
 
     async def start(self, urls: list[str]) -> None:
-        """Ask until enough servers have answered, as the client does."""
+        """Poll until enough servers have responded, as the real client does."""
         begun = time.monotonic()
         asking = Polling(urls, self._ask, _PATIENCE_SECONDS)
         self.answers = await asking.until(_enough) or {}
@@ -88,11 +88,11 @@ class _Application:
             self.told_to_wait += 1
             raise BusyError("busy", int(lines["retry-after"]))
         if f" {_OK} ".encode() not in head.partition(b"\r\n")[0]:
-            raise UnavailableError(f"cut off, or refused: {body[:200]!r}")
+            raise UnavailableError(f"truncated or refused: {body[:200]!r}")
         return read_json_as(body, Part)
 
     def has_secret(self) -> bool:
-        """Tell whether the answers hold the right secret."""
+        """Return whether the responses decrypt to the expected secret."""
         oaep = padding.OAEP(padding.MGF1(SHA256()), SHA256(), None)
         joined = Joining(_APP, b"", lambda sealed: self.key.decrypt(sealed, oaep)).join(self.answers, _NEEDED)
         return joined is not None and decrypt(_APP, joined.key, from_base64(joined.encrypted_env)) == _SECRET
@@ -136,7 +136,7 @@ async def _start_all(applications: list[_Application], urls: list[str]) -> None:
 
 
 def main(count: int) -> int:
-    """Measure; returns 0 if every application got its secret."""
+    """Run the benchmark, and return 0 if every application got its secret."""
     issuer = rsa.generate_private_key(65537, 2048)
     applications = _prepare(count, issuer)
     operators = Operators(Path(tempfile.mkdtemp(prefix="cmkms-burst-")))
@@ -161,11 +161,9 @@ def main(count: int) -> int:
         operators.close()
     waits = sorted(one.waited for one in applications)
     good = sum(one.has_secret() for one in applications)
-    print(f"{good} of {count} applications have their secret; {sum(one.told_to_wait for one in applications)} x 429")
-    print(f"they waited {waits[count // 2]:.1f} s (median), {waits[-1]:.1f} s (the last)")
-    print(
-        "processor time of the servers:", ", ".join(f"{one:.1f} s, {one / count * 1000:.1f} ms each" for one in costs)
-    )
+    print(f"{good} of {count} applications got their secret; {sum(one.told_to_wait for one in applications)} x 429")
+    print(f"waiting time: {waits[count // 2]:.1f} s median, {waits[-1]:.1f} s maximum")
+    print("server CPU time:", ", ".join(f"{one:.1f} s, {one / count * 1000:.1f} ms each" for one in costs))
     return int(good < count)
 
 

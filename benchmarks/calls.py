@@ -1,6 +1,6 @@
-"""How many functions cmkms calls for a signature, and while nobody asks: the same on a busy machine as on a quiet one.
+"""Count the function calls that cmkms makes per signature and while idle, a measure that is independent of load.
 
-Three replicas run in this process, under virtual time, on simulated disks and links. What encrypts is not among it.
+Three replicas run in this process, in virtual time, on simulated disks and links. Encryption is not included.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ IDLE_SECONDS = 10
 
 
 def calls(work: Callable[[], object]) -> int:
-    """Return how many calls the code of cmkms makes meanwhile. What the simulation asks it is not among them."""
+    """Return the number of calls that cmkms makes during `work`, excluding calls from the simulator into cmkms."""
     profile = cProfile.Profile()
     profile.runcall(work)
     count = 0
     for (file, _, _), (*_, callers) in pstats.Stats(profile).stats.items():  # type: ignore[attr-defined]
-        if file.startswith(SOURCE) or file == "~":  # "~": a built-in function
+        if file.startswith(SOURCE) or file == "~":  # "~" marks a built-in function
             count += sum(times[1] for (caller, _, _), times in callers.items() if caller.startswith(SOURCE))
     return count
 
 
 def main() -> None:
-    """Print a line for a whole key, and one for a key in shares."""
+    """Print the counts for a whole key and for key shares."""
     for name, threshold in (("whole key", 0), ("key shares", 2)):
         with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as folder:
             cluster = Cluster(Path(folder), threshold=threshold).up()
@@ -46,9 +46,9 @@ def main() -> None:
             warm_up = 3 * WARM_UP_HEIGHTS
             for request in asked[:warm_up]:
                 cluster.ask(request)
-            signing = calls(lambda: [cluster.ask(request) for request in asked[warm_up:]])  # noqa: B023 - called here
-            idle = calls(lambda: cluster.run(IDLE_SECONDS))  # noqa: B023 - called here
-        print(f"{name}: {signing / (3 * HEIGHTS):.0f} a signature, {idle / IDLE_SECONDS:.0f} a second without requests")
+            signing = calls(lambda: [cluster.ask(request) for request in asked[warm_up:]])  # noqa: B023 - called immediately
+            idle = calls(lambda: cluster.run(IDLE_SECONDS))  # noqa: B023 - called immediately
+        print(f"{name}: {signing / (3 * HEIGHTS):.0f} per signature, {idle / IDLE_SECONDS:.0f} per second when idle")
 
 
 if __name__ == "__main__":

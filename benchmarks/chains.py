@@ -1,6 +1,6 @@
-"""How much one cluster of three replicas takes for 1, 10 and 100 chains, at the same number of votes a second for each.
+"""Benchmark a three-replica cluster with 1, 10 and 100 chains, at the same total vote rate.
 
-Pauses alone make every signer slower, so one chain is measured at the rate of all of them together, too. See README.md.
+Idle gaps slow down any signer, so the single chain is driven at the combined rate of all the others. See README.md.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ from tests.support.ports import free_port
 REPLICAS = 3
 READY_SECONDS = 180.0
 SETTLE_SECONDS = 4.0
-"""After its first signature, a replica still loads its HTTP server."""
+"""Time for a replica to load its HTTP server, which it does after its first signature."""
 _TICKS = os.sysconf("SC_CLK_TCK")
 
 
 class Cluster:
-    """Three replicas with the same key for each chain, whose node is at the address in `nodes`."""
+    """Three replicas that use one key for every chain in `nodes`, which maps chain IDs to node addresses."""
 
     def __init__(self, folder: Path, nodes: dict[str, str]) -> None:
         first, *_ = nodes
-        peers = [f"--node=kms-{number}=127.0.0.1:{free_port()}" for number in range(REPLICAS)]
+        peers = [f"--replica=kms-{number}=127.0.0.1:{free_port()}" for number in range(REPLICAS)]
         addr = f"--validator-addr={nodes[first]}"
         run_cmkms("cluster", "init", "--out", str(folder), "--chain-id", first, addr, "--generate-key", *peers)
         self.homes = [folder / f"kms-{number}" for number in range(REPLICAS)]
@@ -55,14 +55,14 @@ class Cluster:
         self.running: list[subprocess.Popen[bytes]] = []
 
     def start(self) -> None:
-        """Start all at once."""
+        """Start all the replicas at once."""
         for home in self.homes:
             log = (home / "log").open("ab")
             words = (*CMKMS, "start", "--home", str(home), "--http-addr", f"127.0.0.1:{free_port()}", *self._new)
             self.running.append(subprocess.Popen(words, stdout=log, stderr=log, stdin=subprocess.DEVNULL))
 
     def stop(self) -> None:
-        """End what was started."""
+        """Kill all the replicas."""
         for process in self.running:
             process.kill()
             process.wait()
@@ -72,7 +72,7 @@ class Cluster:
         return all(len([*home.glob("priv/born/*.json")]) == chains for home in self.homes)
 
     def cpu_seconds(self) -> float:
-        """What all replicas have used so far."""
+        """Return the total CPU time that the replicas have used."""
         used = 0.0
         for process in self.running:
             fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
@@ -80,7 +80,7 @@ class Cluster:
         return used
 
     def megabytes(self) -> float:
-        """What a replica has in memory, at the median."""
+        """Return the median resident memory of the replicas."""
         sizes = []
         for process in self.running:
             found = Path(f"/proc/{process.pid}/status").read_text()
@@ -102,7 +102,7 @@ async def _vote_on(node: SimulatedNode, votes: int, pause: float, delay: float, 
 
 
 async def measure(chains: int, a_second: float, seconds: float) -> dict[str, float]:
-    """Have so many chains ask for so many votes a second, all together."""
+    """Measure `chains` chains that together request `a_second` votes per second."""
     oracle = Oracle(None, extensions=False)
     with tempfile.TemporaryDirectory(prefix="cmkms-chains-") as folder:
         async with AsyncExitStack() as stack:
@@ -133,7 +133,7 @@ async def measure(chains: int, a_second: float, seconds: float) -> dict[str, flo
             await asyncio.gather(*jobs)
             spent, took = cluster.cpu_seconds() - used, time.monotonic() - begun
             if oracle.double_signs or oracle.refused:
-                raise SystemExit(f"{oracle.double_signs} signed twice, {oracle.refused} refused")
+                raise SystemExit(f"{oracle.double_signs} double-signs, {oracle.refused} refused")
             seen = Distribution.of([one * 1000 for one in taken])
             return {
                 "chains": chains,
@@ -147,7 +147,7 @@ async def measure(chains: int, a_second: float, seconds: float) -> dict[str, flo
 
 
 async def _seconds_until_dialled(address: str, delay: float) -> float:
-    """Listen at an address after `delay`, as a starting node does, and time the first connection."""
+    """Start listening after `delay`, like a starting node, and time the first connection."""
     await asyncio.sleep(delay)
     dialled = asyncio.Event()
 
@@ -165,7 +165,7 @@ async def _seconds_until_dialled(address: str, delay: float) -> float:
 
 
 async def measure_unreachable(chains: int, scheme: str, seconds: float) -> str:
-    """Measure a cluster whose nodes are all down, then how soon it reaches each node that starts."""
+    """Measure a cluster whose nodes are all down, and then how quickly it connects to each node that starts."""
     with tempfile.TemporaryDirectory(prefix="cmkms-chains-") as folder:
         addresses = {
             f"chain-{number}": f"unix://{folder}/{number}" if scheme == "unix" else f"tcp://127.0.0.1:{free_port()}"
@@ -186,16 +186,16 @@ async def measure_unreachable(chains: int, scheme: str, seconds: float) -> str:
         finally:
             cluster.stop()
     return (
-        f"{chains} chains, {scheme}: {share:.1%} of a core per replica; a starting node is dialled after "
-        f"{median(waits) * 1000:.0f} ms at the median, {max(waits) * 1000:.0f} ms at most"
+        f"{chains} chains, {scheme}: {share:.1%} of a core per replica; time to connect to a starting node: "
+        f"{median(waits) * 1000:.0f} ms median, {max(waits) * 1000:.0f} ms maximum"
     )
 
 
 def main() -> None:
-    """Measure and print, beside each other."""
+    """Run the benchmark and print a table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--chains", type=int, nargs="*", default=[1, 10, 100])
-    parser.add_argument("--votes", type=float, default=98.0, help="votes a second of all chains together")
+    parser.add_argument("--votes", type=float, default=98.0, help="total votes per second across all chains")
     parser.add_argument("--seconds", type=float, default=20.0)
     parser.add_argument("--json", type=Path)
     parser.add_argument("--unreachable", choices=("tcp", "unix"), help="measure with every node down instead")
@@ -205,7 +205,7 @@ def main() -> None:
             print(asyncio.run(measure_unreachable(chains, given.unreachable, given.seconds)))
         return
     rows = [asyncio.run(measure(chains, given.votes, given.seconds)) for chains in given.chains]
-    out = Table(title="One cluster for many chains", title_justify="left", box=box.SIMPLE_HEAD, padding=(0, 0, 0, 1))
+    out = Table(title="One cluster, many chains", title_justify="left", box=box.SIMPLE_HEAD, padding=(0, 0, 0, 1))
     for heading in ("chains", "votes/s", "p50 ms", "p99 ms", "CPU ms/vote", "MB", "start to signing, s"):
         out.add_column(heading, justify="right", no_wrap=True)
     for row in rows:

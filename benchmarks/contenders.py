@@ -1,6 +1,6 @@
-"""The signers that benchmarks compare: cmkms alone, three replicas of it, CometBFT's own signer, and tmkms.
+"""The signers that the benchmarks compare: standalone cmkms, a cmkms cluster, CometBFT's signer and tmkms.
 
-Each starts with a fresh key and no history, and is asked over the same kind of connection.
+Each starts with a new key and no history, and receives requests over the same kind of connection.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from judge.values import MessageType, Time, Vote
 from judge.wire import PubKeyRequest, SignVoteRequest, encode_request
 
 CHAIN_ID = "arabica-0"
-"""One of Celestia's test nets, whose homes are made to sign raw bytes, too."""
+"""A Celestia testnet ID, so that the generated homes also sign raw bytes."""
 REFERENCE = "priv_val_server"
 
 READY_SECONDS = 60.0
@@ -36,85 +36,81 @@ POLL_SECONDS = 0.02
 WIDTH = 120
 
 SENTRY_SECONDS = 3.0
-"""How often the sentry asks: a holder whose node is silent for 10 s gives the leadership away."""
+"""Interval between the sentry's requests. A leader whose node is silent for 10 s transfers leadership."""
 
 NOTICED_SECONDS = 2.0
-"""For as long a replica's status may be behind what the node sees of it."""
+"""How far a replica's status may lag behind what the node observes."""
 
 
 def wide_console() -> Console:
-    """The terminal; where there is none, wide enough for every table."""
+    """Return a console that is wide enough for every table when the output is not a terminal."""
     console = Console()
     return console if console.is_terminal else Console(width=WIDTH)
 
 
 class UnsettledError(RuntimeError):
-    """The cluster was not, or did not stay, in the state that was to be measured."""
+    """The cluster did not reach, or did not stay in, the state to be measured."""
 
 
 class Contender(Protocol):
-    """A signer that can be started against a node's address. `extends`: it signs vote extensions, too."""
+    """A signer under test. `extends` is True if it also signs vote extensions."""
 
     name: str
     extends: bool
 
     def start(self, directory: Path, address: str) -> bytes:
-        """Start with a key of its own and no history; returns the public key."""
+        """Start the signer with a new key and no history, and return the public key."""
         ...
 
     def serve(self, node: BlockingNode) -> None:
-        """Have the node accept a connection of the kind that is to be measured. Raises UnsettledError."""
+        """Make the node accept the kind of connection to be measured, or raise UnsettledError."""
         ...
 
     def confirm(self) -> None:
-        """Raise UnsettledError if the connection is not of that kind any more."""
+        """Raise UnsettledError if the connection is no longer of that kind."""
         ...
 
     @property
     def pids(self) -> tuple[int, ...]:
-        """Its processes while it runs."""
+        """The signer's process IDs."""
         ...
 
     def stop(self) -> None:
-        """End it for good."""
+        """Stop the signer."""
         ...
 
 
 class Alone:
-    """One replica of cmkms, as `cmkms init`, `key generate` and `start` make it."""
+    """A standalone cmkms replica, set up with `cmkms init`, `key generate` and `start`."""
 
     name, extends = "x1", True
     _process: CmkmsProcess
 
     def start(self, directory: Path, address: str) -> bytes:
-        """See `Contender`."""
         self._process = CmkmsProcess(directory, CHAIN_ID, [address])
         pub_key = self._process.initialise()
         self._process.start()
         return pub_key
 
     def serve(self, node: BlockingNode) -> None:
-        """See `Contender`."""
         node.accept(CONNECT_SECONDS)
 
     def confirm(self) -> None:
-        """See `Contender`."""
+        """Do nothing, since there is only one kind of connection."""
 
     @property
     def pids(self) -> tuple[int, ...]:
-        """See `Contender`."""
         return (self._process.pid,)
 
     def stop(self) -> None:
-        """See `Contender`."""
         self._process.terminate()
 
 
 class Three:
-    """Three replicas of cmkms. The node is connected to the leader, or else to one that has to forward.
+    """A three-replica cluster, with the node connected either to the leader or to a follower that forwards.
 
-    The leadership follows the node, but for another one that the leader serves. So there is one then, a sentry that
-    asks now and then for what is long past.
+    Leadership follows the node unless the leader is serving another one. The forwarding case therefore adds a sentry
+    that keeps the leader busy with occasional requests for an old height.
     """
 
     extends = True
@@ -125,13 +121,12 @@ class Three:
     _over: threading.Event
 
     def __init__(self, *, at_the_holder: bool, shares: bool = False) -> None:
-        """`shares`: none of them has the whole key, and two sign together."""
-        self.name = "x3 shares" if shares else "x3 at holder" if at_the_holder else "x3 forwarded"
+        """Configure the cluster. With `shares`, it uses 2-of-3 key shares."""
+        self.name = "x3 shares" if shares else "x3 at leader" if at_the_holder else "x3 forwarded"
         self._at_the_holder = at_the_holder
         self._homes_by = HomesBy.SHARES if shares else HomesBy.INIT
 
     def start(self, directory: Path, address: str) -> bytes:
-        """See `Contender`."""
         addresses = [address]
         if not self._at_the_holder:
             self._sentry, self._over = BlockingNode("tcp://127.0.0.1:0"), threading.Event()
@@ -147,8 +142,8 @@ class Three:
         return pub_key
 
     def serve(self, node: BlockingNode) -> None:
-        """Accept one replica after the other until the right one is served."""
-        # A node that serves none of them for long looks as if it had another signer.
+        """Accept connections until the node is connected to the right replica."""
+        # A node that accepts no replica for too long appears to be using another signer.
         node.accept(CONNECT_SECONDS)
         node.ask(encode_request(PubKeyRequest(CHAIN_ID)))
         self._cluster.wait_ready(READY_SECONDS)
@@ -166,27 +161,24 @@ class Three:
                 time.sleep(POLL_SECONDS)
             if serving is not None and (serving == self._cluster.holder()) is at_the_holder:
                 return
-        raise UnsettledError(f"{self.name}: no such connection came about\n{self._cluster.logs()}")
+        raise UnsettledError(f"{self.name}: could not establish the required connection\n{self._cluster.logs()}")
 
     def _keep_the_leader(self, sentry: BlockingNode, over: threading.Event) -> None:
         past = encode_request(SignVoteRequest(CHAIN_ID, Vote(MessageType.PREVOTE, 1, 0, block_id(1, 0), Time.now())))
-        with contextlib.suppress(OSError, NodeSideError):  # it was closed
+        with contextlib.suppress(OSError, NodeSideError):  # the sentry was closed
             while not over.wait(SENTRY_SECONDS):
                 sentry.ask(past)
 
     def confirm(self) -> None:
-        """See `Contender`."""
         serving = self._cluster.connected_to(self._address)
         if serving is None or (serving == self._cluster.holder()) is not self._at_the_holder:
-            raise UnsettledError(f"{self.name}: the leader or the connection changed while it was measured")
+            raise UnsettledError(f"{self.name}: the leader or the connection changed during the measurement")
 
     @property
     def pids(self) -> tuple[int, ...]:
-        """See `Contender`."""
         return tuple(self._cluster.replica(member).pid for member in self._cluster.members)
 
     def stop(self) -> None:
-        """See `Contender`."""
         if self._sentry is not None:
             self._over.set()
             self._sentry.close()
@@ -195,7 +187,7 @@ class Three:
 
 
 class Program:
-    """A signer of somebody else: one process, with a key that cmkms has made."""
+    """A third-party signer that runs as one process, using a key generated by cmkms."""
 
     name: str
     extends = True
@@ -205,7 +197,6 @@ class Program:
         self._executable = executable
 
     def start(self, directory: Path, address: str) -> bytes:
-        """See `Contender`."""
         keys = CmkmsProcess(directory, CHAIN_ID, [address])
         pub_key = keys.initialise()
         arguments = self._arguments(directory, address, keys.key_file)
@@ -219,23 +210,20 @@ class Program:
         return pub_key
 
     def _arguments(self, directory: Path, address: str, key: Path) -> list[str]:
-        """Write its other files, and return what its command line says."""
+        """Write the signer's configuration files, and return its command-line arguments."""
         raise NotImplementedError
 
     def serve(self, node: BlockingNode) -> None:
-        """See `Contender`."""
         node.accept(CONNECT_SECONDS)
 
     def confirm(self) -> None:
-        """See `Contender`."""
+        """Do nothing, since there is only one kind of connection."""
 
     @property
     def pids(self) -> tuple[int, ...]:
-        """See `Contender`."""
         return (self._process.pid,)
 
     def stop(self) -> None:
-        """See `Contender`."""
         self._process.terminate()
         try:
             self._process.wait(STOP_SECONDS)
@@ -245,7 +233,7 @@ class Program:
 
 
 class PrivValServer(Program):
-    """CometBFT's FilePV behind a socket: what most validators run inside their node today."""
+    """CometBFT's FilePV behind a socket, which is the signer that most validators run inside their node."""
 
     name = REFERENCE
 
@@ -256,7 +244,7 @@ class PrivValServer(Program):
 
 
 class Tmkms(Program):
-    """Iqlusion's signer with a key in a file. It does not sync its state to disk."""
+    """Iqlusion's tmkms with a key file. It does not sync its state to disk."""
 
     name, extends = "tmkms", False
 

@@ -1,7 +1,7 @@
-"""How long a validator stands still when a replica goes: killed, or asked to stop, again and again under a busy chain.
+"""Benchmark failover: how long signing pauses when a replica is killed or stopped gracefully under load.
 
-A simulated sole validator asks three replicas without a pause, with a real node's timers and retries; the oracle judges
-every answer. See README.md here for what the figures mean.
+A simulated sole validator sends back-to-back requests to three replicas, using a real node's timeouts and retries, and
+the oracle checks every response. README.md explains the figures.
 """
 
 from __future__ import annotations
@@ -36,17 +36,17 @@ STAND_STILL_SECONDS = 60.0
 POLL_SECONDS = 0.02
 
 RUN_UP_SECONDS = (0.3, 0.6)
-"""How long the chain runs undisturbed before a blow; drawn anew each time, so that blows fall anywhere."""
+"""Range of the random delay before each fault, so that faults hit every phase of signing."""
 AT_ONCE_SECONDS = (0.0, 0.1)
-"""The same where the node is not at the leader: the leadership follows it within half a second."""
+"""The same range when the node is not at the leader, kept short because leadership follows it within 0.5 s."""
 
 AFTER_SECONDS = 0.3
-"""How long after the end of a stopped replica its traces are looked for."""
+"""How long to keep watching for a pause after a stopped replica has exited."""
 
 
 @dataclass(frozen=True, slots=True)
 class Goal:
-    """What the project promises itself, in seconds."""
+    """The project's target, in seconds."""
 
     median: float
     max: float
@@ -61,9 +61,9 @@ HANDOVER = Goal(0.05, 0.05)
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """Whom the blow meets: the leader or another, and whether the node is connected to it.
+    """A fault to inject: the signal, whether it targets the leader, and whether the node is connected to the target.
 
-    Where the node's own connection goes, its retry after 0.1 s is part of the silence, once or twice.
+    If the node loses its own connection, the pause includes one or two of its 0.1 s retries.
     """
 
     name: str
@@ -74,18 +74,18 @@ class Case:
 
 
 CASES = (
-    Case("kill -9, holder, node elsewhere", politely=False, at_holder=True, at_node=False, goal=TAKEOVER),
-    Case("kill -9, holder with the node", politely=False, at_holder=True, at_node=True, goal=TAKEOVER),
+    Case("kill -9, leader, node elsewhere", politely=False, at_holder=True, at_node=False, goal=TAKEOVER),
+    Case("kill -9, leader with the node", politely=False, at_holder=True, at_node=True, goal=TAKEOVER),
     Case("kill -9, follower with the node", politely=False, at_holder=False, at_node=True),
-    Case("SIGTERM, holder, node elsewhere", politely=True, at_holder=True, at_node=False, goal=HANDOVER),
-    Case("SIGTERM, holder with the node", politely=True, at_holder=True, at_node=True),
+    Case("SIGTERM, leader, node elsewhere", politely=True, at_holder=True, at_node=False, goal=HANDOVER),
+    Case("SIGTERM, leader with the node", politely=True, at_holder=True, at_node=True),
     Case("SIGTERM, follower with the node", politely=True, at_holder=False, at_node=True),
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Blow:
-    """One blow: seconds of silence, whether the node had to ask again, and how long the replica took to end."""
+    """The result of one fault: the pause in seconds, whether the node retried, and the replica's time to exit."""
 
     silence: float
     asked_again: bool
@@ -94,7 +94,7 @@ class Blow:
 
 @dataclass(frozen=True, slots=True)
 class Answered:
-    """One signature at the node: when it was asked for and came (CLOCK_MONOTONIC, s), and at which try."""
+    """One signature as seen by the node: request and response times (CLOCK_MONOTONIC) and number of attempts."""
 
     asked_at: float
     answered_at: float
@@ -103,7 +103,7 @@ class Answered:
 
 @dataclass(slots=True)
 class Drill:
-    """A cluster, a node that asks it without a pause, and everything that was answered."""
+    """A cluster, a node that sends it back-to-back requests, and the responses so far."""
 
     cluster: CmkmsCluster
     node: SimulatedNode
@@ -111,13 +111,13 @@ class Drill:
     answers: list[Answered] = field(default_factory=list[Answered])
 
     async def ask_on_and_on(self) -> None:
-        """Play a chain until cancelled."""
+        """Run the chain until canceled."""
         async with aclosing(run_chain(self.node, ChainPlan(heights=None))) as chain:
             async for step in chain:
                 self.answers.append(Answered(step.answered_at - step.latency, step.answered_at, step.attempts))
 
     async def strike(self, case: Case) -> Blow:
-        """Bring the case about, strike, and measure; the cluster is whole again afterwards."""
+        """Set up the case, inject the fault and measure the pause, then restore the cluster."""
         victim = await self._arrange(case)
         del self.answers[:-1]
         await asyncio.sleep(self.rng.uniform(*(RUN_UP_SECONDS if case.at_holder and case.at_node else AT_ONCE_SECONDS)))
@@ -125,12 +125,12 @@ class Drill:
         if case.politely:
             ending = await asyncio.to_thread(self.cluster.terminate, victim)
             gone = time.monotonic()
-            await self._until(lambda: self.answers[-1].answered_at > gone + AFTER_SECONDS, "the chain goes on")
+            await self._until(lambda: self.answers[-1].answered_at > gone + AFTER_SECONDS, "the chain resumes")
             blow = self._longest_silence(begun, ending)
         else:
             await asyncio.to_thread(self.cluster.kill, victim)
             gone = time.monotonic()
-            await self._until(lambda: self.answers[-1].asked_at > gone, "the chain goes on")
+            await self._until(lambda: self.answers[-1].asked_at > gone, "the chain resumes")
             first = next(answer for answer in self.answers if answer.asked_at > gone)
             between = [answer for answer in self.answers if begun < answer.answered_at <= first.answered_at]
             again = any(answer.attempts > 1 for answer in between)
@@ -140,14 +140,14 @@ class Drill:
         return blow
 
     def _longest_silence(self, begun: float, ending: float) -> Blow:
-        """The longest time between two answers since the signal. That of an undisturbed chain is a millisecond."""
+        """Measure the longest gap between responses since the signal. Without a fault, it is about 1 ms."""
         before = [answer for answer in self.answers if answer.answered_at <= begun][-1:]
         since = [answer for answer in self.answers if answer.answered_at > begun]
         silence = max(later.answered_at - earlier.answered_at for earlier, later in pairwise(before + since))
         return Blow(silence, any(answer.attempts > 1 for answer in since), ending)
 
     async def _arrange(self, case: Case) -> str:
-        """Hang up until the node is connected where the case wants it; returns whom the blow shall meet."""
+        """Reconnect the node until it reaches the replica that the case requires, and return the target."""
         for _ in range(20 * len(self.cluster.members)):
             holder = await asyncio.to_thread(self.cluster.holder)
             serving = await asyncio.to_thread(self.cluster.connected_to, self.node.address)
@@ -156,18 +156,20 @@ class Drill:
             if holder and serving:
                 await self.node.endpoint.hang_up()
             await asyncio.sleep(0.1)
-        raise SystemExit(f"{case.name}: did not come about\n{self.cluster.logs()}")
+        raise SystemExit(f"{case.name}: could not set up this case\n{self.cluster.logs()}")
 
     async def _until(self, holds: Callable[[], bool], what: str) -> None:
         deadline = time.monotonic() + STAND_STILL_SECONDS
         while not holds():
             if time.monotonic() > deadline:
-                raise SystemExit(f"not within {STAND_STILL_SECONDS:g} s: {what}\n{self.cluster.logs()}")
+                raise SystemExit(
+                    f"timed out after {STAND_STILL_SECONDS:g} s waiting until {what}\n{self.cluster.logs()}"
+                )
             await asyncio.sleep(POLL_SECONDS)
 
 
 async def run(wanted: argparse.Namespace, console: Console) -> dict[Case, list[Blow]]:
-    """Run every case, in turns; returns their blows. Raises SystemExit where a promise was broken."""
+    """Run the cases in rotation and return their results, raising SystemExit if the oracle finds a violation."""
     cases = [case for case in CASES if not wanted.case or any(part in case.name for part in wanted.case)]
     blows: dict[Case, list[Blow]] = {case: [] for case in cases}
     oracle = Oracle([CHAIN_ID])
@@ -189,13 +191,13 @@ async def run(wanted: argparse.Namespace, console: Console) -> dict[Case, list[B
                     asking.cancel()
                     await asyncio.gather(asking, return_exceptions=True)
     if oracle.violations:
-        raise SystemExit(f"{len(oracle.violations)} promises broken: {oracle.violations[0]}")
-    console.print(f"{oracle.signed} signatures judged, double signs {oracle.double_signs}", highlight=False)
+        raise SystemExit(f"{len(oracle.violations)} violations: {oracle.violations[0]}")
+    console.print(f"{oracle.signed} signatures checked, {oracle.double_signs} double-signs", highlight=False)
     return blows
 
 
 async def _while_asking(asking: asyncio.Task[None], striking: Coroutine[None, None, Blow]) -> Blow:
-    """Await a blow; a chain that halts meanwhile ends the benchmark."""
+    """Await a fault's result, aborting the benchmark if the chain halts first."""
     blow = asyncio.create_task(striking)
     await asyncio.wait([blow, asking], return_when=asyncio.FIRST_COMPLETED)
     if asking.done():
@@ -206,9 +208,9 @@ async def _while_asking(asking: asyncio.Task[None], striking: Coroutine[None, No
 
 
 def table(blows: dict[Case, list[Blow]]) -> Table:
-    """One row a case, in ms."""
+    """Return a table with one row per case, in milliseconds."""
     out = Table(header_style="bold", box=box.SIMPLE_HEAD, padding=(0, 0, 0, 1))
-    out.add_column("blow", no_wrap=True)
+    out.add_column("fault", no_wrap=True)
     for heading in ("n", "median", "p90", "max", "again", "exit", "goal"):
         out.add_column(heading, justify="right", no_wrap=True)
     for case, made in blows.items():
@@ -233,7 +235,7 @@ def _verdict(goal: Goal | None, silence: Distribution) -> str:
 
 
 def as_json(blows: dict[Case, list[Blow]]) -> str:
-    """Every blow, for a file."""
+    """Serialize every result as JSON."""
     rows = [
         {
             "case": case.name,
@@ -248,25 +250,28 @@ def as_json(blows: dict[Case, list[Blow]]) -> str:
 
 
 def arguments(argv: list[str]) -> argparse.Namespace:
-    """Read the command line."""
-    parser = argparse.ArgumentParser(description="How long a validator stands still when a replica goes.")
-    parser.add_argument("--blows", type=int, default=20, help="how often each case is struck (20)")
-    parser.add_argument("--replicas", type=int, default=3, help="replicas of the cluster (3)")
-    parser.add_argument("--transport", choices=["tcp", "unix"], default="tcp", help="how node and signer speak (tcp)")
-    parser.add_argument("--case", action="append", metavar="TEXT", help="only cases whose name holds this; repeat")
-    parser.add_argument("--seed", type=int, default=1, help="draws the moments of the blows (1)")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write every blow to this file as well")
+    parser = argparse.ArgumentParser(description="Measure how long signing pauses when a replica fails.")
+    parser.add_argument("--blows", type=int, default=20, help="faults per case (default: 20)")
+    parser.add_argument("--replicas", type=int, default=3, help="cluster size (default: 3)")
+    parser.add_argument(
+        "--transport", choices=["tcp", "unix"], default="tcp", help=("transport to the node (default: tcp)")
+    )
+    parser.add_argument(
+        "--case", action="append", metavar="TEXT", help=("run only cases whose name contains TEXT; repeatable")
+    )
+    parser.add_argument("--seed", type=int, default=1, help="random seed for the fault timing (default: 1)")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write every result to this file")
     return parser.parse_args(argv)
 
 
 def main(argv: list[str]) -> int:
-    """Measure and print; returns the exit code."""
+    """Run the benchmark and return the exit code."""
     wanted, console = arguments(argv), wide_console()
     blows = asyncio.run(run(wanted, console))
     console.print(table(blows))
     for note in (
-        "Silence at the validator in ms: from kill -9 to the next signature; after SIGTERM the longest gap.",
-        "holder: the leader; follower: another replica. again: the node had to ask again. exit: ms, longest.",
+        "Pause at the validator in ms: from kill -9 to the next signature, or the longest gap after SIGTERM.",
+        "again: how often the node had to retry. exit: the replica's longest time to exit, in ms.",
         "goal: median/max.",
     ):
         console.print(note, style="dim", highlight=False)
@@ -277,5 +282,5 @@ def main(argv: list[str]) -> int:
 
 if __name__ == "__main__":
     for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)  # so that no process and no file is left behind
+        signal.signal(number, signal.default_int_handler)  # so that processes and files are cleaned up
     sys.exit(main(sys.argv[1:]))

@@ -1,8 +1,8 @@
-"""What this machine and its disk allow: three bare processes that write, sync and pass bytes on, and do nothing else.
+"""The latency floor of this machine and disk: three bare processes that only write, sync and forward bytes.
 
-The shape of a signature by three replicas, without anything that makes it one: no TLS, no signature, no decision. No
-signer on the same machine can be faster; how far one is from it is what its own work costs. Beside it the skeleton: the
-same on the libraries that cmkms is made of.
+This is the I/O pattern of a three-replica signature without TLS, signing or any logic. No signer on the same machine
+can be faster, so the difference is the cost of the signer's own work. The skeleton, measured alongside it, runs the
+same pattern on the libraries that cmkms uses.
 """
 
 from __future__ import annotations
@@ -29,15 +29,15 @@ MAX_BYTES: Final = 65536
 
 
 def some_of(sock: socket.socket) -> bytes:
-    """Return what has come. Raises ConnectionError where nothing comes any more."""
+    """Return the available data, or raise ConnectionError if the peer has disconnected."""
     data = sock.recv(MAX_BYTES)
     if not data:
-        raise ConnectionResetError("it hung up")
+        raise ConnectionResetError("the peer disconnected")
     return data
 
 
 def follow(listener: socket.socket, _number: int, path: Path, sync: bool) -> None:
-    """Write and answer whatever comes."""
+    """Act as a follower: write to disk and acknowledge each message."""
     slots = Slots(path, sync=sync)
     leader = without_delay(listener.accept()[0])
     while some_of(leader):
@@ -46,7 +46,7 @@ def follow(listener: socket.socket, _number: int, path: Path, sync: bool) -> Non
 
 
 def lead(listener: socket.socket, others: Sequence[tuple[str, int]], path: Path, sync: bool) -> None:
-    """For each request ask the others, write, and answer when the first of them has."""
+    """Act as the leader: forward each request, write to disk, and respond after the first acknowledgment."""
     slots = Slots(path, sync=sync)
     peers = [without_delay(socket.create_connection(address, CONNECT_SECONDS)) for address in others]
     answered = [0] * len(peers)
@@ -68,10 +68,10 @@ SHAPES: Final = {"floor: bare processes": FLOOR, "skeleton: Python, uvloop, TLS 
 
 
 def main(argv: list[str]) -> int:
-    """Measure in turns and print; returns the exit code."""
-    parser = argparse.ArgumentParser(description="What three processes take on this machine and disk.")
-    parser.add_argument("--count", type=int, default=3000, help="requests a round (3000)")
-    parser.add_argument("--rounds", type=int, default=3, help="rounds (3)")
+    """Measure the variants in rotation, print a table and return the exit code."""
+    parser = argparse.ArgumentParser(description="Measure the latency floor of this machine and disk.")
+    parser.add_argument("--count", type=int, default=3000, help="requests per round (default: 3000)")
+    parser.add_argument("--rounds", type=int, default=3, help="number of rounds (default: 3)")
     wanted = parser.parse_args(argv)
     cases = [(name, shape, sync) for name, shape in SHAPES.items() for sync in (True, False)]
     measured: dict[tuple[str, bool], list[Distribution]] = {(name, sync): [] for name, _, sync in cases}

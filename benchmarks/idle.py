@@ -1,4 +1,4 @@
-"""How much of a processor core each of three replicas takes while their node asks for nothing but pings."""
+"""Benchmark the CPU use of three idle replicas, whose node sends nothing but pings."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from judge.blocking import BlockingNode
 from judge.wire import PingRequest, encode_request
 
 PING_SECONDS = 3.3
-"""As a node pings that asks for nothing."""
+"""The ping interval of an idle node."""
 
 
 def processor_seconds(pid: int) -> float:
-    """The time that a process has run (/proc/PID/schedstat, in ns), all its threads together."""
+    """Return the CPU time of all of a process's threads, from /proc/PID/task/*/schedstat."""
     return sum(int(task.read_text().split()[0]) for task in Path(f"/proc/{pid}/task").glob("*/schedstat")) / 1e9
 
 
 def main() -> None:
-    """Measure and print, the leader first."""
+    """Run the benchmark and print the results, leader first."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=33.0)
     wanted = parser.parse_args()

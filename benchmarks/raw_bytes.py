@@ -1,6 +1,7 @@
-"""How long Celestia's nodes wait for a signature over raw bytes, beside the votes on the same connection.
+"""Benchmark Celestia's raw-bytes signatures alongside the votes on the same connection.
 
-They warn where the median of fifty is above 10 ms. A compact block goes before each proposal, as a proposer asks.
+Celestia nodes warn if the median of 50 requests exceeds 10 ms. Like a real proposer, the benchmark requests a signature
+over a compact block before each proposal.
 """
 
 from __future__ import annotations
@@ -21,21 +22,21 @@ from judge.latency import Distribution
 from judge.protobuf import length_field
 
 COMPACT_BLOCK_BYTES = 35_000
-"""Of a full block of 32 MiB."""
+"""The size of the compact form of a full 32 MiB block."""
 VOTES = 3
-"""And proposals, of one height."""
+"""Votes and proposals per height."""
 SIGNED = bytes.fromhex("52420a40")
-"""How an answer begins that holds a signature of 64 bytes."""
+"""The prefix of a response that contains a 64-byte signature."""
 
 
 def compact_block() -> bytes:
-    """Ask for the signature over a compact block that nobody has seen before."""
+    """Return a request to sign a random compact block."""
     fields = (CHAIN_ID.encode(), os.urandom(COMPACT_BLOCK_BYTES), b"compactBlock")
     return length_field(9, b"".join(length_field(number, content) for number, content in enumerate(fields, 1)))
 
 
 def measure(contender: Contender, heights: int) -> tuple[Distribution, Distribution]:
-    """Return how long raw bytes took, and votes, in ms."""
+    """Return the latency distributions of raw bytes and of votes, in milliseconds."""
     with (
         tempfile.TemporaryDirectory(prefix="cmkms-bench-") as folder,
         BlockingNode(f"unix://{folder}/node.sock") as node,
@@ -48,7 +49,7 @@ def measure(contender: Contender, heights: int) -> tuple[Distribution, Distribut
                 if number % VOTES == 0:
                     reply, begun, ended = node.ask(compact_block())
                     if not reply.startswith(SIGNED):
-                        raise SystemExit(f"{contender.name} signed no raw bytes: {reply!r}")
+                        raise SystemExit(f"{contender.name} did not sign the raw bytes: {reply!r}")
                     raw.append((ended - begun) * 1e3)
                 _, begun, ended = node.ask(vote)
                 votes.append((ended - begun) * 1e3)
@@ -58,9 +59,11 @@ def measure(contender: Contender, heights: int) -> tuple[Distribution, Distribut
 
 
 def main(argv: list[str]) -> int:
-    """Measure and print; returns the exit code."""
-    parser = argparse.ArgumentParser(description="Latency of signatures over raw bytes, as Celestia's nodes ask.")
-    parser.add_argument("--heights", type=int, default=300, help="one request for raw bytes and three for votes each")
+    """Run the benchmark and return the exit code."""
+    parser = argparse.ArgumentParser(description="Measure the latency of Celestia's raw-bytes signatures.")
+    parser.add_argument(
+        "--heights", type=int, default=300, help=("heights, each with one raw-bytes request and three votes")
+    )
     wanted = parser.parse_args(argv)
     table = Table(header_style="bold", box=box.SIMPLE_HEAD)
     for heading in ("signer", "raw p50", "raw p99", "votes p50", "votes p99"):

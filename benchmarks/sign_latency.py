@@ -1,7 +1,7 @@
-"""How long a signature takes: three replicas beside one beside CometBFT's own signer, asked by the same stopwatch.
+"""Benchmark signing latency side by side: a cmkms cluster, a standalone replica and CometBFT's own signer.
 
-One request at a time, as a node asks: proposal, prevote, precommit of height after height. Every signature is verified
-and the whole run judged by the oracle, outside the timed span. See README.md here for what the figures mean.
+Like a node, the benchmark sends one request at a time: a proposal, a prevote and a precommit for each height. The
+oracle verifies every signature outside the timed section. README.md explains the figures.
 """
 
 from __future__ import annotations
@@ -46,16 +46,20 @@ from judge.wire import SignProposalRequest, SignVoteRequest, encode_request
 
 EXTENSION = bytes(32)
 WARM_UP_HEIGHTS = 60
-WHOLE = "x3 at holder"
-"""What the same replicas with a key in shares are compared to."""
+WHOLE = "x3 at leader"
+"""The whole-key baseline for the key shares measurement."""
 ATTEMPTS = 3
-"""A leader that changes in the middle of a run makes that run worthless, not wrong: it is measured again."""
+"""How often to attempt a run. A leader change during a run invalidates it, so it is repeated."""
 
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """One contender on one transport, once. Latencies in ms, `memory` in MB of its greatest process, `cpu` of all its
-    processes in ms a signature.
+    """One measurement of one signer on one transport.
+
+    Attributes:
+        latency: The latency distribution in milliseconds.
+        memory: The resident memory of the largest process, in MB.
+        cpu: The CPU time of all processes, in milliseconds per signature.
     """
 
     latency: Distribution
@@ -66,19 +70,19 @@ class Run:
 
 @dataclass(slots=True)
 class Line:
-    """All runs of one contender on one transport."""
+    """All runs of one signer on one transport."""
 
     contender: Contender
     transport: str
     runs: list[Run] = field(default_factory=list[Run])
 
     def p50(self) -> float:
-        """The median over the runs of the median latency."""
+        """Return the median of the runs' median latencies."""
         return statistics.median(run.latency.p50 for run in self.runs)
 
 
 def requests(first_height: int, heights: int) -> Iterator[bytes]:
-    """What a validator asks that proposes every block."""
+    """Yield the requests of a validator that proposes every block."""
     for height in range(first_height, first_height + heights):
         block, now = block_id(height, 0), Time.now()
         yield encode_request(SignProposalRequest(CHAIN_ID, Proposal(height, 0, block_id=block, time=now)))
@@ -89,7 +93,7 @@ def requests(first_height: int, heights: int) -> Iterator[bytes]:
 
 
 def measure(contender: Contender, transport: str, heights: int, per_second: float) -> Run:
-    """Measure one run, once more if the cluster did not stay as it was to be measured."""
+    """Measure one run, retrying if the cluster does not stay in the required state."""
     for attempt in range(1, ATTEMPTS + 1):
         try:
             return _measure(contender, transport, heights, per_second)
@@ -100,7 +104,7 @@ def measure(contender: Contender, transport: str, heights: int, per_second: floa
 
 
 def _measure(contender: Contender, transport: str, heights: int, per_second: float) -> Run:
-    """Start a contender with a fresh home, warm it up, measure, judge, stop it."""
+    """Start a signer in a new home, warm it up, measure it and stop it."""
     with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as folder:
         directory = Path(folder)
         address = "tcp://127.0.0.1:0" if transport == "tcp" else f"unix://{directory}/node.sock"
@@ -130,13 +134,13 @@ def _timed(node: BlockingNode, contender: Contender, pub_key: bytes, asked: list
     verdict = judge(observations, [CHAIN_ID], extensions=contender.extends)
     if verdict.violations or verdict.signed != len(asked):
         first = str(verdict.violations[0]) if verdict.violations else "not every request was signed"
-        raise SystemExit(f"{verdict.signed} of {len(asked)} signed, {len(verdict.violations)} promises broken: {first}")
+        raise SystemExit(f"{verdict.signed} of {len(asked)} signed, {len(verdict.violations)} violations: {first}")
     latency = Distribution.of((seen.answered_at - seen.asked_at) * 1e3 for seen in observations)
     return Run(latency, len(asked) / took, memory, cpu * 1e3 / len(asked))
 
 
 def _cpu_seconds(pids: tuple[int, ...]) -> float:
-    """User and system time, fields 14 and 15 of /proc/PID/stat (proc(5)); the name before them may hold spaces."""
+    """Return user plus system time: fields 14 and 15 of /proc/PID/stat, after a name that may contain spaces."""
     stats = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids]
     return sum(int(stat[11]) + int(stat[12]) for stat in stats) / os.sysconf("SC_CLK_TCK")
 
@@ -147,7 +151,7 @@ def _resident_megabytes(pid: int) -> float:
 
 
 def table(lines: list[Line], title: str) -> Table:
-    """One row for each contender and transport: medians over the rounds, and p50 against the two it is compared to."""
+    """Return a table with a row per signer and transport: medians across rounds, and p50 relative to baselines."""
     out = Table(title=title, title_justify="left", header_style="bold", box=box.SIMPLE_HEAD, padding=(0, 0, 0, 1))
     out.add_column("signer", no_wrap=True)
     for heading in ("p50", "p90", "p99", "max", "sig/s", "CPU", "RSS", "/go", "/x1", "/x3"):
@@ -170,14 +174,14 @@ def table(lines: list[Line], title: str) -> Table:
 
 
 def _ratio(line: Line, lines: list[Line], name: str) -> str:
-    """The p50 against that of another signer on the same transport, where both were measured."""
+    """Return the ratio of this p50 to another signer's on the same transport, if both were measured."""
     others = (one for one in lines if one.contender.name == name and one.transport == line.transport)
     other = next(others, None)
     return "" if other is None or other is line else f"{line.p50() / other.p50():.2f}"
 
 
 def reference_signer(named: Path | None, console: Console, *, wanted: bool) -> list[Contender]:
-    """The reference signer: the given executable, one on PATH, one built before, or one built now if there is Go."""
+    """Find the reference signer: the given path, a cached build, one on PATH, or a new build if Go is available."""
     found = named or cached(PRIV_VAL_SERVER) or shutil.which(REFERENCE)
     if not wanted:
         return []
@@ -192,7 +196,7 @@ def reference_signer(named: Path | None, console: Console, *, wanted: bool) -> l
 
 
 def as_json(lines: list[Line]) -> str:
-    """Every run, for a file."""
+    """Serialize every run as JSON."""
     runs = [
         {
             "signer": line.contender.name,
@@ -209,25 +213,28 @@ def as_json(lines: list[Line]) -> str:
 
 
 def arguments(argv: list[str]) -> argparse.Namespace:
-    """Read the command line."""
-    parser = argparse.ArgumentParser(description="Latency of a signature: three replicas, one, and other signers.")
-    parser.add_argument("--heights", type=int, default=500, help="heights a round, three signatures each (500)")
-    parser.add_argument("--rounds", type=int, default=3, help="rounds; every other one in reversed order (3)")
+    parser = argparse.ArgumentParser(description="Compare the signing latency of cmkms and other signers.")
     parser.add_argument(
-        "--paced", type=float, default=0.0, metavar="PER_SECOND", help="signatures a second (as fast as they come)"
+        "--heights", type=int, default=500, help=("heights per round, three signatures each (default: 500)")
     )
-    parser.add_argument("--transport", choices=["tcp", "unix"], action="append", help="only this one; may be repeated")
+    parser.add_argument("--rounds", type=int, default=3, help="rounds, run in alternating order (default: 3)")
     parser.add_argument(
-        "--with-go", type=Path, metavar="FILE", help=f"this {REFERENCE}, not one built from a pinned version"
+        "--paced", type=float, default=0.0, metavar="PER_SECOND", help="signatures per second (default: unlimited)"
     )
-    parser.add_argument("--without-go", action="store_true", help=f"without {REFERENCE}")
-    parser.add_argument("--tmkms", type=Path, metavar="FILE", help="measure this tmkms, too")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write every run to this file as well")
+    parser.add_argument(
+        "--transport", choices=["tcp", "unix"], action="append", help=("measure only this transport; repeatable")
+    )
+    parser.add_argument(
+        "--with-go", type=Path, metavar="FILE", help=f"use this {REFERENCE} instead of building the pinned version"
+    )
+    parser.add_argument("--without-go", action="store_true", help=f"skip {REFERENCE}")
+    parser.add_argument("--tmkms", type=Path, metavar="FILE", help="also measure this tmkms executable")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write every run to this file")
     return parser.parse_args(argv)
 
 
 def main(argv: list[str]) -> int:
-    """Measure and print; returns the exit code."""
+    """Run the benchmark and return the exit code."""
     wanted, console = arguments(argv), wide_console()
     reference = reference_signer(wanted.with_go, console, wanted=not wanted.without_go)
     whole = Three(at_the_holder=True)
@@ -238,13 +245,13 @@ def main(argv: list[str]) -> int:
     turns = [line for number in range(wanted.rounds) for line in (lines if number % 2 == 0 else reversed(lines))]
     for line in track(turns, "measuring", console=console, transient=True):
         line.runs.append(measure(line.contender, line.transport, wanted.heights, wanted.paced))
-    pace = f"{wanted.paced:g} a second" if wanted.paced else "the next at once"
+    pace = f"{wanted.paced:g} per second" if wanted.paced else "back to back"
     console.print(table(lines, f"{wanted.rounds} rounds of {wanted.heights * 3} signatures, {pace}"))
     for note in (
-        "x3: three replicas of cmkms, the node connected to the leader or to one that forwards. x1: one replica.",
-        "x3 shares: as at holder, and no replica has the whole key: two sign together.",
-        "Latency and CPU (of all replicas) in ms a signature, RSS in MB; medians over rounds, greatest max and RSS.",
-        f"/go, /x1, /x3: p50 against that of {REFERENCE}, of one replica, and of {WHOLE}, on the same transport.",
+        "x3: three cmkms replicas, with the node connected to the leader or to a follower. x1: one replica.",
+        "x3 shares: like x3 at leader, but with 2-of-3 key shares.",
+        "Latency and total CPU in ms per signature, RSS in MB. Medians across rounds, except for max and RSS.",
+        f"/go, /x1, /x3: p50 relative to {REFERENCE}, one replica and {WHOLE} on the same transport.",
     ):
         console.print(note, style="dim", highlight=False)
     if wanted.json:
@@ -254,5 +261,5 @@ def main(argv: list[str]) -> int:
 
 if __name__ == "__main__":
     for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)  # so that no process and no file is left behind
+        signal.signal(number, signal.default_int_handler)  # so that processes and files are cleaned up
     sys.exit(main(sys.argv[1:]))

@@ -1,7 +1,7 @@
-"""The floor's three processes on what cmkms is made of: Python on uvloop, mutual TLS 1.3 between them, one signature.
+"""The floor benchmark on cmkms's own stack: Python, uvloop, mutual TLS 1.3 and one Ed25519 signature.
 
-Still nothing is parsed, decided, logged or counted. What cmkms takes beyond this is its own work; what this takes
-beyond the floor is the price of its libraries.
+It still does no parsing, decision-making, logging or metrics. Its distance from the floor is the cost of the libraries,
+and cmkms's distance from it is the cost of our own code.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ __all__ = ["SKELETON"]
 
 SIGN_BYTES: Final = 120
 IDENTITIES: Final = tuple(Identity.from_seed(bytes([number]) * 32) for number in range(3))
-"""The leader's, then the followers'."""
+"""The identities of the leader and then the two followers."""
 
 
 class Counted(asyncio.Protocol):
-    """Counts what arrives in messages of one size, and hands each on."""
+    """A protocol that splits the incoming stream into fixed-size messages."""
 
     transport: asyncio.Transport
 
@@ -36,36 +36,34 @@ class Counted(asyncio.Protocol):
         self._size, self._received = size, 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep it."""
         self.transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
-        """Tell of each message that is whole now."""
+        """Call `arrived` for each complete message."""
         before = self._received // self._size
         self._received += len(data)
         for _ in range(before, self._received // self._size):
             self.arrived()
 
     def arrived(self) -> None:
-        """One message is here."""
+        """Handle one complete message."""
         raise NotImplementedError
 
 
 class Follower(Counted):
-    """Writes and answers whatever the leader sends."""
+    """A follower, which writes to disk and acknowledges each message from the leader."""
 
     def __init__(self, slots: Slots) -> None:
         super().__init__(ACCEPT_BYTES)
         self._slots = slots
 
     def arrived(self) -> None:
-        """See `Counted`."""
         self._slots.write()
         self.transport.write(bytes(ANSWER_BYTES))
 
 
 class Leader:
-    """Asks the followers, writes, and signs when the first of them has answered."""
+    """The leader, which forwards a request, writes to disk, and signs after the first acknowledgment."""
 
     _node: asyncio.Transport
 
@@ -76,16 +74,16 @@ class Leader:
         _, self._secret_key = crypto_sign_seed_keypair(bytes(32))
 
     def ask(self, node: asyncio.Transport) -> None:
-        """A request is here."""
+        """Handle a request from the node."""
         self._node = node
         self._asked += 1
         for follower in self.followers:
             follower.transport.write(bytes(ACCEPT_BYTES))
-        # uvloop sends when it is called no more: what the others wait for does not wait for the own disk.
+        # uvloop flushes writes after this callback returns, so defer the local disk write until then.
         asyncio.get_running_loop().call_soon(self._slots.write)
 
     def answered(self, follower: Followed) -> None:
-        """One answer is here."""
+        """Handle an acknowledgment from a follower."""
         if follower.answers == self._asked > self._signed:
             self._signed += 1
             self._node.write(crypto_sign(bytes(SIGN_BYTES), self._secret_key))
@@ -100,7 +98,6 @@ class Followed(Counted):
         self.answers = 0
 
     def arrived(self) -> None:
-        """See `Counted`."""
         self.answers += 1
         self._leader.answered(self)
 
@@ -113,12 +110,11 @@ class Asked(Counted):
         self._leader = leader
 
     def arrived(self) -> None:
-        """See `Counted`."""
         self._leader.ask(self.transport)
 
 
 async def _follow(listener: socket.socket, number: int, path: Path, sync: bool) -> None:
-    """Serve the leader until somebody ends the process."""
+    """Serve the leader until the process is terminated."""
     slots = Slots(path, sync=sync)
     tls = Credentials(IDENTITIES[number]).accepting([IDENTITIES[0].public_key])
     server = await asyncio.get_running_loop().create_server(lambda: Follower(slots), sock=listener, ssl=tls)
@@ -126,7 +122,7 @@ async def _follow(listener: socket.socket, number: int, path: Path, sync: bool) 
 
 
 async def _lead(listener: socket.socket, others: Sequence[tuple[str, int]], path: Path, sync: bool) -> None:
-    """Serve the node until somebody ends the process."""
+    """Serve the node until the process is terminated."""
     loop, leader = asyncio.get_running_loop(), Leader(Slots(path, sync=sync))
     for (host, port), identity in zip(others, IDENTITIES[1:], strict=True):
         tls = Credentials(IDENTITIES[0]).dialling(identity.public_key)
@@ -144,12 +140,12 @@ async def _forever(server: asyncio.Server) -> None:
 
 
 def follow(listener: socket.socket, number: int, path: Path, sync: bool) -> None:
-    """Be a follower."""
+    """Run a follower process."""
     uvloop.run(_follow(listener, number, path, sync))
 
 
 def lead(listener: socket.socket, others: Sequence[tuple[str, int]], path: Path, sync: bool) -> None:
-    """Be the leader."""
+    """Run the leader process."""
     uvloop.run(_lead(listener, others, path, sync))
 
 

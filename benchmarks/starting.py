@@ -1,6 +1,6 @@
-"""How long one replica takes from its start until it listens, and until a node has its first signature from it.
+"""Benchmark startup: the time until a replica is listening, and until a node gets its first signature.
 
-Most of it is the import of libraries, which is measured beside it. See README.md here for what the figures mean.
+Most of that time goes to importing libraries, which is measured separately. README.md explains the figures.
 """
 
 from __future__ import annotations
@@ -27,9 +27,10 @@ READY_SECONDS = 60.0
 
 
 def start_once(replica: CmkmsProcess, node: BlockingNode, height: int) -> tuple[float, float]:
-    """Start it, have it sign the proposal of a height, stop it; seconds until /healthz answers and until it signed.
+    """Start a replica, have it sign one proposal, and stop it.
 
-    Raises SystemExit where the signature breaks a promise.
+    Returns the seconds until /healthz responded and until the signature arrived. Raises SystemExit if the oracle
+    rejects the signature.
     """
     begun = time.monotonic()
     replica.start()
@@ -39,21 +40,21 @@ def start_once(replica: CmkmsProcess, node: BlockingNode, height: int) -> tuple[
     seen = node.observe(next(requests(height, 1)), replica.pub_key())
     verdict = judge([seen], [CHAIN_ID])
     if verdict.violations or verdict.signed != 1:
-        raise SystemExit(f"height {height} was not signed well: {[str(one) for one in verdict.violations]}")
+        raise SystemExit(f"height {height} was not signed correctly: {[str(one) for one in verdict.violations]}")
     replica.terminate()
     return healthy, seen.answered_at - begun
 
 
 def import_once() -> float:
-    """Seconds that an interpreter takes to load the libraries that a replica needs."""
+    """Return the seconds that a new interpreter takes to import a replica's libraries."""
     begun = time.monotonic()
     subprocess.run([sys.executable, "-c", f"import {LIBRARIES}"], check=True)
     return time.monotonic() - begun
 
 
 def measure(starts: int) -> dict[str, list[float]]:
-    """Start and import in turns; seconds of each, after one start that makes the guard and fills the caches."""
-    seconds: dict[str, list[float]] = {"healthy": [], "first signature": [], "import of the libraries": []}
+    """Alternate between starts and imports, after one untimed start that creates the guard and warms the caches."""
+    seconds: dict[str, list[float]] = {"healthy": [], "first signature": [], "library imports": []}
     with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as folder, BlockingNode("tcp://127.0.0.1:0") as node:
         replica = CmkmsProcess(Path(folder), CHAIN_ID, [node.address])
         replica.initialise()
@@ -65,11 +66,11 @@ def measure(starts: int) -> dict[str, list[float]]:
 
 
 def table(seconds: dict[str, list[float]]) -> Table:
-    """One row for each, and its median against that of the import."""
-    out = Table(title="From the start, s", title_justify="left", box=box.SIMPLE_HEAD, padding=(0, 0, 0, 1))
+    """Return a table with a row per milestone, and its median relative to the import time."""
+    out = Table(title="Time since start, s", title_justify="left", box=box.SIMPLE_HEAD, padding=(0, 0, 0, 1))
     for heading in ("until", "n", "p50", "p90", "max", "/import"):
         out.add_column(heading, justify="left" if heading == "until" else "right", no_wrap=True)
-    beside = Distribution.of(seconds["import of the libraries"]).p50
+    beside = Distribution.of(seconds["library imports"]).p50
     for name, taken in seconds.items():
         seen = Distribution.of(taken)
         out.add_row(
@@ -80,9 +81,9 @@ def table(seconds: dict[str, list[float]]) -> Table:
 
 
 def main() -> None:
-    """Measure and print."""
+    """Run the benchmark and print a table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--starts", type=int, default=20, help="how often it is started (20)")
+    parser.add_argument("--starts", type=int, default=20, help="number of starts (default: 20)")
     wide_console().print(table(measure(parser.parse_args().starts)))
 
 

@@ -1,4 +1,4 @@
-"""Three processes in the shape of a signature by three replicas, and a stopwatch: what floor and skeleton share."""
+"""The harness shared by the floor and skeleton benchmarks: three processes that mimic a replicated signature."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ __all__ = [
 ]
 
 REQUEST_BYTES: Final = 1060
-"""A SecretConnection frame and its seal."""
+"""The size of a SecretConnection frame, including its authentication tag."""
 ACCEPT_BYTES: Final = 400
 ANSWER_BYTES: Final = 200
 SLOT_BYTES: Final = 8192
@@ -35,13 +35,13 @@ CONNECT_SECONDS: Final = 10.0
 
 
 def without_delay(sock: socket.socket) -> socket.socket:
-    """Send at once, as every signer does."""
+    """Disable Nagle's algorithm, as every signer does."""
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return sock
 
 
 class Slots:
-    """A file of two slots, written in place by turns, as a guard's is."""
+    """A two-slot file that is overwritten in alternation, like a guard file."""
 
     def __init__(self, path: Path, *, sync: bool) -> None:
         self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
@@ -51,7 +51,7 @@ class Slots:
         os.fsync(self._descriptor)
 
     def write(self) -> None:
-        """Write a slot, and have it on disk."""
+        """Write the next slot, and sync it if syncing is enabled."""
         self._count += 1
         os.pwrite(self._descriptor, bytes([self._count & 255]) * SLOT_BYTES, self._count % 2 * SLOT_BYTES)
         if self._sync:
@@ -59,14 +59,17 @@ class Slots:
 
 
 class Shape(NamedTuple):
-    """What they do. Each gets its listener, its number or the followers' addresses, its file, and whether to sync."""
+    """The entry points of the follower and leader processes.
+
+    Each takes its listener, its number (or the followers' addresses), its file, and whether to sync.
+    """
 
     follow: Callable[[socket.socket, int, Path, bool], None]
     lead: Callable[[socket.socket, Sequence[tuple[str, int]], Path, bool], None]
 
 
 def measure(shape: Shape, count: int, *, sync: bool) -> Distribution:
-    """The latency (ms) of so many requests, one after the other."""
+    """Return the latency distribution of `count` sequential requests, in milliseconds."""
     fork = multiprocessing.get_context("fork")
     with tempfile.TemporaryDirectory(prefix="cmkms-floor-") as folder:
         listeners = [_listening() for _ in range(3)]
@@ -90,9 +93,9 @@ def measure(shape: Shape, count: int, *, sync: bool) -> Distribution:
 
 
 def _run(work: Callable[..., None], *arguments: object) -> None:
-    # Whoever runs the benchmark ends it; it ends these.
+    # Only the parent handles Ctrl-C, and it terminates its children.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    with contextlib.suppress(ConnectionError):  # somebody hung up: the end of a round. Who still waits says so itself
+    with contextlib.suppress(ConnectionError):  # a disconnect marks the end of a round
         work(*arguments)
 
 
@@ -104,9 +107,9 @@ def _listening() -> socket.socket:
 
 
 def _ask(node: socket.socket) -> float:
-    """Ask once; returns the seconds until the answer was there. Raises ConnectionError where none comes."""
+    """Send one request and return the seconds until its response, or raise ConnectionError."""
     began = time.perf_counter()
     node.sendall(bytes(REQUEST_BYTES))
     if not node.recv(REQUEST_BYTES):
-        raise ConnectionResetError("it hung up")
+        raise ConnectionResetError("the leader disconnected")
     return time.perf_counter() - began
