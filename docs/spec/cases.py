@@ -1,9 +1,9 @@
-"""What is checked: who is a member of which generation, which rule is left out, and what has to come of it.
+"""The model checking cases: each generation's members, the rule to remove, and the expected result.
 
-Owns the instances of the two models (quorum.pml, takeover.pml). It never says how a rule works: the models do.
+Each case is an instance of quorum.pml or takeover.pml, which define the rules themselves.
 """
 
-# ruff: noqa: INP001 - a script's own module, not a package
+# ruff: noqa: INP001 - a script's helper module, not part of a package
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ __all__ = ["CASES", "Case", "Expected"]
 
 
 class Expected(Enum):
-    """What a run must come to."""
+    """The expected outcome of a case."""
 
     HOLDS = "holds"
     VIOLATED = "violated"
     REACHED = "reached"
-    """An assertion that something never happens is refuted: the model does have the steps that it speaks about."""
+    """Spin refutes an assertion that some behavior never happens, which shows that the model is not vacuous."""
 
 
 @dataclass(frozen=True, slots=True)
 class Generation:
-    """The files that are members, and the generation that they follow; files are counted from 0, and shown from g1."""
+    """A generation's member files and its predecessor. Files are numbered from 0 but displayed from g1."""
 
     members: tuple[int, ...]
     after: int = 0
@@ -35,7 +35,7 @@ class Generation:
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One run: a model, its instance, the rules left out or watched, and what must come of it."""
+    """One run: a model, its instance, the rules to remove or witness, and the expected outcome."""
 
     name: str
     about: str
@@ -82,7 +82,7 @@ def _quorum_instance(generations: tuple[Generation, ...], hrs: int, values: int,
     changes, at, say = range(1, len(generations)), range(1, hrs + 1), range(1, values + 1)
     breaks = _options("report", changes) if "BREAK_REPORT" in flags else ""
     breaks += _options("held", at, say) if "BREAK_HELD" in flags else ""
-    # Of a replaced guard, the new file has the old one's member id.
+    # When a guard is replaced, the new file takes the old one's member ID.
     stands = "((f) == 0 -> 3 : (f))" if generations == REPLACED else "(f)"
     defined = {
         "FILES": 1 + max(file for one in generations for file in one.members),
@@ -102,7 +102,7 @@ def _quorum_instance(generations: tuple[Generation, ...], hrs: int, values: int,
 
 
 def _takeover_instance(guards: int, flags: tuple[str, ...]) -> str:
-    # By the old holder v1 is asked, by the new one either.
+    # The old leader requests only v1; the new leader may request either value.
     questions = ("1, false", "1, true", "2, true")
     defined = {
         "GUARDS": guards,
@@ -150,56 +150,56 @@ def _expected(flags: tuple[str, ...]) -> Expected:
 CACHE: Final = "PAGE_CACHE"
 
 CASES: Final = (
-    # -------------------------------------------------------------------------------------------------- it holds
-    _quorum("three", "no change; kills and power loss", THREE, CACHE),
+    # ------------------------------------------------------------------------------------------------- invariant checks
+    _quorum("three", "no change; kills and power failures", THREE, CACHE),
     _quorum("three, wider", "no change", THREE, hrs=3, values=3),
     _quorum("three, conflicts", "no change; the third value is a CONFLICT", THREE, CACHE, values=3),
     _quorum("replace", "one guard lost and replaced", REPLACED, quick=True),
     _quorum("replace, conflicts", "the same", REPLACED, values=3),
-    _quorum("replace, power", "the same; kills and power loss at any write", REPLACED, CACHE),
-    _quorum("replace twice", "two changes in a row, a guard lost each time; stragglers two behind", TWICE),
-    _quorum("replace twice, power", "the same; kills and power loss at any write", TWICE, CACHE, hrs=1),
-    _quorum("two operators", "two changes at once; the losing one's movers join", COMPETING),
-    _quorum("two operators, power", "the same; kills and power loss at any write", COMPETING, CACHE, hrs=1),
-    _quorum("two operators, and on", "and each of them goes on", COMPETING_ON, hrs=1),
+    _quorum("replace, power", "the same, with kills and power failures at any write", REPLACED, CACHE),
+    _quorum("replace twice", "two consecutive changes, each losing a guard; stragglers two behind", TWICE),
+    _quorum("replace twice, power", "the same, with kills and power failures at any write", TWICE, CACHE, hrs=1),
+    _quorum("two operators", "two competing changes; the loser's guards join the winner", COMPETING),
+    _quorum("two operators, power", "the same, with kills and power failures at any write", COMPETING, CACHE, hrs=1),
+    _quorum("two operators, twice", "each is followed by another change", COMPETING_ON, hrs=1),
     _quorum("1 to 3", "growth", GROWN, CACHE),
     _quorum("3 to 1", "shrinking", SHRUNK, CACHE),
-    _quorum("1 to 3 to 1", "and back, to another guard", GROWN_SHRUNK),
-    _quorum("3 to 1 to 3", "and back, with the old files, which may have missed all", SHRUNK_GROWN),
-    _quorum("3 to 1 to 3 anew", "and back, with new files", SHRUNK_GROWN_ANEW),
+    _quorum("1 to 3 to 1", "grow, then shrink to a different guard", GROWN_SHRUNK),
+    _quorum("3 to 1 to 3", "shrink, then grow with the old files, which may have missed everything", SHRUNK_GROWN),
+    _quorum("3 to 1 to 3, new files", "shrink, then grow with new files", SHRUNK_GROWN_ANEW),
     _quorum("3 to 5", "growth", FIVE, hrs=1),
     _quorum("5 to 3", "shrinking", FIVE_TO_THREE, hrs=1),
-    _quorum("pairs", "two of two are a majority; two changes at once", PAIRS),
-    _takeover("takeover of 3", "the holder dies, the next one peeks", 3, quick=True),
+    _quorum("pairs", "a quorum of two out of two; two competing changes", PAIRS),
+    _takeover("takeover of 3", "the leader crashes, and its successor peeks", 3, quick=True),
     _takeover("takeover of 5", "the same", 5),
-    # --------------------------------------------------------------- it does what it is said to do, so it is not idle
-    _quorum("it signs on", "a value is signed in the second generation after a change", TWICE, "WITNESS_SIGNED", hrs=1),
-    _quorum("sibling", "one that moved to a losing sibling joins the winner", COMPETING, "WITNESS_SIBLING", hrs=1),
-    _quorum("behind", "one still armed two generations behind joins the last", TWICE, "WITNESS_BEHIND", hrs=1),
-    _quorum("old claim", "a seal by claims of long ago, when more was signed", REPLACED, "WITNESS_OLD_CLAIM", hrs=1),
-    # ---------------------------------------------------------------------------------- a rule is left out: it breaks
-    _quorum("sign first", "sign before the quorum", THREE, "BREAK_SIGN_FIRST"),
+    # ---------------------------------------------------------------------------------------------- reachability checks
+    _quorum("still signs", "a value is signed after two changes", TWICE, "WITNESS_SIGNED", hrs=1),
+    _quorum("sibling", "a guard from a losing change joins the winner", COMPETING, "WITNESS_SIBLING", hrs=1),
+    _quorum("behind", "an armed guard two generations behind joins the latest", TWICE, "WITNESS_BEHIND", hrs=1),
+    _quorum("stale report", "a seal uses stale reports, after more was signed", REPLACED, "WITNESS_OLD_CLAIM", hrs=1),
+    # --------------------------------------------------------------------------- counterexamples, each without one rule
+    _quorum("sign first", "sign before reaching a quorum", THREE, "BREAK_SIGN_FIRST"),
     _quorum("count twice", "count a member twice", THREE, "BREAK_TWICE"),
-    _quorum("held is no yes", "count HELD as ACCEPTED", THREE, "BREAK_HELD"),
+    _quorum("count held", "count HELD as ACCEPTED", THREE, "BREAK_HELD"),
     _quorum("log only", "commit through the log only, without durable guards", THREE, CACHE, "BREAK_LOG"),
-    _quorum("pending", "answer a repeat from the write under way", THREE, CACHE, "BREAK_PENDING"),
-    _quorum("page cache", "trust the page cache at a restart", THREE, CACHE, "BREAK_PAGE_CACHE", quick=True),
-    _quorum("failed sync", "try a failed sync again", THREE, CACHE, "BREAK_EIO"),
-    _quorum("empty", "make a lost file anew, empty", THREE, "BREAK_EMPTY"),
-    _quorum("naive growth", "start new replicas with a longer list", GROWN, "BREAK_GROWTH"),
+    _quorum("pending", "answer a repeated request before the write is durable", THREE, CACHE, "BREAK_PENDING"),
+    _quorum("page cache", "trust the page cache after a restart", THREE, CACHE, "BREAK_PAGE_CACHE", quick=True),
+    _quorum("failed sync", "retry a failed sync", THREE, CACHE, "BREAK_EIO"),
+    _quorum("empty", "replace a lost file with an empty one", THREE, "BREAK_EMPTY"),
+    _quorum("naive growth", "start new replicas with a longer peer list", GROWN, "BREAK_GROWTH"),
     _quorum("unsealed", "change without a seal", REPLACED, "BREAK_SEAL", hrs=1, quick=True),
-    _quorum("not strict", "a seal that keeps the bytes held", SHRUNK, "BREAK_STRICT", hrs=1),
-    _quorum("too low", "seal one that comes late below the seal of another", REPLACED, "BREAK_LATE", hrs=1),
-    _quorum("older answers", "count answers of the older generation", REPLACED, "BREAK_OLDER", hrs=1),
+    _quorum("not strict", "keep the held value when sealing", SHRUNK, "BREAK_STRICT", hrs=1),
+    _quorum("too low", "seal a late guard below another guard's seal", REPLACED, "BREAK_LATE", hrs=1),
+    _quorum("old responses", "count responses from the previous generation", REPLACED, "BREAK_OLDER", hrs=1),
     _quorum("too early", "arm before a majority has moved", REPLACED, "BREAK_MAJORITY", hrs=1),
-    _quorum("early report", "report before the move", REPLACED, "BREAK_REPORT", hrs=1),
-    _quorum("move twice", "let a mover of one change move for another", COMPETING, "BREAK_ONCE", hrs=1),
-    _quorum("go back", "let a mover join an older generation", TWICE, "BREAK_FORWARD", hrs=1),
-    _quorum("alone again", "replace a lost mover by a guard that signs alone", LEFT_ALONE, "BREAK_ALONE", hrs=1),
-    _quorum("half", "take half of the old members for enough", PAIRS, "BREAK_HALF", hrs=1),
-    _takeover("no peek", "write before a majority was peeked", 3, "BREAK_PEEK"),
-    _takeover("not deaf", "take old questions after a peek", 3, "BREAK_DEAF"),
-    _takeover("impatient", "change to other bytes at the first HELD", 3, "BREAK_PATIENCE"),
+    _quorum("early report", "report before moving", REPLACED, "BREAK_REPORT", hrs=1),
+    _quorum("move twice", "let a guard move for two competing changes", COMPETING, "BREAK_ONCE", hrs=1),
+    _quorum("go back", "let a guard that moved join an older generation", TWICE, "BREAK_FORWARD", hrs=1),
+    _quorum("standalone", "replace a moved, lost guard with a standalone one", LEFT_ALONE, "BREAK_ALONE", hrs=1),
+    _quorum("half", "treat half of the old members as a quorum", PAIRS, "BREAK_HALF", hrs=1),
+    _takeover("no peek", "write before peeking at a majority", 3, "BREAK_PEEK"),
+    _takeover("old term", "accept requests from an old term after a peek", 3, "BREAK_DEAF"),
+    _takeover("impatient", "switch values at the first HELD", 3, "BREAK_PATIENCE"),
     _takeover("impatient of 5", "the same", 5, "BREAK_PATIENCE"),
-    _takeover("no lease", "begin a question after another replica leads", 3, "BREAK_LEASE"),
+    _takeover("no lease", "start a request after another replica takes over", 3, "BREAK_LEASE"),
 )

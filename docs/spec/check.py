@@ -1,10 +1,10 @@
-"""Checks the models of this folder with Spin, exhaustively, and says in words how each broken variant fails.
+"""Check the Promela models exhaustively with Spin, and print a counterexample for each broken variant.
 
-`make spec` runs everything. Owns the searches and the table of results; what is checked stands in cases.py, the rules
-in the .pml files, where Spin comes from in spin.py. It never takes a search that was cut short for an answer.
+`make spec` runs every case. The cases are in cases.py, the rules are in the .pml files, and spin.py locates Spin. An
+incomplete search is always an error, never a result.
 """
 
-# ruff: noqa: INP001, T201, S603 - a script: it speaks to the terminal, and starts the tools that spin.py found
+# ruff: noqa: INP001, T201, S603 - a script that prints its results and runs the tools that spin.py locates
 
 from __future__ import annotations
 
@@ -27,26 +27,26 @@ __all__ = ["Result", "check", "main"]
 
 HERE: Final = Path(__file__).resolve().parent
 SECONDS: Final = 1800
-"""For one search; the longest takes a few minutes."""
+"""Timeout for one search. The longest takes a few minutes."""
 MEGABYTES: Final = 12_000
-"""Of memory for one search; more is cut short, and an error."""
+"""Memory limit for one search. Exceeding it is an error."""
 DEPTH: Final = 1_000_000
-"""Steps of one path; the longest are below a thousand."""
+"""Maximum search depth. The longest paths have fewer than 1,000 steps."""
 FOR_ALL: Final = ("-w", "-DSAFETY", "-DNOREDUCE", "-DNOFAIR", f"-DMEMLIM={MEGABYTES}")
-"""No partial order reduction, no compression: each state is visited, and kept as it is."""
+"""Flags for every search. Without partial order reduction or compression, every state is visited and stored exactly."""
 SHORTEST: Final = "-DBFS"
 FAST: Final = "-O1"
-"""For the larger cases; the small ones are compiled longer than they are searched."""
+"""Optimization for the larger cases only. The small ones take longer to compile than to search."""
 CUT_SHORT: Final = ("max search depth too small", "out of memory", "resource limit", "hash table full", "aborting")
 
 
 class SpecError(Exception):
-    """A tool did not do what it is run for."""
+    """A tool failed or produced unexpected output."""
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What came of one case: states visited, steps of the longest path, and the way to a violation, in words."""
+    """The outcome of one case: the states visited, the search depth, and the trace of any violation."""
 
     case: Case
     violated: bool
@@ -57,29 +57,29 @@ class Result:
 
     @property
     def as_expected(self) -> bool:
-        """Whether it came as it must."""
+        """Whether the outcome matches the case's expectation."""
         return self.violated == (self.case.expected is not Expected.HOLDS)
 
     @property
     def verdict(self) -> str:
-        """What is so, in a word."""
+        """The outcome as a single word."""
         if self.violated:
             return "reached" if self.case.expected is Expected.REACHED else "VIOLATED"
         return "holds"
 
 
 def check(case: Case, folder: Path) -> Result:
-    """Check one case in an empty folder.
+    """Check one case in an empty directory.
 
     Raises:
-        SpecError: a tool failed, or the search was not exhaustive.
-        MissingError: a tool is not here.
+        SpecError: If a tool failed, or the search was not exhaustive.
+        MissingError: If a required tool is missing.
     """
     shutil.copy(HERE / f"{case.model}.pml", folder)
     (folder / "instance.pml").write_text(case.instance)
     cc = compiler()
     _run(folder, spin(), f"-P{cc} -E -x c", "-a", f"{case.model}.pml")
-    # Whatever can be violated is searched breadth first: what is found is as short as it gets.
+    # Search breadth-first when a violation is expected, so that the counterexample is as short as possible.
     order = () if case.expected is Expected.HOLDS else (SHORTEST,)
     speed = () if case.quick else (FAST,)
     _run(folder, cc, *FOR_ALL, *order, *speed, "-o", "pan", "pan.c")
@@ -98,7 +98,7 @@ def _run(folder: Path, *command: str, lenient: bool = False) -> str:
     done = subprocess.run(
         command, cwd=folder, capture_output=True, text=True, timeout=SECONDS, check=False, stdin=subprocess.DEVNULL
     )
-    # pan ends with 0 whatever it finds, but not when it replays what it found.
+    # pan exits with 0 whatever a search finds, but not when it replays a counterexample.
     if done.returncode != 0 and not lenient:
         raise SpecError(f"{' '.join(command)} failed:\n{done.stdout[-2000:]}{done.stderr[-2000:]}")
     return done.stdout + done.stderr
@@ -112,7 +112,7 @@ def _number(output: str, pattern: str) -> int:
 
 
 def _told(replay: str) -> tuple[str, ...]:
-    """Return what the model itself says of each step."""
+    """Return the model's own description of each step in a replay."""
     return tuple(line.strip()[2:] for line in replay.splitlines() if line.strip().startswith("@ "))
 
 
@@ -134,26 +134,38 @@ def _check_all(cases: Iterable[Case], say: Callable[[str], object]) -> list[Resu
     return results
 
 
-# ---------------------------------------------------------------------------------------------------- the results' page
+# --------------------------------------------------------------------------------------------------------- results page
 
-_HEAD: Final = """# Results of the model
+_HEAD: Final = """# Model checking results
 
-Written by `make spec`; what it means stands in [README.md](README.md). Every state was visited and kept exactly; the
-seconds are those of the search alone, on the machine that ran it last. `g1`, `g2`... are files of guards, `v1`, `v2`...
-values. In brackets: the members of each generation, and the generation that it follows.
+This page is generated by `make spec`, and [README.md](README.md) explains the model. Every state was visited and stored
+exactly. Times cover only the search, on the machine that last ran it. `g1`, `g2` and so on are guard files, and `v1`,
+`v2` and so on are values. The parentheses list the members of each generation, and the generation that it follows.
 """
 
 
 def _page(results: list[Result]) -> str:
     by_kind = {kind: [one for one in results if one.case.expected is kind] for kind in Expected}
-    lines = [_HEAD, "## It holds", ""]
-    lines += ["| case | what happens | states | depth | s | result |", "|---|---|---|---|---|---|"]
+    lines = [_HEAD, "## Invariant checks", ""]
+    lines += ["| Case | Scenario | States | Depth | Seconds | Result |", "|---|---|---|---|---|---|"]
     lines += [_row(one) for one in by_kind[Expected.HOLDS]]
-    lines += ["", "## It is not idle", "", "What must be possible, is: the shortest way there has so many steps.", ""]
-    lines += ["| case | what happens | states | steps | s | result |", "|---|---|---|---|---|---|"]
+    lines += [
+        "",
+        "## Reachability checks",
+        "",
+        "These cases show that the model is not vacuous. Steps is the length of the shortest path.",
+        "",
+    ]
+    lines += ["| Case | Scenario | States | Steps | Seconds | Result |", "|---|---|---|---|---|---|"]
     lines += [_row(one) for one in by_kind[Expected.REACHED]]
-    lines += ["", "## Without one rule it breaks", "", "The shortest way to break it, in the model's own words.", ""]
-    lines += ["| case | the rule that is broken | states | steps | s | result |", "|---|---|---|---|---|---|"]
+    lines += [
+        "",
+        "## Counterexamples",
+        "",
+        "Each case removes one rule. The shortest trace that leads to a violation follows the table.",
+        "",
+    ]
+    lines += ["| Case | Injected fault | States | Steps | Seconds | Result |", "|---|---|---|---|---|---|"]
     lines += [_row(one) for one in by_kind[Expected.VIOLATED]]
     for one in by_kind[Expected.VIOLATED]:
         lines += ["", f"### {one.case.name}: {one.case.about}", "", "```text"]
@@ -176,7 +188,7 @@ def _arguments() -> argparse.Namespace:
 
 
 def main() -> int:
-    """Check what was asked for; 0 if all came as it must, 1 if not, 2 if it could not be checked."""
+    """Check the selected cases. Return 0 if all match expectations, 1 if any do not, and 2 if none could be run."""
     given = _arguments()
     cases = [case for case in CASES if (case.quick or not given.quick) and (not given.only or case.name in given.only)]
     if not cases:

@@ -1,13 +1,13 @@
-/* Guards, majorities, disks and generations: never two different values signed at one height/round/step (HRS).
+/* The safety model: two different values are never signed at the same height, round and step (HRS).
  *
- * One process is one file of a guard. A lost or fused file is a process that takes no more steps: what it said stays
- * said. All that was ever said (ACCEPTED, a claim) can be used by anybody, at any time, any number of times: the sets
- * below only grow. So coordinators, drivers of a change, Raft, leases, clocks, kills of coordinators and the order of
- * messages need no process of their own: any number of them may do whatever those sets allow. Requests need none
- * either: every guard may be asked anything, at any time.
+ * Each process is one guard file. A lost or disabled file is a process that takes no further steps, although its
+ * past messages remain. Anyone can use any message that was ever sent (an ACCEPTED or a report), at any time and any
+ * number of times, so the sets below only grow. Leaders, change coordinators, Raft, leases, clocks, leader crashes
+ * and message order therefore need no processes of their own: any number of them may do whatever those sets allow.
+ * Requests are not modeled either, because any guard may be asked anything at any time.
  *
- * instance.pml, written by check.py, says how many files, HRS and values there are and who is a member of which
- * generation. Each BREAK_ leaves out one rule, and must be caught.
+ * check.py generates instance.pml, which defines the number of files, HRS values and vote values, and the members of
+ * each generation. Each BREAK_ flag removes one rule, and must produce a violation.
  */
 #include "instance.pml"
 
@@ -17,8 +17,8 @@
 #define MEMBER(f, k)		((MEMBERS(k) & BIT(f)) != 0)
 #define MAJORITY(k, set)	(2 * COUNT((set) & MEMBERS(k)) > COUNT(MEMBERS(k)))
 
-#define SEAL	0		/* in the place of bytes: a watermark without any */
-#define LEVELS	(HRS + 1)	/* a watermark stands at 0 (never signed) or at an HRS */
+#define SEAL	0		/* a watermark that is blocked and holds no value */
+#define LEVELS	(HRS + 1)	/* a watermark is either 0 (never signed) or an HRS */
 #define ACK(k, h, v)	acks[((k) * HRS + (h) - 1) * VALUES + (v) - 1]
 #define CLAIM(k, h)	claims[(k) * LEVELS + (h)]
 
@@ -30,18 +30,18 @@
 
 mtype = { UNBOUND, MOVED, SEALED, ARMED };
 
-byte acks[GENERATIONS * HRS * VALUES];	/* who ACCEPTED value v at h in generation k, as a set of files */
-byte claims[GENERATIONS * LEVELS];	/* who told that it is at generation k and its watermark at h */
-byte passed[GENERATIONS];		/* what guards that are armed at k tell of the generations before: a set of levels */
-byte released[LEVELS];			/* the values that left the cluster, signed */
-byte spoken[LEVELS];			/* the values in use: v2 only after v1, since names of values mean nothing */
-byte losses = LOSSES;			/* how often a broken rule may still forget a file */
-byte each;				/* a counter within one step, 0 between them */
+byte acks[GENERATIONS * HRS * VALUES];	/* the set of files that ACCEPTED value v at h in generation k */
+byte claims[GENERATIONS * LEVELS];	/* the set of files that reported generation k with watermark h */
+byte passed[GENERATIONS];		/* the set of levels that guards armed in k report for earlier generations */
+byte released[LEVELS];			/* the values that have been signed */
+byte spoken[LEVELS];			/* the values in use; by symmetry, v2 is used only after v1 */
+byte losses = LOSSES;			/* how many more times a broken rule may lose a file */
+byte each;				/* a loop counter, reset to 0 between steps */
 
-/* ------------------------------------------------------------------------------------------------ coordinators */
+/* ----------------------------------------------------------------------------------------------------- leaders */
 
-/* A coordinator signs what a majority of one generation ACCEPTED: a set of members, each counted once.
- * Product: MajorityQuorum._take_answer, _judge. */
+/* A leader signs what a majority of one generation has ACCEPTED, counting each member once. Implemented by
+ * MajorityQuorum._handle_answer and _decide. */
 #ifdef BREAK_TWICE
 #define ADD(k, h, v, f)		ACK(k, h, v) = ACK(k, h, v) + 1
 #define ENOUGH(k, h, v)		(2 * ACK(k, h, v) > COUNT(MEMBERS(k)))
@@ -57,12 +57,12 @@ byte each;				/* a counter within one step, 0 between them */
 inline accepted(k, h, v, f)
 {
 	if
-	:: released[h] & BIT(v)	/* nobody needs to count further */
+	:: released[h] & BIT(v)	/* already signed, so stop counting */
 	:: else ->
 		ADD(k, h, v, f);
 		if
 		:: ENOUGH(k, h, v) ->
-			printf("@ v%d is signed at HRS %d: enough answers of generation %d\n", v, h, k);
+			printf("@ v%d is signed at HRS %d: quorum reached in generation %d\n", v, h, k);
 			released[h] = released[h] | BIT(v);
 			for (each : 0 .. GENERATIONS - 1) {
 				ACK(each, h, v) = 0
@@ -77,17 +77,18 @@ inline accepted(k, h, v, f)
 	fi
 }
 
-/* -------------------------------------------------------------------------------------------------------- a guard */
+/* --------------------------------------------------------------------------------------------------------- guards */
 
-/* A guard that is armed at k stands at or above a place above which no generation before k has signed, or will. With
- * bytes it stands above it: at a seal it keeps none. Product: GuardClaim.passed. */
+/* A guard that is armed in k is at or above an HRS beyond which no earlier generation has signed or will sign. If it
+ * holds a value, it is strictly above that HRS, because a seal keeps no value. Compare where_it_stands. */
 #ifdef BREAK_LATE
 #define BELOW_MINE	(hrs == 0 -> hrs : hrs - 1)
 #else
 #define BELOW_MINE	(bytes == SEAL -> hrs : hrs - 1)
 #endif
 
-/* What a durable record says to whoever asks, now and as often as they like. Product: GuardService.accept, Guard.claim. */
+/* The responses that a durable record gives to anyone who asks, any number of times. Implemented by
+ * GuardService.accept and Guard.claim. */
 inline say()
 {
 	if
@@ -112,8 +113,9 @@ inline say()
 	fi
 }
 
-/* A changed record is in the page cache first. Nothing is said, and nothing decided, before it is on disk.
- * Without PAGE_CACHE both are one step: between them nobody can see anything of the guard. Product: GuardFile.write. */
+/* A changed record goes to the page cache first, and the guard neither responds nor decides until it is on disk.
+ * Without PAGE_CACHE, both happen in one step, since the guard is not observable in between. Implemented by
+ * GuardFile.write. */
 #ifdef PAGE_CACHE
 #if defined(BREAK_PENDING) || defined(BREAK_LOG)
 #define WRITTEN	dirty = true; say()
@@ -126,8 +128,9 @@ inline say()
 #define SETTLED	true
 #endif
 
-/* Product: decide(), Guard.accept. At the same HRS other bytes are HELD or CONFLICT, a seal is SEALED, a lower HRS is
- * REGRESSION: none of these changes anything, here or there. Identical bytes are ACCEPTED again: see say(). */
+/* Accept a value at a higher HRS. The other responses change no state: HELD or CONFLICT for another value at the
+ * same HRS, SEALED at a seal, and REGRESSION for a lower HRS. say() covers ACCEPTED for an identical value.
+ * Implemented by decide() and Guard.accept. */
 inline accept(h, v)
 {
 	d_step {
@@ -140,14 +143,15 @@ inline accept(h, v)
 	}
 }
 
-/* What a guard holds above its seal no majority before k has accepted: it keeps that. Product: Guard.seal. */
+/* A guard keeps any value that it holds above its seal, because no majority before k can have accepted it. Compare
+ * where_it_stands. */
 #ifdef BREAK_STRICT
 #define SEALED_BYTES	(hrs >= s -> bytes : SEAL)
 #else
 #define SEALED_BYTES	(hrs > s -> bytes : SEAL)
 #endif
 
-/* The move, once: armed at exactly the generation before k, from then on unarmed at k. Its watermark is its report. */
+/* A guard moves once, from armed in the generation directly before k to unarmed in k, and reports its watermark. */
 #ifdef BREAK_ONCE
 #define MAY_MOVE(k)	((phase == ARMED && generation == PARENT(k)) || \
 			 (phase == MOVED && PARENT(generation) == PARENT(k) && generation != k))
@@ -159,7 +163,7 @@ inline move(k)
 {
 	d_step {
 		SETTLED && MAY_MOVE(k) ->
-		printf("@ g%d moves from generation %d to %d; its watermark: HRS %d\n",
+		printf("@ g%d moves from generation %d to %d with watermark HRS %d\n",
 			_pid + 1, generation, k, hrs);
 		generation = k;
 		phase = MOVED;
@@ -167,8 +171,8 @@ inline move(k)
 	}
 }
 
-/* A majority of the members before k were seen at k. Any of their claims will do, the oldest as well; `s` is the
- * highest of those used. */
+/* A majority of the previous generation's members have reported for k. Any of their reports will do, however old,
+ * and `s` is the highest of those used. */
 #define UP_TO(k, s)	(CLAIM(k, 0) | ((s) > 0 -> CLAIM(k, 1) : 0) | ((s) > 1 -> CLAIM(k, 2) : 0) | \
 			 ((s) > 2 -> CLAIM(k, 3) : 0))
 #if defined(BREAK_MAJORITY)
@@ -180,12 +184,12 @@ inline move(k)
 #define SEEN(k, s)	((CLAIM(k, s) & MEMBERS(PARENT(k))) && MAJORITY(PARENT(k), UP_TO(k, s)))
 #endif
 
-/* Or any guard was ever armed at k, and told of `s`: the others need not be there any more. */
+/* Alternatively, some guard that was once armed in k reported `s`, in which case the others are no longer needed. */
 #define SEALS(k, s)	(SEEN(k, s) || (passed[k] & BIT(s)))
 
-/* Who may be sealed for k: a new empty file, one still at an earlier generation (however much earlier, armed or not),
- * a mover to k, one that moved to a sibling of k; again, and higher, one that is sealed for k and not armed. Never one
- * that is further on. Product: next_change_step, Guard.move, Guard.seal, Guard.arm_sealed. */
+/* The guards that may seal for k: a new empty file, one in any earlier generation (armed or not), and one that moved
+ * to k or to a competing generation. A guard that is sealed for k but not yet armed may seal again at a higher HRS.
+ * A guard in a later generation never may. Compare VotingGuard.install. */
 #ifdef BREAK_FORWARD
 #define MAY_JOIN(k)	(phase == UNBOUND || phase == MOVED || NUMBER(generation) < NUMBER(k))
 #else
@@ -194,7 +198,8 @@ inline move(k)
 #endif
 #define HIGHER(k, s)	(phase == SEALED && generation == k && hrs < s)
 
-/* A WITNESS_ asserts that something never happens which must: shown so, the model is not true for want of steps. */
+/* Each WITNESS_ flag asserts that a required behavior never happens. Refuting it shows that the model is not
+ * vacuous. */
 #if defined(WITNESS_SIBLING)
 #define WITNESSED(k, s)	assert(!(phase == MOVED && NUMBER(generation) == NUMBER(k) && generation != k))
 #elif defined(WITNESS_BEHIND)
@@ -232,24 +237,25 @@ inline arm()
 }
 
 #ifdef BREAK_REPORT
-/* A watermark is told for k before the guard is durably there. */
+/* Report a watermark for k before the guard has durably moved there. */
 inline report(k)
 {
 	d_step {
 		phase == ARMED && generation == PARENT(k) && !(CLAIM(k, hrs) & BIT(_pid)) ->
-		printf("@ g%d reports HRS %d for generation %d, and has not moved\n", _pid + 1, hrs, k);
+		printf("@ g%d reports HRS %d for generation %d without having moved\n", _pid + 1, hrs, k);
 		CLAIM(k, hrs) = CLAIM(k, hrs) | BIT(_pid)
 	}
 }
 #endif
 
 #ifdef BREAK_HELD
-/* HELD says that the guard holds other bytes of the class; taken for a yes to those that were asked. */
+/* HELD means that the guard holds a different version of the vote. Here it is miscounted as accepting the requested
+ * one. */
 inline held(h, v)
 {
 	d_step {
 		phase == ARMED && hrs == h && bytes != SEAL && bytes != v ->
-		printf("@ g%d is asked for v%d at HRS %d, answers HELD v%d; counted as ACCEPTED\n",
+		printf("@ g%d is asked for v%d at HRS %d and responds HELD v%d, which is counted as ACCEPTED\n",
 			_pid + 1, v, h, bytes);
 		accepted(generation, h, v, _pid)
 	}
@@ -258,7 +264,7 @@ inline held(h, v)
 
 active [FILES] proctype Guard()
 {
-	/* The record as the page cache shows it, which is all that the process itself can see. */
+	/* The record as it appears in the page cache, which is all that the process can see. */
 	byte generation = FIRST(_pid), hrs = 0, bytes = SEAL;
 	mtype phase = (MEMBER(_pid, generation) -> ARMED : UNBOUND);
 #ifdef PAGE_CACHE
@@ -272,7 +278,7 @@ end:	do
 	:: arm()
 #ifdef PAGE_CACHE
 #ifndef BREAK_LOG
-	/* The sync returns. Or the process was killed first: the next start writes again what it reads, and syncs. */
+	/* The sync returns, or the process is killed and its next start rewrites and syncs the record. */
 	:: d_step {
 		dirty ->
 		printf("@ g%d: the record is on disk\n", _pid + 1);
@@ -284,9 +290,9 @@ end:	do
 	:: d_step {
 		dirty ->
 #ifdef BREAK_LOG
-		printf("@ g%d: killed, and its log was only in memory: back to HRS %d\n", _pid + 1, disk_hrs);
+		printf("@ g%d: killed with its log only in memory; reverts to HRS %d\n", _pid + 1, disk_hrs);
 #else
-		printf("@ g%d: power loss, back to HRS %d\n", _pid + 1, disk_hrs);
+		printf("@ g%d: power failure; reverts to HRS %d\n", _pid + 1, disk_hrs);
 #endif
 		generation = disk_generation; phase = disk_phase; hrs = disk_hrs; bytes = disk_bytes;
 		dirty = false; trusted = false
@@ -302,7 +308,7 @@ end:	do
 #ifdef BREAK_EIO
 	:: d_step {
 		dirty && !trusted ->
-		printf("@ g%d: the sync fails, a second one finds clean pages and succeeds\n", _pid + 1);
+		printf("@ g%d: the sync fails, and a retry finds clean pages and succeeds\n", _pid + 1);
 		trusted = true;
 		say()
 	}
@@ -318,7 +324,7 @@ end:	do
 #ifdef BREAK_EMPTY
 	:: d_step {
 		losses > 0 && phase == ARMED ->
-		printf("@ g%d: its file is lost; a new empty one answers in its place\n", _pid + 1);
+		printf("@ g%d: its file is lost, and a new empty one responds in its place\n", _pid + 1);
 		losses--;
 		hrs = 0; bytes = SEAL
 	}
@@ -326,7 +332,7 @@ end:	do
 #ifdef BREAK_ALONE
 	:: d_step {
 		phase == UNBOUND && MEMBER(_pid, GENERATIONS - 1) && (CLAIM(1, 0) & BIT(0)) ->
-		printf("@ g%d: made in the place of a lost guard that had left; it signs alone, above HRS 0\n", _pid + 1);
+		printf("@ g%d: replaces a lost guard that had left, and signs standalone above HRS 0\n", _pid + 1);
 		generation = GENERATIONS - 1;
 		phase = ARMED
 	}

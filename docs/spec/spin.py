@@ -1,9 +1,9 @@
-"""Finds Spin, or fetches it: Debian's package of it, unpacked into the project's cache. Nothing is installed.
+"""Locate Spin, or download Debian's package and unpack it into the project's cache without installing it.
 
-apt asks the archives that this machine is set up for, and checks what comes as it always does. It needs no root.
+apt uses the host's configured repositories and verifies the download as usual. Root is not required.
 """
 
-# ruff: noqa: INP001, S603 - a script's own module, which starts the tools that it found itself
+# ruff: noqa: INP001, S603 - a script's helper module, which runs only the tools that it locates
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ __all__ = ["MissingError", "compiler", "spin"]
 
 _CACHE: Final = Path(os.environ.get("CMKMS_TEST_CACHE") or Path(__file__).resolve().parents[2] / ".cache") / "spin"
 _SECONDS: Final = 300
-"""For one step of apt; where the machine has no lists of packages, some 10 MB come first."""
+"""Timeout for one apt command. A host with no package lists first has to download about 10 MB."""
 _APT: Final = """\
 Dir::Cache "{scratch}/cache";
 Acquire::Languages "none";
@@ -26,7 +26,7 @@ Acquire::Languages "none";
 #clear APT::Update::Post-Invoke;
 #clear APT::Update::Post-Invoke-Success;
 """
-"""What apt writes stays here, and what the machine does after an update of its own lists is left out."""
+"""apt settings that confine its writes to a scratch directory and disable the host's update hooks."""
 _OWN_LISTS: Final = """\
 Dir::State "{scratch}/state";
 Dir::State::status "/var/lib/dpkg/status";
@@ -34,11 +34,11 @@ Dir::State::status "/var/lib/dpkg/status";
 
 
 class MissingError(Exception):
-    """A tool is not here and cannot be fetched; the text says which, why, and what to install."""
+    """A tool is missing and cannot be downloaded. The message says which one, why, and what to install."""
 
 
 def compiler() -> str:
-    """Return the path of a C compiler. Raises MissingError."""
+    """Return the path of a C compiler, or raise `MissingError`."""
     found = shutil.which("cc")
     if found is None:
         raise MissingError("there is no C compiler, `cc` (Debian, Ubuntu: apt install gcc)")
@@ -46,7 +46,7 @@ def compiler() -> str:
 
 
 def spin() -> str:
-    """Return the path of Spin, fetched if it was not yet. Raises MissingError."""
+    """Return the path of Spin, downloading it if necessary, or raise `MissingError`."""
     fetched = _CACHE / "spin"
     if found := shutil.which("spin") or shutil.which(fetched):
         return found
@@ -57,7 +57,7 @@ def spin() -> str:
     with tempfile.TemporaryDirectory(dir=_CACHE, prefix="fetching.") as name:
         scratch = Path(name)
         _run(scratch, unpack, "--extract", str(_package(apt, scratch)), name)
-        # A rename: whoever looks sees a whole program or none.
+        # Rename atomically, so that a concurrent run never sees a partial file.
         (scratch / "usr" / "bin" / "spin").replace(fetched)
     return str(fetched)
 
@@ -68,7 +68,7 @@ def _package(apt: str, scratch: Path) -> Path:
     command = (apt, "--config-file", str(settings))
     try:
         _run(scratch, *command, "download", "spin")
-    except MissingError:  # the machine's lists of packages are old, or it has none
+    except MissingError:  # The host's package lists are outdated or missing.
         settings.write_text((_APT + _OWN_LISTS).format(scratch=scratch))
         (scratch / "state" / "lists" / "partial").mkdir(parents=True)
         _run(scratch, *command, "update")

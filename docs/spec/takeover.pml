@@ -1,12 +1,14 @@
-/* A change of coordinators at one HRS: HELD, the peek, and no HRS that can never be signed.
+/* The failover model: HELD and peek keep an HRS signable across a leader change.
  *
- * The old holder, on g1, asks all guards for v1. It may be killed at any instant, and its guard stays down with it. The
- * new one, on the last guard, was asked for v2, the same vote with another timestamp. What was sent arrives whenever it
- * likes, at whom it likes, as often as it likes. That never two values are signed does not rest on any of this, and is
- * checked in quorum.pml; what is shown here is that a majority of the living can always still sign one, and that the
- * new holder's own counting grants nothing else than what a majority holds.
+ * The old leader (lease holder), on g1, asks all guards to accept v1. It may be killed at any time, taking its guard
+ * with it. The new leader, on the last guard, has been asked to sign v2, which is the same vote with a different
+ * timestamp. Messages can arrive at any time, at any guard, any number of times.
  *
- * instance.pml, written by check.py, says how many guards there are. Each BREAK_ leaves out one rule.
+ * Safety does not depend on any of this, and is checked in quorum.pml. This model shows that a majority of the
+ * surviving guards can always still sign one of the values, and that the new leader grants only a value that a
+ * majority holds.
+ *
+ * check.py generates instance.pml, which defines the number of guards. Each BREAK_ flag removes one rule.
  */
 #include "instance.pml"
 
@@ -25,20 +27,20 @@
 
 mtype = { RESTING, PEEKING, ASKING, GRANTED };
 
-byte holders[3];	/* who stands at which value, for ever: a guard accepts one at this HRS */
-byte deaf;		/* who answered a peek of the new term: they ignore questions of the old one */
-bool down;		/* the old holder was killed, and its guard is gone with it */
-bool asked[3];		/* what was ever asked of the guards: v1 by the old holder, v2 or v1 by the new one */
-bool asked_again;	/* the new holder asked for v1, too */
+byte holders[3];	/* the guards that hold each value; a guard accepts only one at this HRS */
+byte deaf;		/* the guards that answered the new term's peek, and so ignore the old term */
+bool down;		/* the old leader was killed, along with its guard */
+bool asked[3];		/* the values ever requested: v1 by the old leader, v2 or v1 by the new one */
+bool asked_again;	/* the new leader has also requested v1 */
 
-mtype phase = RESTING;	/* of the new holder */
-byte peeked, accepted, held;	/* who has answered it what */
-byte value = V2;	/* what it asks for now */
+mtype phase = RESTING;	/* the new leader's phase */
+byte peeked, accepted, held;	/* the guards that gave it each response */
+byte value = V2;	/* the value that it is currently requesting */
 
-/* Never a state in which neither value can get a majority of the living any more. */
+/* The invariant: at least one value can still reach a majority of the surviving guards. */
 #define NOT_STUCK	(COUNT(LIVING & ~holders[V2]) >= QUORUM || COUNT(LIVING & ~holders[V1]) >= QUORUM)
 
-/* A question for v reaches guard i: decide(). Whether it is answered ACCEPTED or HELD shows in `hear`. */
+/* A request for v reaches guard i, as in decide(). `hear` determines whether the response is ACCEPTED or HELD. */
 #ifdef BREAK_DEAF
 #define LISTENS(i)	true
 #else
@@ -56,12 +58,12 @@ inline reach(i, v, by_new)
 	}
 }
 
-/* The new term peeks at guard i. Product: GuardService.peek, MajorityQuorum._begin. */
+/* The new leader peeks at guard i. Implemented by GuardService.peek and MajorityQuorum._peek. */
 inline peek(i)
 {
 	d_step {
 		phase == PEEKING && (LIVING & BIT(i)) && !(peeked & BIT(i)) ->
-		printf("@ the new holder peeks at g%d\n", i + 1);
+		printf("@ the new leader peeks at g%d\n", i + 1);
 		peeked = peeked | BIT(i);
 		deaf = deaf | BIT(i);
 		if
@@ -73,7 +75,7 @@ inline peek(i)
 
 inline ask()
 {
-	printf("@ the new holder asks all guards for v%d\n", value);
+	printf("@ the new leader asks all guards for v%d\n", value);
 	phase = ASKING;
 	accepted = 0;
 	held = 0;
@@ -83,15 +85,15 @@ inline ask()
 	fi
 }
 
-/* More than n - q hold the other value, so that its own can no longer win. */
+/* More than n - q guards hold the other value, so the current one can no longer win. */
 #ifdef BREAK_PATIENCE
 #define OTHER_WINS	(held != 0 && value == V2)
 #else
 #define OTHER_WINS	(COUNT(held) > SPARE)
 #endif
 
-/* Guard i's answer to what is asked for now; answers to what was asked for before are not counted. A guard that stands
- * at a value gives the same answer for ever. Product: MajorityQuorum._take_answer, _judge, _change. */
+/* Guard i's response to the current request; responses to earlier requests are not counted. A guard that holds a
+ * value always gives the same response. Implemented by MajorityQuorum._handle_answer and _decide. */
 inline hear(i)
 {
 	d_step {
@@ -100,7 +102,7 @@ inline hear(i)
 		:: holders[value] & BIT(i) -> accepted = accepted | BIT(i)
 		:: else -> held = held | BIT(i)
 		fi;
-		printf("@ the new holder hears from g%d\n", i + 1);
+		printf("@ the new leader receives a response from g%d\n", i + 1);
 		if
 		:: COUNT(accepted) >= QUORUM ->
 			printf("@ v%d is granted\n", value);
@@ -114,8 +116,8 @@ inline hear(i)
 	}
 }
 
-/* The lease: the old holder begins nothing once the new one leads. Its own guard is asked in the same step as the
- * others are: MajorityQuorum._ask_all. */
+/* The lease: the old leader starts nothing once the new one leads. It queries its own guard in the same step as the
+ * others, as in MajorityQuorum._ask_all. */
 #ifdef BREAK_LEASE
 #define LEADS		!down
 #else
@@ -127,7 +129,7 @@ active proctype OldHolder()
 end:	do
 	:: d_step {
 		LEADS && !asked[V1] ->
-		printf("@ the old holder asks all guards for v1\n");
+		printf("@ the old leader asks all guards for v1\n");
 		asked[V1] = true;
 		if
 		:: FREE(0) && !(deaf & OLD_OWN) ->
@@ -138,7 +140,7 @@ end:	do
 	}
 	:: d_step {
 		!down ->
-		printf("@ the old holder is killed, and g1 with it\n");
+		printf("@ the old leader is killed, along with g1\n");
 		down = true;
 		assert(NOT_STUCK)
 	}
@@ -147,7 +149,7 @@ end:	do
 
 active proctype NewHolder()
 {
-	d_step { printf("@ the new holder takes over\n"); phase = PEEKING };
+	d_step { printf("@ the new leader takes over\n"); phase = PEEKING };
 #ifndef BREAK_PEEK
 end:	do
 	EVERY_PEEK
