@@ -167,7 +167,7 @@ def sign_by_a_stale_flight(product):
 
     def onto_the_former(quorum, vote):
         former = quorum._votes.get(vote.hrs)
-        accepted = set() if former is None else set(former.accepted)
+        accepted = {} if former is None else dict(former.accepted)
         propose(quorum, vote)
         vote.accepted |= accepted
 
