@@ -65,9 +65,9 @@ def test_the_demo_takes_replicas_away_goes_on_and_ends_with_every_promise_kept(t
     done = run(tmp_path, "-m", "demo", "--simulated", "--seconds", "4")
 
     assert done.returncode == 0, done.stdout + done.stderr
-    for reported in ("kill -9", "SIGTERM", ": refused", "all 3 replicas are up again", "every promise kept"):
+    for reported in ("kill -9", "SIGTERM", ": refused", "all 3 replicas are up again", "all checks passed"):
         assert reported in done.stdout
-    assert done.stdout.count("the chain goes on") == 2
+    assert done.stdout.count("the chain resumes") == 2
     assert list(tmp_path.iterdir()) == []
     assert processes_in(tmp_path) == []
 
@@ -89,7 +89,7 @@ def test_the_demo_in_a_terminal_draws_a_frame_and_leaves_what_happened(tmp_path)
     assert demo.returncode == 0, text[-2000:]
     assert "cmkms demo" in text
     assert "guard at" in text
-    assert "every promise kept" in text
+    assert "all checks passed" in text
 
 
 def test_an_interrupted_demo_leaves_neither_process_nor_file(tmp_path):
@@ -107,7 +107,7 @@ def test_a_node_that_cannot_run_is_a_failure_that_says_so(tmp_path):
     done = run(tmp_path, "-m", "demo", "--node", "/bin/false")
 
     assert done.returncode == 1
-    assert "NOT as promised" in done.stdout
+    assert "FAILED" in done.stdout
     assert "Traceback" not in done.stderr
     assert list(tmp_path.iterdir()) == []
 
@@ -131,5 +131,5 @@ def test_the_failover_benchmark_strikes_and_measures(tmp_path):
     assert done.returncode == 0, done.stdout + done.stderr
     assert "kill -9, holder with the node" in done.stdout
     assert "SIGTERM, holder with the node" in done.stdout
-    assert "double signs 0" in done.stdout
+    assert "double-signs 0" in done.stdout
     assert [path.name for path in tmp_path.iterdir()] == ["blows.json"]

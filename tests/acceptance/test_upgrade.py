@@ -101,10 +101,10 @@ async def test_what_the_released_version_signed_with_goes_on(released, node, ora
         if home != homes[-1]:
             new = ("cluster", "add", f"new=127.0.0.1:1#{'ab' * 32}", "--yes", "--home", str(home))
             with pytest.raises(
-                SignerProcessError, match="runs an older release, which accepts no change of the peer list"
+                SignerProcessError, match=r"peer list cannot be changed until you upgrade .* from an older release"
             ):
                 await asyncio.to_thread(run_cmkms, *new)
-    assert "is active already" in await asyncio.to_thread(run_cmkms, "cluster", "begin", "--home", str(homes[0]))
+    assert "is already active" in await asyncio.to_thread(run_cmkms, "cluster", "begin", "--home", str(homes[0]))
     assert oracle.violations == []
 
 
@@ -125,11 +125,11 @@ async def test_chain_whose_id_ends_like_the_name_of_a_rotated_key_keeps_signing(
             await signs(node, height)
         at_home = ("--home", str(homes[0]))
         assert "CAN SIGN" in await asyncio.to_thread(run_cmkms, "status", chain, *at_home)
-        assert "is active already" in await asyncio.to_thread(run_cmkms, "cluster", "begin", *at_home)
+        assert "is already active" in await asyncio.to_thread(run_cmkms, "cluster", "begin", *at_home)
         with pytest.raises(SignerProcessError, match="cannot rotate the key of net#2"):
             await asyncio.to_thread(run_cmkms, "key", "rotate", *at_home)
         second = ("net", "--validator-addr", "tcp://127.0.0.1:1", "--generate-key")
-        with pytest.raises(SignerProcessError, match="read as two keys"):
+        with pytest.raises(SignerProcessError, match="look like two keys"):
             await asyncio.to_thread(run_cmkms, "chain", "add", *second, *at_home)
     assert oracle.violations == []
 
@@ -165,5 +165,5 @@ async def test_a_new_key_waits_until_all_replicas_are_upgraded(released, node, s
             start(program, home, "--never-signed", CHAIN)
         node.knows(await node.boot())
         await signs(node, 10)
-        with pytest.raises(SignerProcessError, match="node-2: an earlier release of cmkms"):
+        with pytest.raises(SignerProcessError, match="upgrade node-2 from an earlier release of cmkms"):
             await asyncio.to_thread(run_cmkms, "key", "rotate", "--timeout", "2", "--home", str(homes[0]))

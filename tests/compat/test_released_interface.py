@@ -13,7 +13,7 @@ from tests.compat.interface import COMPUTED_EVENTS, extract, load_released, log_
 RELEASED = load_released()
 
 REWORDED_EVENTS = {
-    "%s; the others sufficed": "%s; the other key servers were enough",
+    "%s; the others sufficed": "%s; the remaining key servers were sufficient",
     "--never-signed has no effect: this guard is born": "--never-signed has no effect, because",
     "--threshold-override is higher than the number of operators": "--threshold-override is higher",
     "--threshold-override is lower than two thirds: so many": "--threshold-override is lower than two thirds",
@@ -25,8 +25,8 @@ REWORDED_EVENTS = {
     "no status, no metrics": "no status page and no metrics",
     "shares are dealt": "shares are renewed",
     "the file is not taken": "the changed file is not taken",
-    "the key servers are others than in the file, which is to be": "the key servers are others than in the file",
-    "the lease is offered to a replica that is better placed": "a replica that is better placed is to lead",
+    "the key servers are others than in the file": "the configuration file is out of date",
+    "the lease is offered to a replica that is better placed": "transferring leadership to a better-placed replica",
     "the peer list is not who signs;": "the peer list is not who signs",
     "the registry has another public key for this operator": "the registry has another public key",
     "the registry lists operators": "the registry lists key servers",
@@ -34,6 +34,19 @@ REWORDED_EVENTS = {
     "this operator is not listed": "this key server is not in the file",
     "this replica begins anew": "this replica is loading the new peer list",
     "this replica's guard is not used": "this replica's guard cannot be used",
+    "a replica that is better placed is to lead": "transferring leadership to a better-placed replica",
+    "found in this home": "found a state file in this home",
+    "this key begins": "activating this key",
+    "the key is in other hands": "no longer a share holder; the local share was wiped",
+    "the key is in new shares": "switched to the new shares",
+    "the consensus key signs again": "the consensus key is available again",
+    "another replica answers now": "switched to another replica",
+    "a connection broke": "a connection failed",
+    "released a part of a key": "issued a partial key",
+    "the secrets are served": "serving the secrets",
+    "a replica's guard counts again": "a replica's guard has rejoined the quorum",
+    "%s; the other key servers were enough": "%s; the remaining key servers were sufficient",
+    "Encrypted for the trial on this machine": "Encrypted for the local development servers",
     "who the operators are is not kept yet": "the list of key servers could not be written",
 }
 """Old and new text, as prefixes. The fields must survive. A documented event belongs in `FORMER_EVENTS` instead."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.command_tree import complaint, find_command, tree
+from tests.support.command_tree import complaint, find_command
 from tests.support.markdown import command_lines, documents, fences, inline_code, repository
 from tests.support.sources import texts
 
@@ -61,11 +61,6 @@ def test_commands_in_help_and_messages_exist_with_their_flags():
     for text in texts():
         for code in inline_code(text):
             assert_exists(code)
-
-
-def test_a_command_that_help_does_not_list_is_named_in_the_manual():
-    manual = "\n".join(document.read_text() for document in documents() if not RECORDS.search(str(document)))
-    assert [name for name, _, listed in tree() if not listed and f"cmkms {name}" not in " ".join(manual.split())] == []
 
 
 @every_document

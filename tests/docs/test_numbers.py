@@ -28,14 +28,14 @@ QUOTED = {
 
 
 def shown(value):
-    """A number as the tables write it: 16 064 254."""
+    """A number as the tables write it: 16,064,254."""
     count = value if isinstance(value, int | float) else len(value)
-    return f"{count:,}".replace(",", " ")
+    return f"{count:,}"
 
 
 def missing(row, fields, quoted):
     """The quoted fields whose number the row does not have."""
-    words = f" {row} ".replace(",", " ,")
+    words = f" {row} ".replace(", ", " , ")
     return [name for name in quoted if f" {shown(fields[name])} " not in words]
 
 
@@ -86,7 +86,7 @@ def test_what_a_fault_costs_is_that_of_its_file():
     measured = json.loads((PROOF / "outages.json").read_text())
     page = (PROOF.parent / "OPERATING.md").read_text()
     assert runs(measured)[0][0] in page
-    _, table = page.split("| fault | case |")
+    _, table = page.split("| Fault | Case |")
     for name, *reported in re.findall(r"^\| .+ \| `(.+)` \| (.*) \| (.*) \|$", table, re.MULTILINE):
         costs = [measured["cases"][name].get(how) for how in ("without", "with")]
         assert reported == [f"{max(cost['missed'])} missed, {max(cost['seconds'])} s" if cost else "" for cost in costs]
@@ -113,8 +113,8 @@ def test_the_row_of_the_model_counts_its_results():
 
 
 def test_a_row_with_another_number_is_noticed():
-    assert missing("5 000 kills, 0 violations", {"kills": 5000, "condemned": []}, ("kills", "condemned")) == []
-    assert missing("15 000 kills, 10 violations", {"kills": 5000, "condemned": []}, ("kills", "condemned")) == [
+    assert missing("5,000 kills, 0 violations", {"kills": 5000, "condemned": []}, ("kills", "condemned")) == []
+    assert missing("15,000 kills, 10 violations", {"kills": 5000, "condemned": []}, ("kills", "condemned")) == [
         "kills",
         "condemned",
     ]

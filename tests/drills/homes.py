@@ -20,7 +20,7 @@ async def set_up(site):
     await create_homes(site, key)
     if layout.custody is Custody.VAULT:
         await move_key(site, site.machines, site.vault.unused_place())
-    can_activate = site.program.options("cluster begin")  # The first release is activated by a flag of `start`.
+    can_activate = site.program.options("cluster activate")  # The first release is activated by a flag of `start`.
     await site.start_all(*([] if can_activate else ["--never-signed", main.id]))
     await main.launch(key or await _generated_key(site))
     site.used_addresses.add(main.key.address)
@@ -44,8 +44,8 @@ async def _generated_key(site):
 async def activate(site, network, *flags):
     # The chain has advanced without this key, so stating a starting height triggers a warning.
     consent = ["--yes", "--confirm", network.id] if flags else ["--yes"]
-    words = ("cluster", "begin", network.id, *flags, *consent)
-    await site.terminal.run(site.any_machine(), *words, done="is active already. Continue only if")
+    words = ("cluster", "activate", network.id, *flags, *consent)
+    await site.terminal.run(site.any_machine(), *words, done="is (already active|active already). Continue only if")
 
 
 def chain_flags(site, name=None):
@@ -58,7 +58,7 @@ async def create_homes(site, key, *, by_import=False):
     out, run = site.new_path("homes"), site.terminal.run
     names = [machine.name for machine in site.machines] or [f"kms-{n}" for n in range(site.layout.replicas)]
     machines = [site.new_machine(name, out) for name in names]
-    nodes = [f"--node={machine.peer}" for machine in machines]
+    nodes = [f"--replica={machine.peer}" for machine in machines]
     if by_import:
         await run(None, "import", key.offline_copy, *nodes, *chain_flags(site), "--out", out)
     elif len(machines) > 1:
@@ -68,7 +68,7 @@ async def create_homes(site, key, *, by_import=False):
         (machine,) = machines
         out.mkdir()
         flags = ("--id", machine.name, "--raft-addr", machine.raft_address)
-        await run(machine, "init", "--alone", *flags, *chain_flags(site))
+        await run(machine, "init", "--standalone", *flags, *chain_flags(site))
         machine.install_secret(KEY_FILE, key.offline_copy.read_text())
     await together(_read_fingerprint(site, machine) for machine in machines)
     site.machines = machines

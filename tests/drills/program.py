@@ -10,6 +10,7 @@ from pathlib import Path
 from tests.support.fork_server import ForkServer
 
 _POLL_SECONDS = 0.01
+_FORMER_NAMES = {"activate": "begin", "reset-watermark": "lower", "--standalone": "--alone"}
 
 
 class Program:
@@ -19,8 +20,13 @@ class Program:
 
     def launch(self, words, out, errors, directory):
         """Start a process with a minimal environment, isolated from the host's settings, proxies and key stores."""
+        words = [str(word) for word in words]
+        if words != ["cluster", "--help"] and "reset-watermark" not in self.help("cluster"):
+            words = [_FORMER_NAMES.get(word, word) for word in words]
+            if words[0] == "cluster":
+                words = [re.sub("^--replica=", "--node=", word) for word in words]
         variables = {"PATH": os.environ["PATH"], "HOME": str(directory), "LANG": "C.UTF-8", "NO_COLOR": "1"}
-        return self._server.start([str(word) for word in words], out, errors, variables, directory)
+        return self._server.start(words, out, errors, variables, directory)
 
     def options(self, command):
         """Return the options that `--help` lists for a command, or none if this version lacks the command."""
@@ -36,8 +42,9 @@ class Program:
 
     def command_in(self, words):
         """Return the leading words of a command line that name its command, such as `cluster add`."""
-        is_group = "\nCommands:" in self.help(words[0])
-        return " ".join(words[: 1 + is_group])
+        is_group = "COMMAND [ARGS]" in self.help(words[0])
+        current_names = {former: current for current, former in _FORMER_NAMES.items()}
+        return " ".join(current_names.get(word, word) for word in words[: 1 + is_group])
 
     @property
     def has_key_states(self):

@@ -163,7 +163,8 @@ class Terminal:
 
     @staticmethod
     def _require_prompt(result):
-        require("gave up after" not in result.errors and result.seconds < _PROMPT_SECONDS, f"timeout: {result}")
+        has_timed_out = re.search("cmkms: (timed out|gave up) after", result.errors)
+        require(not has_timed_out and result.seconds < _PROMPT_SECONDS, f"timeout: {result}")
 
     async def _execute(self, machine, words, disturbance=None):
         program, words = self._program(machine), [str(word) for word in words]

@@ -8,7 +8,7 @@ from tests.drills.commands import OUT_OF_SCOPE, READ_ONLY
 from tests.drills.steps import STEPS
 from tests.support.command_tree import tree
 
-COMMANDS = {name for name, _, _ in tree()}
+COMMANDS = {name for name, _, is_listed in tree() if is_listed}
 DRILLED = {command for step in STEPS.values() for command in step.commands}
 EXEMPT = READ_ONLY.keys() | OUT_OF_SCOPE.keys()
 

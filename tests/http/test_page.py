@@ -23,7 +23,7 @@ MARKUP = "</title><script>document.title='run'</script><img src=x onerror=\"docu
 async def test_the_page_shows_refused_requests(served):
     served.recent.signed(SignEvent("testnet-1", "prevote", 21, 0, 2, b"", "x", "refused", "conflict"))
     text = (await served.client.get("/")).text
-    assert "Refused: prevote 21/0 of testnet-1: cmkms has signed another block there" in text
+    assert "Refused: prevote 21/0 on testnet-1: cmkms already signed a different block there" in text
 
 
 async def test_old_lost_votes_are_no_trouble(served):
@@ -39,10 +39,10 @@ async def test_old_lost_votes_are_no_trouble(served):
 async def test_missed_blocks_come_from_the_chain_if_known(served):
     chain = replace(served.status.chains[0], heights_missed=3, heights_counted=100)
     served.status = replace(served.status, chains=(chain,))
-    assert "3 of the last 100 heights missed" in (await served.client.get("/")).text
+    assert "missed 3 of the last 100 heights" in (await served.client.get("/")).text
     counted = replace(chain, on_chain=OnChain(height=100, signed=99, missed=12, window=10_000, may_miss=9_500))
     served.status = replace(served.status, chains=(counted,))
-    assert "missed 12 of the last 10000 blocks, can miss 9488 more" in (await served.client.get("/")).text
+    assert "missed 12 of the last 10000 blocks, and can miss 9488 more" in (await served.client.get("/")).text
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="needs the browser `chromium`")

@@ -112,7 +112,7 @@ async def test_stopping_is_fast_with_idle_and_slow_clients(served):
 
 
 async def test_a_used_port_is_an_error_with_its_remedy(served):
-    with pytest.raises(UnavailableError, match=rf"{served.address}: cannot listen: another process "):
+    with pytest.raises(UnavailableError, match=f"cannot listen on {served.address}: another process "):
         await listen(served.address)
 
 

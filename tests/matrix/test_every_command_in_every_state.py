@@ -27,7 +27,7 @@ QUICK = {"never_started"}
 
 SERVES_SECONDS, WAITS_SECONDS, HANGS_SECONDS = 1.5, 5, 30
 """A command that a message names may wait for what it needs: it says so by then."""
-ASKS = ("nothing was changed", "a script has to give")
+ASKS = ("nothing was changed", "to run this non-interactively")
 EXIT_CODES = {0, 1, 2, 3}
 OF_STATES = {
     name: make for name, make in inspect.getmembers(states, inspect.isfunction) if make.__module__ == states.__name__
@@ -130,7 +130,7 @@ def test_every_command_knows_what_the_flags_of_a_running_replica_say(tmp_path):
     for command in every_command():
         if command.name not in {*SERVE, "shares combine"}:  # which reads the homes of several stopped replicas
             code, text = place.type([word.format(**given) for word in next(iter(command.ways))])
-            if "is missing; write" in text:
+            if "is missing; add" in text:
                 refused[command.name] = (code, text)
     running.close()
     assert refused == {}

@@ -37,7 +37,7 @@ def addresses(name):
 
 def test_the_homes_are_made_for_the_services_that_run_them():
     script = services("cmkms.yaml")["import"]["entrypoint"][2]
-    nodes = dict(re.findall(r"--node (\S+?)=(\S+?):9430", script))
+    nodes = dict(re.findall(r"--replica (\S+?)=(\S+?):9430", script))
     assert nodes == addresses("cmkms.yaml")
     for name in nodes:
         [volume] = services("cmkms.yaml")[name]["volumes"]

@@ -45,7 +45,7 @@ def test_the_demo_installs_nothing_that_only_developers_need():
 def test_a_path_with_a_space_is_refused_before_anything_is_made():
     done = run("make", "--dry-run", "test", "VENV=/not there/venv")
     assert (done.returncode, done.stdout) == (2, "")
-    assert 'VENV is "/not there/venv", but make can use only one path without a space' in done.stderr
+    assert 'VENV is "/not there/venv", but make cannot handle paths with spaces' in done.stderr
 
 
 def test_an_old_python_is_refused_with_what_to_do(tmp_path):

@@ -42,4 +42,4 @@ def test_an_upgrade_to_a_python_that_is_not_supported_is_foretold(tmp_path, monk
     monkeypatch.setenv("PATH", f"{tmp_path}:/bin:/usr/bin")
     monkeypatch.setattr(machine.sys, "base_prefix", "/usr")
     found = [finding.text for finding in machine._next_python()]
-    assert [("Install a newer release of cmkms first" in text) for text in found] == [True] * warned
+    assert [("Upgrade cmkms first" in text) for text in found] == [True] * warned

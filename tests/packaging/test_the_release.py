@@ -59,7 +59,7 @@ class Checkout:
 @pytest.mark.parametrize(
     ("file", "pattern", "new", "committed", "why"),
     [
-        ("README.md", r"\Z", "more", False, "the tree has changes"),
+        ("README.md", r"\Z", "more", False, "has uncommitted changes"),
         ("cmkms/__init__.py", VERSION, "9.8.8", True, "says 9.8.8, not 9.8.7"),
         ("CHANGELOG.md", rf"## \[{VERSION}\].*", "", True, "has no section"),
         ("release/allowed_signers", r"(?m)^release namespaces=.*", "", True, "is not in release/allowed_signers"),
@@ -77,7 +77,7 @@ def test_a_release_is_refused_before_it_is_built(tmp_path, file, pattern, new, c
 
 def test_a_build_that_fails_says_so_and_leaves_nothing_behind(tmp_path):
     ended = run("release/build.sh", "/bin/false", tmp_path / "dist", cwd=REPOSITORY)
-    assert (ended.returncode, "and nothing was built: run the same command again" in ended.stderr) == (1, True)
+    assert (ended.returncode, "and nothing was built; run the same command again" in ended.stderr) == (1, True)
     assert not (tmp_path / "dist").exists()
 
 
@@ -164,7 +164,7 @@ def test_the_installer_explains_itself():
 def test_an_upgrade_with_a_slip_is_no_folder_to_install_into(tmp_path, word):
     refused = run(REPOSITORY / "release" / "install.sh", word, cwd=tmp_path)
     assert refused.returncode == 1
-    assert "usage: install.sh [--upgrade | --relay USER WORDS... | --kms-server NUMBER URL | FOLDER]" in refused.stderr
+    assert "usage: install.sh [--upgrade | --relay USER OPTIONS... | --kms-server NUMBER URL | DIR]" in refused.stderr
     assert list(tmp_path.iterdir()) == []
 
 
@@ -196,10 +196,10 @@ def test_another_program_of_that_name_is_left_alone(script, tmp_path):
         host.run("cp", "/bin/true", "/opt/cmkms-1/bin/cmkms")
         host.run("touch", "/opt/cmkms-1/requirements.txt")
         host.write("/usr/local/bin/cmkms", "another")
-        assert "/usr/local/bin/cmkms is another program, and stays" in host.run(script)
+        assert "/usr/local/bin/cmkms is a different program and was left in place" in host.run(script)
         assert host.run("cat", "/usr/local/bin/cmkms") == "another"
         host.write("/etc/systemd/system/cmkms.service", "ExecStart=/usr/local/bin/cmkms start\n")
-        assert "starts another program" in host.run(script, check=False)
+        assert "starts a different program" in host.run(script, check=False)
 
 
 @pytest.mark.slow
@@ -243,7 +243,7 @@ class TestWhatIsInstalled:
 
     def test_a_machine_without_a_network_goes_from_it_to_a_replica_that_signs(self, archive, tmp_path):
         with machine(tmp_path) as host:
-            assert "Now lay the home of this replica into /var/lib/cmkms" in host.run(archive / "install.sh")
+            assert "Now copy this replica's home to /var/lib/cmkms" in host.run(archive / "install.sh")
             lay_home(host)
             host.run(archive / "install.sh")
             begin(host)
@@ -261,8 +261,8 @@ class TestWhatIsInstalled:
             as_service(host, "cluster", "wait")
             host.run("systemctl", "stop", "cmkms")
             guard = (tmp_path / "disk" / "data" / "test-1" / "guard").read_bytes()
-            assert "is neither started nor restarted" in host.run(*install)
-            assert "stays" in host.run("dpkg", "--purge", "cmkms")
+            assert "was not started or restarted" in host.run(*install)
+            assert "Keeping /var/lib/cmkms" in host.run("dpkg", "--purge", "cmkms")
             assert host.run("sh", "-c", "ls -d /opt/cmkms* || true").startswith("ls: cannot access")
             assert (tmp_path / "disk" / "data" / "test-1" / "guard").read_bytes() == guard
 

@@ -39,7 +39,7 @@ def test_the_operator_confirms_the_next_height_unless_a_sentry_shows_it(make_nod
 
     begin = ("cluster", "begin", "--home", replicas.home, "--from", str(old.state), "--yes")
     if rpc == "own":
-        with pytest.raises(SignerProcessError, match="The chain makes no block without this validator"):
+        with pytest.raises(SignerProcessError, match="The chain cannot make progress without this validator"):
             run_cmkms(*begin)
         begin += ("--confirm", CHAIN)
     run_cmkms(*begin)

@@ -42,7 +42,7 @@ def test_a_forgotten_signer_is_reported_and_no_key_starts_beside_it(signer, tmp_
 
         wait_until(holds, _SECONDS, begins or "it signs", replicas.children[0].tail)
 
-    with pytest.raises(SignerProcessError, match=f"the node at {node.laddr} uses none of the replicas"):
+    with pytest.raises(SignerProcessError, match=f"the node at {node.laddr} is not connected to any replica"):
         begin()
     begin("--confirm", CHAIN)
     says(f"the node at {node.laddr} uses another signer")

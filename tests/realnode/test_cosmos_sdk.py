@@ -265,7 +265,7 @@ def test_status_agrees_with_the_chain_from_an_outage_to_a_tombstone(chain, ended
         _tombstone(validator)
     figure(assert_agreement(chain, samples))
     history = validator.run("history").stdout
-    assert re.findall(r"JAILED|No longer jailed|TOMBSTONED", history) == ["JAILED", "No longer jailed", "TOMBSTONED"]
+    assert re.findall(r"JAILED|No longer jailed|TOMBSTONED", history) == ["JAILED", "Unjailed", "TOMBSTONED"]
 
 
 def _outage(validator):
@@ -288,7 +288,7 @@ def _jail_and_unjail(validator):
     chain.grow(2)
     _assert_reported(validator, "Jailed")
     assert "tx slashing unjail" in validator.run("status").stdout
-    assert "does not let it rotate" in validator.run("key", "rotate", "--yes").stderr
+    assert "does not allow it to rotate" in validator.run("key", "rotate", "--yes").stderr
 
     chain.send("slashing", "unjail")
     validator.wait_until_signing()

@@ -133,7 +133,7 @@ def test_no_precommit_is_missed(make_node, ended, killed, figure):
         home = chain.cluster.homes[member]
         shown = _shown(home)
         assert (shown["chain_id"], shown["address"], shown["can_sign"]) == (_CHAIN, new, True)
-        assert f"a new key signs since height {decided + 2}" in shown["rotation"]
+        assert f"a new key has been signing since height {decided + 2}" in shown["rotation"]
         run_cmkms("key", "delete-retired", "--yes", "--home", str(home))
         assert not (home / "priv" / "priv_validator_key.json").exists()
         assert _shown(home)["rotation"] == ""

@@ -34,7 +34,7 @@ def test_validators_with_secp256k1_keys(make_chain, program, figure):
     chain = make_chain(program, Transport.TCP, key=SECP256K1)
     chain.start()
     replica = chain.cluster.replica("node-0")
-    with pytest.raises(SignerProcessError, match="a secp256k1 key cannot be in shares"):
+    with pytest.raises(SignerProcessError, match="a secp256k1 key cannot be split into shares"):
         replica.command("cluster", "change", "--shares", "--yes", "--home", str(replica.home))
     figure(goes_on_without_its_holder(chain))
 
@@ -57,10 +57,14 @@ def test_a_noise_node_accepts_only_the_replicas(make_chain, homes_by, figure):
 @pytest.mark.parametrize(
     ("transport", "address", "said"),
     [
-        (Transport.NOISE, lambda own: own, "does the node's priv_validator_laddr begin with noise://12D3KooW"),
+        (Transport.NOISE, lambda own: own, "the node's priv_validator_laddr starts with noise://12D3KooW"),
         (Transport.NOISE, lambda own: own.replace(own[8:60], STRANGER), "the node is 12D3KooW"),
-        (Transport.NOISE, lambda own: f"tcp://{own[61:]}", "begins with noise://"),
-        (Transport.TCP, lambda own: own.replace("tcp://", f"noise://{STRANGER}@"), "the node speaks tcp:// there"),
+        (Transport.NOISE, lambda own: f"tcp://{own[61:]}", "starts with noise://"),
+        (
+            Transport.TCP,
+            lambda own: own.replace("tcp://", f"noise://{STRANGER}@"),
+            ("the node is using tcp:// at that address"),
+        ),
     ],
     ids=["not admitted", "another node", "tcp at noise", "noise at tcp"],
 )

@@ -41,7 +41,7 @@ def test_a_server_that_hangs_or_answers_nonsense_is_not_needed(tmp_path):
             assert len(waiting) <= 2  # else it was given up, and asked again
         finally:
             over.set()
-        with pytest.raises(CmkmsError, match="does not answer as a key server does"):
+        with pytest.raises(CmkmsError, match="not a valid key server response"):
             KMSClient([strange, urls[0]]).retrieve_secrets("test-app")
 
 
@@ -71,7 +71,7 @@ def test_https_accepts_an_additional_authority(tmp_path):
     with served(holders(tmp_path)) as urls, web(forward(urls[0]), tls) as one, web(forward(urls[1]), tls) as other:
         client = KMSClient([one, other], ca_file=authority)
         assert client.retrieve_secrets("test-app").app_private_key == KEY
-        with pytest.raises(CmkmsError, match="Name its authority in --ca-file"):
+        with pytest.raises(CmkmsError, match="pass its certificate authority with --ca-file"):
             KMSClient([one, other]).get_pubkey()
 
 
@@ -98,21 +98,21 @@ def test_each_application_behind_a_trusted_proxy_has_its_own_limit(tmp_path):
 
 @pytest.mark.parametrize("key", ["\u00e9", "00", "00" * 96, "\ud800", "0x"])
 def test_a_wrong_master_public_key_is_refused(key):
-    with pytest.raises(OperatorError, match="expected a master public key, 96 bytes in hex"):
+    with pytest.raises(OperatorError, match="expected a master public key of 96 hex-encoded bytes"):
         KMSClient(["https://kms.example"], pubkey=key)
 
 
 def test_malformed_addresses_names_and_ciphertexts_are_refused():
-    with pytest.raises(OperatorError, match="the address of a key server: expected http://HOST:PORT"):
+    with pytest.raises(OperatorError, match="invalid key server URL: expected http://HOST:PORT"):
         KMSClient(["kms.example:8000"], pubkey=G2.base(MASTER).hex())
     client = KMSClient(["https://kms.example"], pubkey=G2.base(MASTER).hex())
     for name in ("", "x" * 129):
-        with pytest.raises(OperatorError, match="expected a name of 1 to 128 characters"):
+        with pytest.raises(OperatorError, match="must be 1 to 128 characters long"):
             client.encrypt(name, b"")
     for ask in (lambda: client.encrypt("\udcff", b""), lambda: client.retrieve_secrets("\udcff")):
-        with pytest.raises(OperatorError, match="its name is not UTF-8 text"):
+        with pytest.raises(OperatorError, match="not valid UTF-8"):
             ask()
-    with pytest.raises(OperatorError, match="is not base64"):
+    with pytest.raises(OperatorError, match="is not valid base64"):
         client.open("test-app", KEY, "\ufffd")
 
 
@@ -181,5 +181,5 @@ def test_one_server_cannot_redirect_a_client(tmp_path):
             holder.known_operators = {}
         client = KMSClient(urls[:3])
         client.patience = 2
-        with pytest.raises(CmkmsError, match="too few report the same addresses"):
+        with pytest.raises(CmkmsError, match="too few servers agree on their URLs"):
             client.retrieve_secrets("test-app")

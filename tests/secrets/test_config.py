@@ -33,7 +33,7 @@ def test_a_replaced_file_in_a_container_is_refused(tmp_path):
     read(tmp_path, '[[operator]]\nid = 1\nurl = "http://localhost:8000"\n')
     with (tmp_path / "kms.toml").open() as mounted:
         (tmp_path / "kms.toml").unlink()
-        with pytest.raises(ConfigError, match="was replaced outside of this container"):
+        with pytest.raises(ConfigError, match="was replaced outside this container"):
             read_service(Path(f"/proc/self/fd/{mounted.fileno()}"), TRIAL_CHAIN)
 
 
@@ -67,24 +67,24 @@ def release(app, digest, more=""):
 def test_an_application_can_have_several_releases(tmp_path):
     service = read(tmp_path, release("shop", DIGEST.upper()) + release("shop", "sha256:" + "cd" * 32))
     assert [release.image_digest for release in service.releases["shop"]] == [f"sha256:{DIGEST}", "sha256:" + "cd" * 32]
-    with pytest.raises(ConfigError, match="two releases of shop have one image_digest"):
+    with pytest.raises(ConfigError, match="two releases of shop have the same image_digest"):
         read(tmp_path, release("shop", DIGEST) + release("shop", f"sha256:{DIGEST}"))
 
 
 def test_a_list_of_tables_needs_double_brackets(tmp_path):
-    with pytest.raises(ConfigError, match=r"release: expected a list .* begin with \[\[ \]\] each"):
+    with pytest.raises(ConfigError, match=r"release: expected a list .* each start with \[\[ \]\]"):
         read(tmp_path, release("shop", DIGEST).replace("[[release]]", "[release]"))
 
 
 @pytest.mark.parametrize("url", ["http://[::1", "http://localhost:abc", "http://", "ftp://a", "\u00e9"])
 def test_a_wrong_address_is_refused_with_its_place(tmp_path, url):
-    with pytest.raises(ConfigError, match="operator, number 1, url: expected http://HOST:PORT"):
+    with pytest.raises(ConfigError, match="operator, entry 1, url: expected http://HOST:PORT"):
         read(tmp_path, f'[[operator]]\nid = 1\nurl = "{url}"\n')
 
 
 def test_an_attestation_fits_only_one_application(tmp_path):
     rules = '[jwt]\njwks = "jwks.json"\nissuer = "https://issuer.example"\naudience = "kms"\n'
-    with pytest.raises(ConfigError, match="shop and bank have one image_digest; their claims have to differ"):
+    with pytest.raises(ConfigError, match="shop and bank have the same image_digest, so their claims must differ"):
         read(tmp_path, release("shop", DIGEST) + release("bank", DIGEST) + rules)
     apart = release("bank", DIGEST, 'claims = { "submods.gce.project_id" = ["bank-1", "bank-2"] }')
     assert {*read(tmp_path, release("shop", DIGEST) + apart + rules).releases} == {"shop", "bank"}
@@ -113,5 +113,5 @@ def test_only_signed_releases_of_a_developer_count(tmp_path):
     with pytest.raises(ConfigError, match=r"shop: the release for .* is not signed by its developer"):
         read(tmp_path, own.replace('releases = "copied.toml"\n', "") + release("shop", DIGEST))
     signed.write_text(before + release("bank", DIGEST))
-    with pytest.raises(ConfigError, match=r"bank: .* has no key for its releases"):
+    with pytest.raises(ConfigError, match=r"bank: .* has no \[developers\] key for this application"):
         read(tmp_path, own)

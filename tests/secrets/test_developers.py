@@ -73,7 +73,7 @@ def test_an_operator_can_accept_another_key(read, server):
 
 def test_changes_of_a_file_are_described_without_values(read):
     assert [*map(str, changes(read("a", DEVELOPER), read("c", THIEF)))] == [
-        "the developer of bank: changed",
+        "the developer key for bank: changed",
         "bank: the release for sha256:a: removed",
         "bank: the release for sha256:c: added",
     ]

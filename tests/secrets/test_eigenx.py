@@ -85,7 +85,7 @@ def test_the_master_public_key_also_has_their_names(urls):
 
 def test_a_request_without_a_proof_is_refused_with_the_difference(urls):
     refused = httpx.post(f"{urls[0]}/app/sign", json={"AppID": "shop", "AttestationTime": 0}, trust_env=False)
-    assert (refused.status_code, "AppID alone proves nothing" in refused.text) == (401, True)
+    assert (refused.status_code, "AppID alone does not authenticate" in refused.text) == (401, True)
 
 
 def opened(folder, key, listed=None):
@@ -110,5 +110,5 @@ def test_a_key_in_the_list_must_be_used(tmp_path):
     public = to_base64(bytes(SigningKey(OWN).verify_key))
     (tmp_path / "other").mkdir()
     assert bytes(opened(tmp_path, OWN, f'public_key = "{public}"').key) == OWN
-    with pytest.raises(ConfigError, match="another public_key"):
+    with pytest.raises(ConfigError, match=r"public_key for key server .* does not match"):
         opened(tmp_path / "other", bytes(32), f'public_key = "{public}"')

@@ -76,9 +76,9 @@ def test_a_changed_ciphertext_or_another_key_is_refused():
             decrypt("shop", key, sealed[:at] + bytes([sealed[at] ^ 1]) + sealed[at + 1 :])
     neutral = bytes([0xC0]) + bytes(95)
     for wrong in (sealed[:80], sealed[:4] + neutral + sealed[100:]):
-        with pytest.raises(OperatorError, match="cannot decrypt this"):
+        with pytest.raises(OperatorError, match="cannot decrypt with the key"):
             decrypt("shop", key, wrong)
-    with pytest.raises(OperatorError, match="cannot decrypt this"):
+    with pytest.raises(OperatorError, match="cannot decrypt with the key"):
         decrypt("bank", key_part(SECRET, "bank"), sealed)
     with pytest.raises(ValueError, match="not an element"):
         encrypt("shop", neutral, b"")

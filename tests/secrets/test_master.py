@@ -67,8 +67,8 @@ def test_each_server_reports_when_the_key_will_be_made(tmp_path):
     assert operators.live["2"].why == FoundersOffline(("3",))
     operators.start("3")
     operators.run(10)
-    assert {str(master.why)[:43] for master in operators.live.values()} == {
-        "the key is made at 2027-01-15 08:01:00 UTC;"
+    assert {str(master.why)[:53] for master in operators.live.values()} == {
+        "the key will be generated at 2027-01-15 08:01:00 UTC;"
     }
 
 
@@ -181,7 +181,7 @@ def test_a_normal_renewal_includes_all_servers(tmp_path):
     before = epochs(operators)
     operators.run(130)
     assert epochs(operators) == before
-    assert "3 not connected" in str(operators.live["1"].why)
+    assert "are offline: 3" in str(operators.live["1"].why)
 
 
 def test_a_key_of_a_single_server_is_refused(tmp_path):
@@ -203,7 +203,7 @@ def test_a_lost_share_does_not_cause_a_new_key(tmp_path):
             path.unlink()
     operators.start("3")
     operators.run(100)
-    assert "not connected: 1, 2" in str(operators.live["3"].why)
+    assert "still missing: 1, 2" in str(operators.live["3"].why)
     operators.start("1")
     operators.run(100)
     assert epochs(operators)["3"] is None

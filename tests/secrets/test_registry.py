@@ -43,13 +43,13 @@ def test_an_answer_without_a_list_is_refused():
     for wrong in (b"", data[:-32], abi([]), abi([(1, "a", bytes(32))]), abi([(1, "http://a", bytes(32))] * 2)):
         with pytest.raises(UnavailableError):
             read_listing({"result": "0x" + wrong.hex()})
-    with pytest.raises(UnavailableError, match="the chain says"):
+    with pytest.raises(UnavailableError, match="the chain returned an error"):
         read_listing({"error": {"message": "no"}})
 
 
 def test_a_contracts_address_can_have_any_usual_form():
     assert contract_address("AB" * 20 + "\n") == contract_address("0x" + "ab" * 20) == "0x" + "ab" * 20
-    with pytest.raises(ConfigError, match="expected a contract's address"):
+    with pytest.raises(ConfigError, match="expected a contract address"):
         contract_address("0x\u00e9")
 
 

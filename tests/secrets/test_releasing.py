@@ -86,7 +86,7 @@ def test_during_an_upgrade_each_release_gets_its_own_secrets(operators):
 
 def test_secrets_of_another_image_are_refused(operators):
     urls, config = operators
-    with pytest.raises(CmkmsError, match=f"attestation is of the image {DIGEST}, not of the expected {NEXT}"):
+    with pytest.raises(CmkmsError, match=f"attestation is for image {DIGEST}, not the expected {NEXT}"):
         KMSClient(urls, config=config, attest=token).retrieve_secrets("shop", NEXT)
 
 
@@ -121,9 +121,9 @@ def test_a_key_in_the_release_gets_the_secrets(operators):
     caller = KMSClient(urls, config=config, key=bytes(CALLER))
     assert caller.get_app_key("shop") == key_part(MASTER, "shop")
     assert caller.retrieve_secrets("shop", DIGEST).env == b"PASSWORD=x"
-    with pytest.raises(CmkmsError, match="names no keys"):
+    with pytest.raises(CmkmsError, match="lists no keys"):
         caller.get_app_key("bare")
-    with pytest.raises(CmkmsError, match="does not name this public_key"):
+    with pytest.raises(CmkmsError, match="does not list this public_key"):
         KMSClient(urls, config=config, key=bytes(32)).get_app_key("shop")
 
 
@@ -153,31 +153,35 @@ def space(*support):
     ("changes", "status", "reason"),
     [
         ({}, 200, ""),
-        ({"rsa_pubkey_tmp": "LS0tLS1CRUdJTi..."}, 400, "rsa_pubkey_tmp: expected a PEM public key"),
+        ({"rsa_pubkey_tmp": "LS0tLS1CRUdJTi..."}, 400, "rsa_pubkey_tmp: expected a base64-encoded PEM public key"),
         ({"app_id": None}, 400, "app_id: Expected `str`, got `null`"),
         ({"app_id": "\ud800"}, 400, "expected a JSON object"),
         ({"attest_time": 1.5}, 200, ""),
         ({"attestation": "\u00e9"}, 400, "attestation: expected base64"),
-        ({"rsa_pubkey_tmp": "\u00e9"}, 400, "rsa_pubkey_tmp: expected a PEM public key"),
-        ({"rsa_pubkey_tmp": to_base64(DAMAGED), "attestation": lambda: token(DAMAGED_NONCE)}, 400, "Make another one"),
-        ({"app_id": "other"}, 404, "no release of other"),
-        ({"attestation_method": "none"}, 400, "or with a key that the release names"),
-        ({"attestation_method": "tpm"}, 400, "tpm: cannot be checked here"),
+        ({"rsa_pubkey_tmp": "\u00e9"}, 400, "rsa_pubkey_tmp: expected a base64-encoded PEM public key"),
+        (
+            {"rsa_pubkey_tmp": to_base64(DAMAGED), "attestation": lambda: token(DAMAGED_NONCE)},
+            400,
+            ("generate a new one"),
+        ),
+        ({"app_id": "other"}, 404, "no release found for other"),
+        ({"attestation_method": "none"}, 400, "or a key listed in the release"),
+        ({"attestation_method": "tpm"}, 400, "unsupported attestation_method tpm"),
         ({"attestation": "eyJ0ZXN0IjoiYXR0ZXN0YXRpb24ifQ=="}, 401, "attestation:"),
         ({"attestation": lambda: token("0" * 64)}, 401, "eat_nonce"),
         ({"attestation": lambda: token(NONCE, exp=1)}, 401, "expired"),
         ({"attestation": lambda: token(NONCE, aud="others")}, 401, "udience"),
         ({"attestation": lambda: token(NONCE, iss="others")}, 401, "ssuer"),
         ({"attestation": lambda: token(NONCE, ec.generate_private_key(ec.SECP256R1()))}, 401, "ignature"),
-        ({"attestation": lambda: token(NONCE, dbgstat="enabled")}, 403, "can be debugged"),
-        ({"attestation": lambda: token(NONCE, app_id="bank")}, 403, "of the application bank"),
+        ({"attestation": lambda: token(NONCE, dbgstat="enabled")}, 403, "debugging is not disabled"),
+        ({"attestation": lambda: token(NONCE, app_id="bank")}, 403, "issued for application bank"),
         ({"attestation": lambda: token(NONCE, image_digest="sha256:00")}, 403, "image digest"),
         ({"attestation": lambda: token(NONCE, submods={"container": {"image_digest": DIGEST}})}, 403, "project_id"),
         ({"attestation": lambda: token(NONCE, image_digest="AB" * 32)}, 200, ""),
         ({"attestation": lambda: token(NONCE, iat=time.time() + 30, nbf=time.time() + 30)}, 200, ""),
         ({"attestation": lambda: space("LATEST", "STABLE", "USABLE")}, 200, ""),
         ({"attestation": lambda: space("USABLE")}, 200, ""),
-        ({"attestation": lambda: space("USABLE"), "app_id": "bare"}, 403, "support_attributes is not STABLE"),
+        ({"attestation": lambda: space("USABLE"), "app_id": "bare"}, 403, "support_attributes does not match STABLE"),
     ],
 )
 def test_a_wrong_attestation_is_refused_with_the_reason(operators, changes, status, reason):
@@ -201,16 +205,16 @@ def test_a_dishonest_server_is_named_and_not_needed(tmp_path):
         assert client.get_pubkey() == G2.base(MASTER)
         client = KMSClient([wrong, urls[1]], pubkey=G2.base(MASTER).hex())
         client.patience = within(1)
-        with pytest.raises(CmkmsError, match=r"key server 1 at .* gave a part that is wrong"):
+        with pytest.raises(CmkmsError, match=r"key server 1 at .* returned a partial key for a different master key"):
             client.retrieve_secrets("test-app")
 
 
 def test_requests_of_strangers_are_refused(tmp_path):
-    with pytest.raises(CmkmsError, match="which key servers"):
+    with pytest.raises(CmkmsError, match="cannot authenticate the key servers"):
         KMSClient(["https://kms.example"])
     with served(holders(tmp_path)) as urls:
         stranger = httpx.post(f"{urls[0]}/dkg/share", content=bytes(100), trust_env=False)
-        assert (stranger.status_code, "only key servers ask here" in stranger.text) == (401, True)
+        assert (stranger.status_code, "only for key servers" in stranger.text) == (401, True)
         nested = httpx.post(f"{urls[0]}/secrets", content=b'{"a":' + b"[" * 200_000, trust_env=False)
         assert (nested.status_code, nested.json()["error"]) == (400, "the request is nested too deeply")
         # One operator alone does not say what the master key is.

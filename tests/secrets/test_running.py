@@ -47,7 +47,7 @@ def test_the_status_of_all_servers_is_shown(urls):
 
 def test_the_page_shows_whether_applications_are_served(urls):
     page = get(f"{urls[0]}/").text
-    assert "Applications get no secrets" in page  # each of these servers knows of its own share alone
+    assert "Applications cannot retrieve their secrets" in page  # each of these servers knows of its own share alone
     assert "<td>2</td>" in page
     assert "test-app" not in page
 
@@ -63,7 +63,7 @@ def test_the_doctor_names_each_trouble_and_what_to_do(urls, tmp_path):
     done = subprocess.run([*command, "-o", "json"], capture_output=True, text=True, check=False)
     assert done.returncode == 1, done.stderr
     found = {finding["about"]: (finding["kind"], finding["text"]) for finding in json.loads(done.stdout)}
-    assert "anybody who runs this image gets its secrets" in found[str(config)][1]
+    assert "anyone who runs this image gets its secrets" in found[str(config)][1]
     assert "jwks.json" in found["tokens"][1]
     assert found[urls[2]][0] == "bad"
     assert "copy the same file to all" in found["files"][1]
@@ -78,7 +78,7 @@ def test_the_doctor_counts_like_an_application(urls):
     reported |= {"http://127.0.0.1:1": "no answer", "http://127.0.0.1:2": "no answer"}
     assert count_shares(reported) == (2, 3)
     [*_, found] = diagnose_servers(reported, read_service(None, TRIAL_CHAIN))
-    assert found.text.startswith("they get no secrets: 2 of 5 key servers have a share, and 3 are needed")
+    assert found.text.startswith("cannot retrieve their secrets: 2 of 5 key servers have a share, but 3 are needed")
 
 
 def test_requests_are_counted_and_the_page_explains_every_metric(urls):

@@ -45,7 +45,7 @@ def test_a_server_continues_with_wrong_files_until_they_are_corrected(operators)
     wait_for_log("the list of key servers could not be written")
     copied.write_text("slip")
     operators.config.write_text(f'releases = "copied.toml"\n{operators.config.read_text()}')
-    wait_for_log("copied.toml: line 1 has no =")
+    wait_for_log("copied.toml: line 1 is missing the =")
     copied.write_text("")
     wait_for_log("the file has changed")
 
@@ -57,7 +57,7 @@ def test_the_demo_keeps_its_key_through_all_changes():
         [sys.executable, "-m", "demo.secrets"], capture_output=True, text=True, timeout=390, check=False
     )
     assert done.returncode == 0, done.stdout
-    assert done.stdout.count("opens its secret") == 5
+    assert done.stdout.count("decrypts its secret") == 5
 
 
 @pytest.mark.slow

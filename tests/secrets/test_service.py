@@ -132,7 +132,7 @@ def service(tmp_path):
         reported = service.run("shares", "recovery-key", "--out", tmp_path / "recovery.key").stdout
         service.settings += f'recovery = "{re.search("[0-9a-f]{64}", reported)[0]}"\n'
         service.replace(1, 2, 3)
-        service.wait(lambda ran: ran.stdout.count("2 of 3 open a key") == 3)
+        service.wait(lambda ran: ran.stdout.count("threshold 2 of 3") == 3)
         service.release(OLD, "old")
         assert service.application(OLD) == b"old"
         yield service
@@ -152,7 +152,7 @@ def test_three_hosts_serve_an_application_through_its_upgrade_and_the_loss_of_a_
     assert service.application(NEW) == b"new"
     assert service.run("kms-server", "status").returncode == 0
     service.replace(1)
-    service.wait(lambda ran: ran.stdout.count("2 of 3 open a key") == 3)
+    service.wait(lambda ran: ran.stdout.count("threshold 2 of 3") == 3)
     assert service.application(NEW) == b"new"
 
 
@@ -172,5 +172,5 @@ def test_the_recovery_key_rebuilds_a_lost_key(service):
         (homes / f"node-{number}").rename(service.home(number))
     service.replace(1, 2)
     service.start(3)
-    service.wait(lambda ran: ran.stdout.count("2 of 3 open a key") == 3)
+    service.wait(lambda ran: ran.stdout.count("threshold 2 of 3") == 3)
     assert service.application(OLD) == b"old"

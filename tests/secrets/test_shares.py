@@ -32,9 +32,9 @@ def test_one_home_and_the_recovery_key_rebuild_the_lost_shares(tmp_path):
     operators.run(5)
     operators.kill(*"123")
     left = operators.homes["3"].path
-    with pytest.raises(OperatorError, match=r"has no share for the recovery key"):
+    with pytest.raises(OperatorError, match="contains no share for the recovery key"):
         recover_shares(left, "3", "", secret_file(tmp_path / "other", "00" * 32), tmp_path / "out", ED25519)
-    with pytest.raises(OperatorError, match=r"has no share\. Expected the --home of key server 3"):
+    with pytest.raises(OperatorError, match="contains no share; expected the --home of key server 3"):
         recover_shares(tmp_path / "slip", "3", "", tmp_path / "other", tmp_path / "out", ED25519)
     # One that lies leaves something else there, and keeps nobody from the rest.
     [sealed, *_] = left.rglob("sealed-*-1")
@@ -66,9 +66,9 @@ def test_a_share_is_encrypted_with_a_passphrase(tmp_path, monkeypatch):
     monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: True))
     monkeypatch.setattr("getpass.getpass", lambda what: asked.append(what) or "correct horse")
     assert open_shares(home, "1", "prompt").epochs == (epoch,)
-    assert asked == ["passphrase of the shares: "]
+    assert asked == ["passphrase for the shares: "]
     secret_file(tmp_path / "passphrase", "wrong horse")
-    with pytest.raises(OperatorError, match="another passphrase"):
+    with pytest.raises(OperatorError, match="the passphrase is wrong"):
         open_shares(home, "1", passphrase)
-    with pytest.raises(OperatorError, match="--passphrase: expected its source"):
+    with pytest.raises(OperatorError, match="--passphrase: expected a passphrase source"):
         open_shares(home, "1", "correct horse")

@@ -39,5 +39,5 @@ async def test_the_last_good_keys_stay_while_the_issuer_is_offline():
 async def test_an_endless_answer_is_not_read():
     with web(lambda *_: (200, b" " * 2**20)) as url:
         rules = TokenRules(jwks=url, issuer="issuer", audience="kms")
-        with pytest.raises(ProofError, match="answers more than 262144 bytes"):
+        with pytest.raises(ProofError, match="response exceeds 262144 bytes"):
             await TokenKeys(new_http()).get(rules, "1", "ES256")

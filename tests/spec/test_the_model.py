@@ -34,7 +34,7 @@ def check(*arguments, seconds=QUICK_SECONDS, script=CHECK, **variables):
 def names(section, page):
     """The first column of the table under a heading."""
     text = page.split(f"## {section}\n", 1)[1].split("\n## ", 1)[0]
-    return [row.split(" | ")[0].removeprefix("| ") for row in text.splitlines() if re.match(r"\| (?!case )\w", row)]
+    return [row.split(" | ")[0].removeprefix("| ") for row in text.splitlines() if re.match(r"\| (?!Case )\w", row)]
 
 
 def test_without_a_compiler_the_check_fails(tmp_path):
@@ -53,7 +53,7 @@ def test_without_spin_and_apt_the_check_fails(tmp_path):
 def test_the_page_of_results_shows_every_case_as_expected():
     page = (SPEC / "results.md").read_text()
     listed = re.findall(r'^    _(?:quorum|takeover)\("([^"]+)"', (SPEC / "cases.py").read_text(), re.MULTILINE)
-    shown = names("It holds", page) + names("It is not idle", page) + names("Without one rule it breaks", page)
+    shown = names("Invariant checks", page) + names("Reachability checks", page) + names("Counterexamples", page)
     assert shown == listed
     assert "not as expected" not in page
 
@@ -73,8 +73,8 @@ def test_the_small_cases_hold_and_the_broken_ones_break(tmp_path):
     done = check("--quick", "--results", tmp_path / "results.md")
     assert done.returncode == 0, done.stdout + done.stderr
     page = (tmp_path / "results.md").read_text()
-    assert names("It holds", page)
-    assert names("Without one rule it breaks", page)
+    assert names("Invariant checks", page)
+    assert names("Counterexamples", page)
     assert "is signed at HRS 1" in page
 
 

@@ -12,7 +12,7 @@ from cmkms.replica.commands.dispatch import ROUTES
 from tests.support.sources import sources
 
 FORMATTERS = {
-    "cmkms/cli/commands/cluster/begin.py: _last_known",
+    "cmkms/cli/commands/cluster/activate.py: _last_known",
     "cmkms/cli/tables.py: short_address",
     "cmkms/config/home.py: _remedy_for_mount",
     "cmkms/config/toml_mistakes.py: _hint_for_line",

@@ -150,7 +150,7 @@ class Replica:
         command = await asyncio.create_subprocess_exec(*CMKMS, *words, stdin=PIPE, stdout=PIPE, stderr=PIPE)
         try:
             async with asyncio.timeout(PATIENCE):
-                await command.stderr.readuntil(b"none start again?")
+                await command.stderr.readuntil(b"[y/N]")
                 yield command
         finally:
             if command.returncode is None:

@@ -27,7 +27,7 @@ async def _add(site, chain_id, key):
     await activate(site, network, "--never-signed")
 
 
-@step("chain add", "cluster begin", needs=(_ONE_CHAIN,), then=sets(second_chain=True), reconfigures=True)
+@step("chain add", "cluster activate", needs=(_ONE_CHAIN,), then=sets(second_chain=True), reconfigures=True)
 async def add_chain(site):
     """Add a chain with its own key. It stays for the rest of the drill."""
     await _add(site, "othernet-1", generate_key(site.directory))
@@ -35,7 +35,7 @@ async def add_chain(site):
 
 @step(
     "chain add",
-    "cluster begin",
+    "cluster activate",
     needs=(_ONE_CHAIN, WHOLE_KEY),
     then=sets(second_chain=True),
     is_rare=True,
@@ -50,7 +50,7 @@ async def add_consumer(site):
 async def readd_chain(site):
     """Remove the second chain from one host and add it again."""
     machine, network = site.any_machine(), site.networks[1]
-    await site.terminal.run(machine, "chain", "remove", network.id, "--yes", done="has no chain")
+    await site.terminal.run(machine, "chain", "remove", network.id, "--yes", done="cannot remove chain|has no chain")
     await add_chain_to(site, [machine], network)
 
 
@@ -68,15 +68,15 @@ async def _restart_chain(site, lower_guards):
 
 
 @step(
-    "cluster lower",
+    "cluster reset-watermark",
     needs=(Need(lambda layout: layout.replicas > 1, "a standalone replica uses reset-standalone"),),
     reconfigures=True,
     may_discard=True,
 )
 async def reset(site):
     """Reset a testnet to height 1 under the same chain ID."""
-    words = ("cluster", "lower", "--to", "0", site.main.id, "--confirm", site.main.id)
-    await _restart_chain(site, lambda: site.terminal.run_on(site.machines, *words, done="nothing to lower"))
+    words = ("cluster", "reset-watermark", "--to", "0", site.main.id, "--confirm", site.main.id)
+    await _restart_chain(site, lambda: site.terminal.run_on(site.machines, *words, done="nothing to (reset|lower)"))
 
 
 _STANDALONE = Need(lambda layout: layout.replicas == 1, "this is for a standalone replica")

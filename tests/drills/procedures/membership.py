@@ -78,7 +78,7 @@ async def shrink(site):
     site.machines = [machine for machine in site.machines if machine not in leaving]
     names, run = [machine.name for machine in leaving], site.terminal.run
     commands = [
-        run(machine, "cluster", "remove", *names, "--yes", done="removed already")
+        run(machine, "cluster", "remove", *names, "--yes", done="already removed|removed already")
         for machine in _approvers(site, site.any_machine())
     ]
     if site.layout.quorum > len(site.machines) and site.layout.in_shares:

@@ -36,7 +36,7 @@ async def _export(site, signer="tmkms"):
 
 
 async def _reclaim(site):
-    layout, words = site.layout, ("cluster", "begin", site.main.id, "--confirm", site.main.id, "--yes")
+    layout, words = site.layout, ("cluster", "activate", site.main.id, "--confirm", site.main.id, "--yes")
     needs_two = layout.in_shares and 2 * layout.quorum > layout.replicas + 1
     await in_turn([site.terminal.run(machine, *words) for machine in site.random.sample(site.machines, 1 + needs_two)])
 
@@ -57,7 +57,7 @@ async def _move_to_new_homes(site, key, *begin_flags, by_import=False):
         await activate(site, network, *(begin_flags if network is site.main else ()))
 
 
-@step("state export", "cluster begin")
+@step("state export", "cluster activate")
 async def export(site):
     """Export the state and reclaim the key before another signer starts, twice in a row."""
     # Earlier releases undo an export that directly follows a reclaim.
@@ -67,7 +67,7 @@ async def export(site):
     await site.main.node.start()
 
 
-@step("state export", "cluster begin", "state import", needs=(WHOLE_KEY, _SEEDED_KEY), is_rare=True)
+@step("state export", "cluster activate", "state import", needs=(WHOLE_KEY, _SEEDED_KEY), is_rare=True)
 async def other_signer(site):
     """Sign a few blocks with another signer, then move the key back."""
     main, path = site.main, await _export(site)
@@ -86,26 +86,26 @@ async def other_signer(site):
     await main.node.start()
 
 
-@step("cluster begin", "import", "state export", needs=(WHOLE_KEY,), then=_in_new_homes(), is_rare=True)
+@step("cluster activate", "import", "state export", needs=(WHOLE_KEY,), then=_in_new_homes(), is_rare=True)
 async def import_(site):
     """Export to a node's built-in signer, then import its key and state file into new homes."""
     path = await _export(site, "cometbft")
     await _move_to_new_homes(site, site.main.key, "--from", path, by_import=True)
 
 
-@step("cluster begin", needs=(WHOLE_KEY,), then=_in_new_homes(), is_rare=True)
+@step("cluster activate", needs=(WHOLE_KEY,), then=_in_new_homes(), is_rare=True)
 async def lost_majority(site):
     """Recover from the permanent loss of a majority of guards, using the offline key and new homes."""
     await _move_to_new_homes(site, site.main.key)
 
 
-@step("cluster begin", "init", "key generate", then=_in_new_homes(combined=False), is_rare=True)
+@step("cluster activate", "init", "key generate", then=_in_new_homes(combined=False), is_rare=True)
 async def foreign_key(site):
     """Switch to a key that was generated elsewhere, which requires new homes."""
     workstation = site.new_machine("workstation", site.directory)
     workstation.home = site.new_path("workstation")
     flags = ("--chain-id", site.main.id, "--validator-addr", site.main.node.address)
-    await site.terminal.run(workstation, "init", "--alone", "--raft-addr", workstation.raft_address, *flags)
+    await site.terminal.run(workstation, "init", "--standalone", "--raft-addr", workstation.raft_address, *flags)
     await site.terminal.run(workstation, "key", "generate")
     key = keep_offline(site.directory, json.loads((workstation.home / KEY_FILE).read_text()))
     site.used_addresses.add(key.address)
@@ -125,7 +125,7 @@ async def _combine(site, machines, *flags):
 @step(
     "shares combine",
     "state export",
-    "cluster begin",
+    "cluster activate",
     needs=(SHARES,),
     then=_in_new_homes(combined=True),
     is_rare=True,
@@ -141,7 +141,7 @@ async def leave_shares(site):
 @step(
     "shares combine",
     "shares recovery-key",
-    "cluster begin",
+    "cluster activate",
     needs=(SHARES,),
     then=_in_new_homes(combined=True),
     is_rare=True,

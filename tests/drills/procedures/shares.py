@@ -32,7 +32,7 @@ async def split(site):
     """Split the whole key into shares, and remove the key files."""
     places = [await place_of(site, machine, site.main.key) for machine in site.machines]
     words = ("cluster", "change", *site.chain_argument, "--shares", "--yes")
-    await site.terminal.run_on(site.machines, *words, done="has shares already")
+    await site.terminal.run_on(site.machines, *words, done="already split into shares|has shares already")
     for place in places:
         if custody_of(place) is not Custody.VAULT:
             _shred(place)
@@ -86,7 +86,7 @@ async def seal(site):
 
 @step(
     "shares rename",
-    "cluster begin",
+    "cluster activate",
     needs=(SHARES,),
     then=sets(discarded=None),
     is_rare=True,

@@ -82,12 +82,12 @@ class Operator:
         await self.the_chain_goes_on()
         reported = ("the peer list is not who signs", ", ".join(everybody))
         await eventually(lambda: all(warnings(machines[name], *reported) for name in present), machines.logs, READY)
-        assert f"signed for by {', '.join(everybody)}; member list" in await self.change(present[0])
+        assert f"are {', '.join(everybody)} (membership version" in await self.change(present[0])
 
     async def shrink(self, stay, go):
         """Follow the section "Fewer"."""
         said = await self.change(stay[0], *(word for name in stay for word in ("--member", name)))
-        assert f"signed for by {', '.join(stay)}; member list" in said
+        assert f"are {', '.join(stay)} (membership version" in said
         await asyncio.to_thread(self.machines.write_peer, stay, on=stay)
         await asyncio.gather(
             asyncio.to_thread(self.machines.stop, *go), asyncio.to_thread(self.machines.restart, *stay)

@@ -35,10 +35,10 @@ async def test_a_new_cluster_prints_the_command_that_activates_it(unborn, node):
     state.write_text(json.dumps({"height": "100", "round": 0, "step": 3}))
     state.chmod(0o600)
     unborn.start_all(never_signed=[])
-    await waits_for(unborn, "node-0", "cmkms cluster begin")
+    await waits_for(unborn, "node-0", "cmkms cluster activate")
     first = unborn.replica("node-0")
     begin = ("cluster", "begin", "--yes", "--home", str(first.home))
-    with pytest.raises(SignerProcessError, match=f"give --confirm {CHAIN}"):
+    with pytest.raises(SignerProcessError, match=f"add --confirm {CHAIN}"):
         await asyncio.to_thread(first.command, *begin)
     said = await asyncio.to_thread(first.command, *begin, "--confirm", CHAIN)
     assert "everything up to height 100" in said or "precommit at 100/0" in said

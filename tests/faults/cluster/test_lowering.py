@@ -65,7 +65,7 @@ async def test_guards_are_not_lowered_while_the_chain_continues(cluster, node):
     command = await asyncio.create_subprocess_exec(*CMKMS, *words, stdin=PIPE, stdout=PIPE, stderr=PIPE)
     try:
         async with asyncio.timeout(READY):
-            await command.stderr.readuntil(b"Type the chain id")
+            await command.stderr.readuntil(b"Type the chain ID")
             await signed(node, vote(OLD_HEIGHT + 1))
             _, said = await command.communicate(f"{CHAIN}\n".encode())
     finally:
@@ -73,4 +73,4 @@ async def test_guards_are_not_lowered_while_the_chain_continues(cluster, node):
             command.kill()
             await command.wait()
     assert command.returncode == 2
-    assert b"has signed more since you were asked" in said
+    assert b"signed more votes while you were confirming" in said

@@ -76,7 +76,7 @@ async def test_a_lost_guard_is_replaced_while_its_replica_runs(operator):
     machines = operator.machines
     await operator.found("node-0", "node-1", "node-2")
     assert "nothing to replace" in await operator.run("node-0", "replace", "node-2")
-    with pytest.raises(SignerProcessError, match="no such replica signs; the members are node-0, node-1, node-2"):
+    with pytest.raises(SignerProcessError, match="is not a member; the members are node-0, node-1, node-2"):
         await operator.run("node-0", "replace", "node-7")
     for lose in (lambda home: (home / "data" / CHAIN / "guard").unlink(), lambda home: shutil.rmtree(home / "data")):
         await asyncio.to_thread(machines.stop, "node-2")
@@ -112,10 +112,10 @@ async def test_a_lost_machine_is_replaced_by_one_command(operator):
     await asyncio.to_thread(machines.make, "new", replica_id="node-2")
     machines["new"].write_peer([machines["new"].line, machines["node-0"].line.partition("#")[0]])
     machines.start("new")
-    with pytest.raises(SignerProcessError, match="node-2 is online, and signs: stop it first"):
+    with pytest.raises(SignerProcessError, match="node-2 is online and signing; stop it first"):
         await operator.run("node-0", "add", machines["new"].line)
     machines["node-2"].kill()
-    assert "replaces the machine that signs" in await operator.run("node-0", "add", machines["new"].line)
+    assert "replaces the current member" in await operator.run("node-0", "add", machines["new"].line)
     machines["node-0"].kill()
     await operator.the_chain_goes_on()
     # The old one starts again, and changes nothing.

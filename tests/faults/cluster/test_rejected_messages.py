@@ -32,7 +32,7 @@ def transit(key):
 
 
 async def reject_then_sign(node, height):
-    with pytest.raises(RemoteSignerError, match="key store rejects this message"):
+    with pytest.raises(RemoteSignerError, match="key store rejected this message"):
         await signed(node, replace(vote(height), type=MessageType.PRECOMMIT, extension=b"x" * 2500))
     await signed(node, vote(height + 1))
 

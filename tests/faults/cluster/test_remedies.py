@@ -81,16 +81,16 @@ def remove(machines):
 
 
 TROUBLES = {
-    "… of … replicas must sign together": (stop_two, "node-0", ("node-1", "node-2")),
+    "… of … replicas are needed to sign": (stop_two, "node-0", ("node-1", "node-2")),
     "its guard is disabled": (disable, "node-0", ("node-2",)),
-    "the guard of chain … is lost": (lose, "node-0", ("node-2",)),
-    "its guard is new and not a member yet": (give_up, "node-0", ("node-2",)),
-    "this guard went backwards": (put_back, "node-2", ("node-2",)),
+    "the guard for chain … is lost": (lose, "node-0", ("node-2",)),
+    "its guard is new and not yet a member": (give_up, "node-0", ("node-2",)),
+    "this guard was rolled back": (put_back, "node-2", ("node-2",)),
     "the guard file … cannot be trusted": (spoil, "node-0", ("node-2",)),
-    "this machine is not known to …": (arrive, "new", ("node-0",)),
-    "closed the connection before its hello": (arrive, "new", ("node-0",)),
-    "was removed from … and does not sign for it": (remove, "node-2", ("node-2",)),
-    "this machine was replaced by another one, or removed": (come_back, "node-2", ("node-2",)),
+    "this host is not known to …": (arrive, "new", ("node-0",)),
+    "closed the connection before sending a hello": (arrive, "new", ("node-0",)),
+    "was removed from … and no longer signs for it": (remove, "node-2", ("node-2",)),
+    "this host has been replaced or removed": (come_back, "node-2", ("node-2",)),
 }
 """By message: how the trouble is caused, where it is seen, and where the remedy is typed."""
 
@@ -158,7 +158,7 @@ async def test_a_wrong_port_in_the_line_of_a_new_machine_is_named(operator):
     new.write_peer([new.line, machines["node-0"].line.partition("#")[0]])
     machines.start("p")
     wrong = new.line.replace(new.raft_addr, f"127.0.0.1:{port}")
-    with pytest.raises(SignerProcessError, match=rf"gave up.*nothing listens at 127\.0\.0\.1:{port}"):
+    with pytest.raises(SignerProcessError, match=rf"timed out.*nothing is listening on 127\.0\.0\.1:{port}"):
         await asyncio.to_thread(machines["node-0"].run, "cluster", "add", wrong, "--yes", "--timeout", "5")
 
 
@@ -172,7 +172,7 @@ async def test_split_names_the_command_that_approves_a_new_member(operator):
     for command, name in re.findall(r"`cmkms (cluster add [^`]+?)(?: --home \S+)?` on .*(node-\d)", str(refused.value)):
         await asyncio.to_thread(operator.machines[name].run, *command.split(), "--yes")
     await operator.the_chain_goes_on()
-    assert "node-0, node-1, node-2 get a share each" in await asyncio.to_thread(machine.run, *split, "--plan")
+    assert "node-0, node-1, node-2 will each get a share" in await asyncio.to_thread(machine.run, *split, "--plan")
 
 
 def type_it(machines, name, command):
@@ -200,13 +200,13 @@ def test_each_command_that_changes_something_is_run_by_a_test():
 
 ELSEWHERE = {
     "CAN SIGN": "tests/faults/cluster/test_remedies.py::test_a_trouble_is_reported_and_its_remedy_ends_it",
-    "key shares go only to replicas that an operator has approved": (
+    "key shares are dealt only to replicas that an operator has approved": (
         "tests/faults/cluster/test_remedies.py::test_split_names_the_command_that_approves_a_new_member"
     ),
     "two live processes use the identity of one replica": (
         "tests/faults/cluster/test_copied_home.py::test_after_a_copied_home_is_deleted_the_original_gets_a_new_guard"
     ),
-    "has another identity than before": (
+    "the identity of … has changed": (
         "tests/unit/cluster/peers/test_trust_on_first_use.py::test_an_operator_has_to_confirm_a_new_identity_under_an_old_id"
     ),
 }

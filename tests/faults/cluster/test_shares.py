@@ -104,7 +104,7 @@ async def test_a_lost_machine_is_replaced_by_one_command_on_two_replicas(operato
     machines["new"].type_key(machines["a"].shown_key)
     for said in await added:
         assert f"init --shares --chain-id {CHAIN} --public-key {machines['a'].shown_key.hex()}" in said
-        assert "signed for by a, b, c" in said
+        assert "are a, b, c" in said
     machines["a"].kill()
     await operator.the_chain_goes_on()
 
@@ -116,7 +116,7 @@ def test_a_new_machine_accepts_a_threshold_before_it_is_added(operator):
     machines.write_peer(names, on=("new",))
     machines.start("new")
     wait_until(lambda: "cmkms is up" in machines.logs(), logs=machines.logs)
-    assert "3 sign together when this replica has a share" in machines["new"].run("shares", "threshold", "3")
+    assert "the threshold will be 3 once this replica has a share" in machines["new"].run("shares", "threshold", "3")
 
 
 @pytest.mark.parametrize("has_consumer", [False, True], ids=["one chain", "another chain has the same key"])
@@ -133,7 +133,7 @@ async def test_a_running_cluster_splits_its_key(tmp_path, node, oracle, has_cons
         everywhere = [(cluster.replica(member), cluster.replica(member).home) for member in cluster.members]
         said = [asyncio.to_thread(replica.command, *words, str(home)) for replica, home in everywhere]
         for answer in await asyncio.gather(*said):
-            assert "2 of 3 replicas sign together" in answer
+            assert "2 of 3 replicas are needed to sign" in answer
             assert ("shred" in answer) != has_consumer
         for member in cluster.members:
             cluster.replica(member).key_file.unlink()

@@ -88,7 +88,7 @@ class TestTwoProcesses:
         holder = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         try:
             assert holder.stdout.readline() == b"held\n"
-            with pytest.raises(GuardBusyError, match=f"in use by process {holder.pid}:.*Stop it first"):
+            with pytest.raises(GuardBusyError, match=f"in use by process {holder.pid}; stop it first"):
                 open_offline(files, DISK, clocks=CLOCKS)
             assert not files.home.fuse_file(files.key_id).exists()
         finally:
@@ -160,7 +160,7 @@ class TestUnsuitableFileSystems:
         shared_memory = Path("/dev/shm")  # noqa: S108 - looked at, not written to
         if not shared_memory.exists():
             pytest.skip("no /dev/shm here")
-        assert untrusted_file_system(shared_memory).startswith("tmpfs: memory")
+        assert untrusted_file_system(shared_memory).startswith("tmpfs: an in-memory")
 
 
 @needs_root

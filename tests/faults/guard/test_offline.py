@@ -62,7 +62,7 @@ class TestImport:
 
     @pytest.mark.parametrize("lower", [precommit(49, 9), prevote(50), proposal(50)])
     def test_a_state_file_never_lowers_the_guard(self, files, lower):
-        with pytest.raises(LowersWatermarkError, match="would lower it"):
+        with pytest.raises(LowersWatermarkError, match="cannot be lowered"):
             import_state(files, DISK, state_file(files, signed(lower)))
         assert accept(files, STORED) == [Accepted(advances=False)]
 
@@ -121,7 +121,7 @@ class TestExport:
         accept(files, precommit(51))
         rot(files.path, inspect_guard(files).record.sequence % 2)
         assert inspect_guard(files).record is not None
-        with pytest.raises(GuardRefusedError, match="rotten"):
+        with pytest.raises(GuardRefusedError, match="corrupt"):
             export_state(files, KEY)
 
     def test_a_guard_below_the_last_released_signature_exports_nothing(self, files):
@@ -144,11 +144,11 @@ class TestAllowHeight:
 
 
 class TestInspect:
-    @pytest.mark.parametrize("what", ["rotten", "lost", "fuse", "born", "identity"])
+    @pytest.mark.parametrize("what", ["corrupt", "lost", "fuse", "born", "identity"])
     def test_every_obstacle_to_a_start_is_a_problem(self, files, what):
         looked_at = files
         match what:
-            case "rotten":
+            case "corrupt":
                 rot(files.path, 0)
             case "lost":
                 files.path.unlink()
@@ -200,7 +200,7 @@ class TestReplace:
         assert not inspect_guard(files).problems
         assert exported(files).hrs == hrs(2, 0, 3)
 
-    @pytest.mark.parametrize("how", ["lost", "rotten"])
+    @pytest.mark.parametrize("how", ["lost", "corrupt"])
     def test_a_height_below_a_released_signature_is_refused_without_any_readable_record(self, files, how):
         store_released(files, DISK, signed(STORED))
         if how == "lost":
@@ -211,12 +211,12 @@ class TestReplace:
             plan_replacement(files, 49)
         self.replaced(files, 50)
 
-    @pytest.mark.parametrize("how", ["lost", "rotten", "empty", "link"])
+    @pytest.mark.parametrize("how", ["lost", "corrupt", "empty", "link"])
     def test_a_guard_with_any_fault_can_be_replaced(self, files, how):
         match how:
             case "lost":
                 files.path.unlink()
-            case "rotten":
+            case "corrupt":
                 files.path.write_bytes(bytes(FILE_BYTES))
             case "empty":
                 files.path.write_bytes(b"")

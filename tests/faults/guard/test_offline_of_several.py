@@ -90,10 +90,12 @@ class TestRestartingAnActivation:
 
     def test_an_armed_guard_is_never_made_again(self, files):
         be_activated(files)
-        with pytest.raises(GuardRefusedError, match=r"finished.*never starts over.*cmkms cluster renew-guard"):
+        with pytest.raises(
+            GuardRefusedError, match=r"already been activated.*never start over.*cmkms cluster renew-guard"
+        ):
             restart_activation(files, DISK)
         files.home.activation_marker(CHAIN).unlink()
-        with pytest.raises(GuardRefusedError, match="never starts over"):
+        with pytest.raises(GuardRefusedError, match="never start over"):
             restart_activation(files, DISK)
         assert files.path.exists()
 
@@ -104,7 +106,7 @@ class TestRestartingAnActivation:
             others = tuple(Member(name, name.encode() * 5, bytes(16)) for name in ("node-7", "node-8"))
             roster = vote_of(files, others, (mine,)).voted.choice.roster
             opened._enter(roster, Watermark(hrs(50, 0, 3)))
-        with pytest.raises(GuardRefusedError, match="joins the others"):
+        with pytest.raises(GuardRefusedError, match="is joining the cluster"):
             restart_activation(files, DISK)
         assert files.path.exists()
 
@@ -132,7 +134,7 @@ class TestThePeerListIsNoWayToChangeWhoTheGuardsAre:
 
     def test_activated_with_others_and_now_alone(self, files):
         be_activated(files)
-        alone, why = replace(files, members=("node-0",)), r"names node-0 only, and node-1, node-2 may sign"
+        alone, why = replace(files, members=("node-0",)), r"contains only node-0, but node-1, node-2 may also sign"
         with pytest.raises(GuardRefusedError, match=f"{why}.*cmkms cluster change"):
             open_offline(alone, DISK, clocks=CLOCKS)
         assert inspect_guard(alone).problems, "`guard verify` must report what a start refuses"
@@ -143,9 +145,11 @@ class TestLost:
     def test_the_others_sign_without_a_lost_guard_and_a_start_does_not_replace_it(self, files):
         be_activated(files)
         files.path.unlink()
-        with pytest.raises(GuardRefusedError, match=r"lost.*cmkms cluster renew-guard.*the others go on"):
+        with pytest.raises(
+            GuardRefusedError, match=r"lost.*cmkms cluster renew-guard.*the other replicas keep signing"
+        ):
             open_offline(files, DISK)
-        with pytest.raises(GuardRefusedError, match="for a replica that signs alone"):
+        with pytest.raises(GuardRefusedError, match="only for a standalone replica"):
             plan_replacement(files, 100)
 
     def test_a_replaced_guard_joins_again_after_its_first_members_have_left(self, files):

@@ -59,9 +59,9 @@ async def on_chain(replica):
 async def test_a_state_at_height_zero_has_no_effect(replica, node):
     state = write_state(replica.key_file(CHAIN).with_name("priv_validator_state.json"), NEVER_LED)
     await replica.start()
-    with pytest.raises(SignerProcessError, match="no replica can ask a node"):
+    with pytest.raises(SignerProcessError, match="cannot look up what the key"):
         await begin(replica)
-    with pytest.raises(SignerProcessError, match="does not show what was signed"):
+    with pytest.raises(SignerProcessError, match="does not show what has been signed"):
         await begin(replica, "--from", state)
     assert await replica.guard_state() == "unborn"
     asking = asyncio.create_task(signs(node, precommit(1)))
@@ -90,7 +90,7 @@ async def test_signatures_of_the_old_signer_during_the_prompt_count(replica, tmp
     async with replica.begin_at_its_prompt("--from", state, "--confirm", CHAIN) as command:
         write_state(tmp_path / "state.json", {"height": "200", "round": 0, "step": 3})
         output, _ = await command.communicate(b"y\n")
-    assert "more was signed since you answered. Signing starts after precommit at 200/0" in output.decode()
+    assert "more votes were signed after you confirmed; signing starts after precommit at 200/0" in output.decode()
     assert (await replica.chain_status())["guard"]["height"] == 200
 
 
@@ -101,7 +101,7 @@ async def test_no_rpc_answer_starts_a_key(replica, node, sync):
         configure_rpc(replica, rpc)
         await replica.start()
         await on_chain(replica)
-        with pytest.raises(SignerProcessError, match="gave up after 1 s"):
+        with pytest.raises(SignerProcessError, match="timed out after 1 s"):
             await begin(replica, "--above", "now", "--timeout", "1")
         assert await replica.guard_state() == "unborn"
 
@@ -122,7 +122,7 @@ async def test_a_chain_that_needs_this_validator_continues_at_its_present_height
     asking = asyncio.create_task(signs(node, precommit(101)))
     state = write_state(tmp_path / "testnet-1-consensus.json", TMKMS)
     output = await begin(replica, "--from", state, "--chain-waits", "--confirm", CHAIN)
-    assert "begins     after precommit at 100/0" in output
+    assert "starts     after precommit at 100/0" in output
     assert await asking
     assert await signs(node, precommit(102))
 
@@ -144,8 +144,8 @@ async def test_a_chain_that_needs_this_validator_is_not_left_waiting(replica, no
         await replica.start()
         asking = asyncio.create_task(signs(node, precommit(101)))
         for words, why in (
-            (("--from", state), f"waits for it at height 101, so signing starts there.*--confirm {CHAIN}"),
-            (("--above", "now"), "so it would halt.*give --above 100"),
+            (("--from", state), f"waiting for it at height 101, so signing will start there.*--confirm {CHAIN}"),
+            (("--above", "now"), "so it would halt.*use --above 100"),
         ):
             with pytest.raises(SignerProcessError, match=why):
                 await begin(replica, *words)
@@ -159,7 +159,7 @@ async def test_a_vote_that_only_the_old_signer_can_repeat_is_refused(replica, no
     with node_rpc(validators=(KEY.address,)):
         await replica.start()
         asking = asyncio.create_task(signs(node, precommit(100)))
-        with pytest.raises(SignerProcessError, match="start the old signer until the next block"):
+        with pytest.raises(SignerProcessError, match="run the previous signer until the next block"):
             await begin(replica, "--from", state, "--confirm", CHAIN)
         assert await replica.guard_state() == "unborn"
         write_state(tmp_path / "testnet-1-consensus.json", TMKMS | {"step": 1})
@@ -199,7 +199,7 @@ async def test_a_state_older_than_the_keys_signatures_is_refused(replica, tmp_pa
         configure_rpc(replica, rpc)
         await replica.start(never_signed=True)
         await on_chain(replica)
-        with pytest.raises(SignerProcessError, match="this state is too old"):
+        with pytest.raises(SignerProcessError, match="This state is out of date"):
             await begin(replica, "--from", signed_state(tmp_path, 50))
 
 
@@ -209,16 +209,16 @@ async def test_homes_that_were_made_again_do_not_start_at_the_old_state(replica,
     )
     await replica.start()
     asking = asyncio.create_task(signs(node, precommit(300)))
-    with pytest.raises(SignerProcessError, match="199 heights further"):
+    with pytest.raises(SignerProcessError, match="199 heights ahead"):
         await begin(replica)
-    with pytest.raises(SignerProcessError, match="2701 blocks would stay unsigned"):
+    with pytest.raises(SignerProcessError, match="would miss 2701 blocks"):
         await begin(replica, "--above", "3000")
     # The node has waited for a while, on a busy machine for a long time.
     assert "height 320" in await begin(replica, "--above", "now", "--confirm", CHAIN)
     assert not await asking
     assert not await signs(node, precommit(320))
     assert await signs(node, precommit(321))
-    assert "is active already" in await begin(replica, "--above", "now")
+    assert "is already active" in await begin(replica, "--above", "now")
     assert oracle.violations == []
 
 
@@ -227,7 +227,7 @@ async def test_rpc_that_refuses_is_named_by_status_doctor_and_begin(replica):
         configure_rpc(replica, NodeRpc(url))
         await replica.start()
         await on_chain(replica)
-        expected = f"{url}: /status failed with HTTP 403: access is denied; allow this machine"
+        expected = f"{url}: /status failed with HTTP 403: access was denied; allow this host"
         assert expected in await replica.cmkms("status")
         for command in (partial(replica.cmkms, "doctor"), partial(begin, replica)):
             with pytest.raises(SignerProcessError, match=expected):

@@ -77,10 +77,10 @@ async def test_doubtful_or_mistyped_chains_are_skipped_and_the_others_start(repl
     assert await states(replica) == {"alpha-1": "armed", "beta-1": "armed", "gamma-1": "unborn", "delta-1": "refused"}
     names, *rows = (line.split("  ") for line in ran.stdout.splitlines()[:5])
     assert [names[0].strip(), *(row[0].strip() for row in rows)] == ["chain", "delta-1", "gamma-1", "alpha-1", "beta-1"]
-    assert [row[-1].strip() for row in rows] == ["left out", "left out", "1", "1"]
+    assert [row[-1].strip() for row in rows] == ["skipped", "skipped", "1", "1"]
     assert "delta-1: " in ran.stderr
     assert "validatr_addr" in ran.stderr
-    assert re.search(r"gamma-1: the chain is ahead of .*`cmkms cluster begin gamma-1", ran.stderr)
+    assert re.search(r"gamma-1: the chain is ahead of .*`cmkms cluster activate gamma-1", ran.stderr)
 
 
 async def test_what_a_chain_shows_during_the_prompt_counts_for_that_chain(replica, asking):
@@ -93,7 +93,7 @@ async def test_what_a_chain_shows_during_the_prompt_counts_for_that_chain(replic
         output, why = await command.communicate(b"y\n")
     assert command.returncode == 1
     assert "can sign for alpha-1, beta-1" in output.decode()
-    assert re.search("gamma-1: the chain is ahead of .*, since you answered", why.decode())
+    assert re.search("gamma-1: the situation changed after you confirmed: the chain is ahead of ", why.decode())
     assert await asyncio.gather(*served[:2]) == [True, True]
     assert (await states(replica))["gamma-1"] == "unborn"
 
@@ -106,12 +106,12 @@ async def test_options_for_one_chain_are_refused_for_several(replica, asking, tm
         asking(chain, 101)
     for words in (("--from", str(state)), ("--above", "100"), ("--above", "now", "--chain-waits")):
         refused = await begin(replica, *words, "--yes")
-        assert (refused.exit_code, "Name one chain: alpha-1, beta-1, gamma-1" in refused.stderr) == (2, True)
+        assert (refused.exit_code, "Specify one chain: alpha-1, beta-1, gamma-1" in refused.stderr) == (2, True)
     assert set((await states(replica)).values()) == {"unborn"}
     for chain in CHAINS[:2]:
         assert (await begin(replica, chain, "--from", str(state), "--yes")).exit_code == 0
     # The last chain needs no name.
     last = await begin(replica, "--from", str(state), "--yes")
-    assert (last.exit_code, "begins     after precommit at 100/0" in last.stdout) == (0, True)
+    assert (last.exit_code, "starts     after precommit at 100/0" in last.stdout) == (0, True)
     nothing_left = await begin(replica)
-    assert (nothing_left.exit_code, "3 of 3 chains are active already" in nothing_left.stdout) == (0, True)
+    assert (nothing_left.exit_code, "3 of 3 chains are already active" in nothing_left.stdout) == (0, True)

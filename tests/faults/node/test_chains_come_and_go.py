@@ -59,7 +59,7 @@ async def test_a_mistake_in_one_chain_stops_no_other(replica, node):
     await replica.cmkms("chain", "add", "third-1", "--validator-addr", "tcp://127.0.0.1:1", *key)
     assert "third-1  " in await replica.cmkms("chain", "list")
     before = config.read_text()
-    with pytest.raises(SignerProcessError, match=r'two .* tables have the chain "third-1"'):
+    with pytest.raises(SignerProcessError, match=r'chain "third-1" has two .* tables'):
         await replica.cmkms("chain", "add", "third-1", "--validator-addr", "tcp://127.0.0.1:2", *key)
     with pytest.raises(SignerProcessError, match="share the validator"):
         await replica.cmkms("chain", "add", "fourth-1", "--validator-addr", "tcp://127.0.0.1:1", "--generate-key")

@@ -109,7 +109,7 @@ async def test_chain_that_fails_to_load_at_startup_is_reported_and_recovers(repl
     assert ("internal error (KeyError)" in problem, "a secret" in problem) == (True, False)
     assert "KeyError" in replica.events("nothing is signed for this chain here")[0]["exception"]
     trigger.unlink()
-    await reload_until(replica, lambda status: "not activated" in problem_of(status))
+    await reload_until(replica, lambda status: "not been activated" in problem_of(status))
     await activate(replica, other)
 
 
@@ -124,12 +124,12 @@ async def test_errors_in_a_running_replica_are_reported_and_do_not_stop_another_
         await reload_until(replica, lambda status: "internal error" in problem_of(status))
         assert await signs(node, vote(next(heights))), stage
         triggers[stage].unlink()
-        await reload_until(replica, lambda status: "not activated" in problem_of(status))
+        await reload_until(replica, lambda status: "not been activated" in problem_of(status))
         await replica.invoke("chain", "remove", OTHER, "--yes")
         del replica.chains[OTHER]
         replica.key_file(OTHER).unlink()
     replica.add_chain(OTHER, other.address)
-    await reload_until(replica, lambda status: "not activated" in problem_of(status))
+    await reload_until(replica, lambda status: "not been activated" in problem_of(status))
     await activate(replica, other)
 
     triggers["command"].touch()
@@ -167,11 +167,11 @@ async def test_broken_invariant_in_a_command_ends_the_process(replica):
 async def test_malformed_requests_and_damaged_files_do_not_end_the_process(replica, node):
     await replica.start(never_signed=True)
     for chain in ([], {}, 7):
-        with pytest.raises(OperatorError, match="expected what to do"):
+        with pytest.raises(OperatorError, match="must be strings"):
             await ask(replica, GetKeyHistory(chain=chain))
     for content in ("[", json.dumps({f"{CHAIN}#2": {"key": "vault"}})):
         (replica.home / "priv/keys.json").write_text(content)
-        await reload_until(replica, lambda status: "keys.json is damaged" in " ".join(status["troubles"]))
+        await reload_until(replica, lambda status: "keys.json is corrupt" in " ".join(status["troubles"]))
         (replica.home / "priv/keys.json").unlink()
         await reload_until(replica, lambda status: not status["troubles"])
     assert await signs(node, vote(1))
@@ -183,7 +183,7 @@ async def test_chain_whose_shares_cannot_be_opened_does_not_prevent_startup(repl
     (replica.home / f"priv/born/{OTHER}.shares").write_text("damaged")
     await replica.start(never_signed=True)
     assert await signs(node, vote(1))
-    assert "is damaged" in (await replica.chain_status(OTHER))["waiting_for"]
+    assert "is corrupt" in (await replica.chain_status(OTHER))["waiting_for"]
 
 
 @pytest.fixture

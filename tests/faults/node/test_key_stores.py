@@ -46,7 +46,7 @@ async def test_while_a_store_is_offline_at_the_start_only_votes_wait(replica, no
     await replica.stop()
 
     await replica.start()
-    assert "does not serve now (status 503)" in (await replica.chain_status())["key_notice"]
+    assert "temporarily unavailable (status 503)" in (await replica.chain_status())["key_notice"]
     held = asyncio.create_task(signs(node, vote(2)))
     await replica.logged("nothing is signed here for now")
     vault.unseal()
@@ -68,7 +68,7 @@ async def test_a_fallback_key_signs_and_is_reported(replica, node, vault):
     # If the store refuses, somebody may have revoked the key.
     vault.lock("cmkms")
     await replica.start()
-    assert "the role is locked" in (await replica.chain_status(CHAIN))["key_notice"]
+    assert "the role is temporarily locked out" in (await replica.chain_status(CHAIN))["key_notice"]
     await replica.stop()
 
     vault.seal()

@@ -30,7 +30,7 @@ async def test_first_vote_of_a_new_key_is_refused_if_the_sentry_shows_that_it_ha
         voters.append(json.loads(await replica.cmkms("key", "rotate", "--output", "json"))["address"])
         with pytest.raises(RemoteSignerError, match=f"height {HEIGHT} is skipped"):
             await node.sign_vote(replace(vote(HEIGHT), validator_address=bytes.fromhex(voters[0])))
-        with pytest.raises(RemoteSignerError, match="another chain"):
+        with pytest.raises(RemoteSignerError, match="a different chain"):
             await node.sign_vote(replace(vote(1), validator_address=bytes.fromhex(voters[0])), chain_id=f"{CHAIN}#2")
 
 
@@ -61,7 +61,7 @@ async def test_configured_name_with_a_key_number_signs_for_the_chain_that_its_no
 async def test_chain_that_collides_with_a_key_name_is_reported_and_can_be_removed(replica, node):
     replica.add_chain(f"{CHAIN}#2", "tcp://127.0.0.1:1")
     await replica.start()
-    assert "read as two keys" in replica.log
+    assert "look like two keys" in replica.log
     assert "done" in await replica.cmkms("chain", "remove", f"{CHAIN}#2", "--yes")
     assert await node.boot() == KEY.pub_key
 
@@ -78,7 +78,7 @@ async def test_rotated_key_signs_raw_bytes_only_for_its_chain(replica, node):
         await node.pub_key()  # Unlike `raw`, this retries until the new process has connected.
         # `raw` adds the length prefix itself.
         replies = [await node.raw(message(chain)[1:]) for chain in (CHAIN, f"{CHAIN}#2")]
-    assert [b"another chain" in reply for reply in replies] == [False, True]
+    assert [b"a different chain" in reply for reply in replies] == [False, True]
 
 
 async def test_aborted_key_is_kept_until_it_is_deleted_and_never_offered_again(replica):

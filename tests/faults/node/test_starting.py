@@ -40,7 +40,7 @@ class TestUnborn:
         await replica.start()
         await replica.logged("nothing is signed yet")
         (line,) = replica.events("nothing is signed yet")
-        assert f"cmkms cluster begin {CHAIN}" in line["waiting_for"]
+        assert f"cmkms cluster activate {CHAIN}" in line["waiting_for"]
         status = await replica.chain_status()
         assert status["guard"]["state"] == "unborn"
         assert status["waiting_for"] == line["waiting_for"]
@@ -76,7 +76,7 @@ class TestRefusedToStart:
         second.spawn()
         assert await second.ended() == MAY_PASS
         assert f"process {first_pid}" in second.log
-        assert "Stop it first" in second.log
+        assert "stop it first" in second.log
         assert await signs(node, vote(1))
 
     @pytest.mark.slow

@@ -8,12 +8,12 @@ from tests.support.standalone_replica import CHAIN, vote
 
 async def test_a_key_starts_there_only_after_an_explicit_answer(replica, listener, monkeypatch):
     """The listener is silent, like a node with another signer."""
-    monkeypatch.setattr("cmkms.cli.commands.cluster.begin.ASKING_SECONDS", 0.5)
+    monkeypatch.setattr("cmkms.cli.commands.cluster.activate.ASKING_SECONDS", 0.5)
     begin = ("cluster", "begin", "--never-signed", "--yes")
     await replica.start()
     refused = await replica.invoke(*begin)
     assert refused.exit_code == 2
-    assert f"the node at {listener.where} uses none of the replicas" in refused.stderr
+    assert f"the node at {listener.where} is not connected to any replica" in refused.stderr
     assert await replica.guard_state() == "unborn"
     assert (await replica.invoke(*begin, "--confirm", CHAIN)).exit_code == 0
 
@@ -37,7 +37,7 @@ async def test_a_node_of_another_chain_is_named_by_every_command(replica, node):
     replica.make_key("other-1")
     replica.configure()
     await replica.start()
-    why = f"the node asks for chain '{CHAIN}'"
+    why = f"the node is asking for chain '{CHAIN}'"
     with pytest.raises(RemoteSignerError):
         await node.sign_vote(vote(1))
     begin = ("cluster", "begin", "--above", "now", "--yes", "--timeout", "1")
@@ -51,7 +51,7 @@ async def test_an_announced_maintenance_is_in_status_and_metrics(replica):
     await replica.start(never_signed=True)
     assert (await replica.invoke("maintenance", "on", "--for", "25h")).exit_code == 2
     assert (await replica.invoke("maintenance", "on", "--for", "0s")).exit_code == 2
-    assert "maintenance until" in (await replica.invoke("maintenance", "on", "--for", "30m")).stdout
+    assert "maintenance window ends at" in (await replica.invoke("maintenance", "on", "--for", "30m")).stdout
     assert (await replica.status())["maintenance"]
     assert (await replica.invoke("maintenance", "off")).exit_code == 0
     assert not (await replica.status())["maintenance"]

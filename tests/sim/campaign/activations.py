@@ -10,7 +10,7 @@ from tests.sim.cluster.operators import begin_as_told, copy_state
 from tests.support.votes import CHAIN, prevote
 
 ATTEND_SECONDS = 3.0
-_WHAT_TO_DO = "cmkms cluster birth --restart"
+_WHAT_TO_DO = "cmkms cluster retry-activation --restart"
 
 
 def make_a_home_anew(world, random):

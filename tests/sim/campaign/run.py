@@ -45,8 +45,8 @@ _TURNS = {
     "its new guard answers": "guards replaced by a change of roster",
     "superseded by a new connection": "old connections still open at a new one",
     "silent: nothing received": "connections ended by silence",
-    "had a damaged copy": "guards mended from the other copy",
-    "this key begins, ": "activations",
+    "repaired a damaged copy": "guards mended from the other copy",
+    "activating this key, ": "activations",
 }
 
 

@@ -130,7 +130,7 @@ def test_reset_is_refused_while_state_file_would_undo_it(tmp_path, monkeypatch):
         cluster.run(1)
     assert host.stored.height == 200
     refused = operate(cluster.process(ONE).replica, {"do": "plan", "chain": CHAIN, "lower_to": 0})
-    assert "take it away first" in refused["why"]
+    assert "remove it first" in refused["why"]
 
 
 def test_membership_change_ignores_unfinished_votes_from_before_reset(tmp_path):

@@ -43,4 +43,4 @@ def test_adding_unknown_host_suggests_another_replica(tmp_path, monkeypatch):
     machines.cluster.run(3.0)
     request = {"members": [f"+{new}"], "identities": {new: machines.hosts[new].identity.hex()}}
     answer = operate(machines.cluster.process(first).replica, {"do": "plan", "chain": CHAIN, **request})
-    assert "run this on a replica that its `peer` names" in answer["why"]
+    assert "run this command on a replica listed in its `peer` setting" in answer["why"]

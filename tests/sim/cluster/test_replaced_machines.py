@@ -108,7 +108,7 @@ def test_membership_cannot_change_while_key_is_exported(machines):
     moves, pair = machines.cluster.process("node-0").chain.key_handover, ("node-0", "node-1")
     moves.give_away()
     machines.cluster.run(1)
-    assert "another signer has the key" in machines.change("node-1", pair)["why"]
+    assert "exported to another signer" in machines.change("node-1", pair)["why"]
     moves.take_back()
     machines.cluster.run(1)
     assert machines.change("node-1", pair)["ok"]

@@ -30,7 +30,7 @@ def test_restored_standalone_home_never_signs_alongside_cluster(tmp_path):
     copytree(backup, activated)
     with pytest.raises(GuardRefusedError, match=r"run `cmkms cluster renew-guard --home .* node-0` here"):
         open_offline(host.files, Disk())
-    with pytest.raises(GuardRefusedError, match="node-1, node-2 may sign"):
+    with pytest.raises(GuardRefusedError, match="node-1, node-2 may also be signing"):
         plan_replacement(host.files, 101)
     cluster.start("node-0")
     renew_guard(cluster, "node-0")
@@ -76,4 +76,4 @@ def test_guard_restored_after_its_replacement_disables_itself(tmp_path):
     cluster.start("node-0")
     cluster.run(2)
 
-    assert "went backwards" in cluster.process("node-0").chain.guards.claim.reason
+    assert "was rolled back" in cluster.process("node-0").chain.guards.claim.reason

@@ -72,9 +72,9 @@ def test_peers_report_rejected_state_file_until_it_is_applied(cluster):
     cluster.run(0.5)
     others = [cluster.process(name) for name in ("node-1", "node-2")]
     reported = [process.replica.others.guards(CHAIN)["node-0"].claim.reason for process in others]
-    assert ["it is empty, torn" in why for why in reported] == [True, True]
+    assert ["it is empty, truncated" in why for why in reported] == [True, True]
     guards = cluster.process("node-0").chain.guards
-    assert "it is empty, torn" in str(guards.note)
+    assert "it is empty, truncated" in str(guards.note)
     assert not any("does not count" in line for _, _, line in cluster.lines)
     assert "nothing to change" in plan(cluster, "node-1")["why"]
     assert "node-0" not in plan(cluster, "node-1")["why"]
@@ -108,7 +108,7 @@ def test_state_file_without_signature_must_be_imported_by_majority(cluster):
     for host in (first, second):
         write_state(host, 200)
     import_state_file(cluster, first)
-    assert "copy it to the other replicas" in _reported_reason(cluster, first)
+    assert "copy the file to the other replicas" in _reported_reason(cluster, first)
     assert first.files.state_file.exists()
     import_state_file(cluster, second)
     assert (_reported_reason(cluster, first), _reported_reason(cluster, second)) == ("", "")
@@ -155,7 +155,7 @@ def test_state_file_on_non_member_must_be_moved(tmp_path, running):
     if not running:
         cluster.start(spare)
     cluster.run(1)
-    assert "move it to a replica" in _reported_reason(cluster, host)
+    assert "move the file to a member" in _reported_reason(cluster, host)
     host.files.state_file.rename(cluster.hosts[members[0]].files.state_file)
     cluster.run(1)
     assert _reported_reason(cluster, host) == ""

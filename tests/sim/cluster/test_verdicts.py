@@ -77,7 +77,7 @@ def test_replica_without_share_adds_no_fault_tolerance(tmp_path):
     lose_share(cluster, one)
     assert common_status(cluster) == (True, 0)
     assert verdicts(cluster)[holder].lacking == (
-        f"{one}: it has no share of the key: `cmkms shares renew` gives it one",
+        f"{one}: it has no key share; run `cmkms shares renew` to give it one",
     )
     lose_share(cluster, other)
     assert common_status(cluster) == (False, 0)
@@ -96,7 +96,7 @@ def test_status_shows_starting_height_while_node_is_below_it(tmp_path):
     answer = cluster.ask(prevote(30)).answer
     reported = Refused(CHAIN, 30, answer.because.value)
     assert {judge(replace(process.chain.situation, refused=reported)).waiting_for for process in cluster.running} == {
-        "signing starts at height 45, as you set with `--above`; the node is at 30"
+        "signing starts at height 45, as set by `--above`; the node is at 30"
     }
     assert {verdict.next for verdict in verdicts(cluster).values()} == {HRS(45, 0, Step.PROPOSE)}
     assert not cluster.ask(prevote(45)).signed
@@ -120,7 +120,7 @@ def test_home_from_before_last_change_is_reported_with_remedy(tmp_path):
     cluster.run(5)
     assert common_status(cluster) == (True, 0)
     [[why]] = {verdict.lacking for verdict in verdicts(cluster).values()}
-    assert why.startswith(f"{old}: its home is from before the last change of the guards; ")
+    assert why.startswith(f"{old}: its home predates the last membership change; ")
     assert f"`cmkms cluster renew-guard {old}`" in why
 
 

@@ -45,7 +45,7 @@ def test_leadership_does_not_flap_between_two_nodes(cluster):
 def test_leader_chosen_by_operator_stays_although_node_is_elsewhere(cluster):
     left, to = cluster.holder, cluster.others[1]
     serve_a_node(cluster, left)
-    assert hand_over(cluster, to, left) == f"{left} is the leader already"
+    assert hand_over(cluster, to, left) == f"{left} is already the leader"
     assert not hand_over(cluster, left, to)
     assert cluster.run(1.0, until=lambda: cluster.holder == to)
     cluster.run(12.0)

@@ -63,7 +63,7 @@ def test_new_hosts_missing_from_each_others_lists_are_reported_with_command(tmp_
     cluster.lists = {"x": "abcx", "y": "abcy"}
     cluster.start("x", "y")
     cluster.write_list("abc", "abcxy")
-    assert "run the same command on x, y. Here it is a, b, c, x, y" in str(cluster.live["a"].deal_to_list())
+    assert "run the same command on x, y. This replica's list is a, b, c, x, y" in str(cluster.live["a"].deal_to_list())
     cluster.write_list("xy", "abcxy")
     cluster.until(lambda: cluster.live["a"].deal_to_list() is None)
 
@@ -76,7 +76,7 @@ def test_replacement_gets_share_after_approval_on_two_replicas(tmp_path):
     cluster.part("b", "c")
     cluster.write_list("ac", "abc")
     cluster.run(3)
-    assert "run the same command on b. Here it is a, b, c" in str(cluster.live["a"].deal_to_list())
+    assert "run the same command on b. This replica's list is a, b, c" in str(cluster.live["a"].deal_to_list())
     cluster.write_list("b", "abc")
     cluster.heal()
     cluster.until(cluster.settled)
@@ -157,8 +157,8 @@ def test_all_dealers_record_who_requested_session_and_its_recipients(tmp_path):
     type_list(cluster, "ab", "abx", 2)
     cluster.run(0.2)
     cluster.until(lambda: cluster.live["b"].deal_to_list() is None)
-    text = "a, b, x get new shares of the key of testnet-1, 2 of 3 sign: asked for by b, "
-    quoted, own = "\"by 'cmkms cluster change'\"", "by `cmkms cluster change`"
+    text = "a, b, x are receiving new shares of the key for testnet-1 (threshold 2 of 3), requested by b, "
+    quoted, own = "\"with 'cmkms cluster change'\"", "with `cmkms cluster change`"
     assert reported == {"a": [text + quoted], "b": [text + own], "c": [], "x": []}
 
 
@@ -176,7 +176,8 @@ def test_relayed_request_names_relaying_replica(tmp_path):
             send("a", message)
     cluster.run(1)
     assert reported == [
-        "a, b, c get new shares of the key of testnet-1, 2 of 3 sign: asked for by somebody, as b tells"
+        "a, b, c are receiving new shares of the key for testnet-1 (threshold 2 of 3), "
+        "requested by somebody, according to b"
     ]
 
 
@@ -194,7 +195,9 @@ def test_host_with_unapproved_identity_key_gets_no_share(tmp_path, messages):
 
     cluster.run(1, take_the_place_of_c)
     number = cluster.live["a"]._store.epochs[-1].number
-    with pytest.raises(OperatorError, match="c has another identity key than the list of a"):
+    with pytest.raises(
+        OperatorError, match=("c cannot receive a share because its identity key does not match a's peer list")
+    ):
         cluster.live["a"].renew()
     cluster.run(100)
     assert cluster.live["a"]._store.epochs[-1].number == number

@@ -40,7 +40,7 @@ def kept(operator, rosters):
 def test_it_shows_each_member_list_with_time_and_approvals(kept):
     shown = kept.at_home("cluster", "history")
     assert (shown.code, shown.err) == (0, "")
-    assert "member list 1  node-0, node-1, node-2; 2 of 3 sign together\n  the first members" in shown.out
+    assert "version 1  node-0, node-1, node-2 (quorum 2 of 3)\n  initial membership" in shown.out
     assert "\n  since 2027-01-15 " in shown.out
     assert "UTC, approved on node-0\n" in shown.out
     first, second = json.loads(kept.at_home("cluster", "history", "--json").out)
@@ -51,8 +51,8 @@ def test_the_proofs_are_checked_with_the_first_members_keys(kept):
     checked = kept.at_home("cluster", "history", *keys())
     assert (checked.code, checked.out.count("ok: ")) == (0, 2)
     wrong = kept.at_home("cluster", "history", *keys(**{"2": "ab" * 32}))
-    assert (wrong.code, wrong.out.count("WRONG: ")) == (2, 2)
-    assert "node-2: has another identity key" in wrong.out
+    assert (wrong.code, wrong.out.count("INVALID: ")) == (2, 2)
+    assert "node-2: the identity key does not match" in wrong.out
     assert kept.at_home("cluster", "history", *keys()[:2]).code == 2
     assert "expected ID=KEY" in kept.at_home("cluster", "history", "--verify", "node-0=abc").err
 

@@ -55,7 +55,7 @@ class TestTheHomes:
     def test_the_key_is_in_every_home(self, operator, out, key_file):
         ran = make(operator, out, *SETTINGS, "--key", str(key_file))
         address = load_key_file(key_file).address
-        assert f"Each has the key of validator {address}." in ran.out
+        assert f"Each contains the key for validator {address}." in ran.out
         assert {load_key_file(config_of(out / name).chains[0].key.path).address for name in "abc"} == {address}
 
     def test_a_new_key_has_the_type_that_was_given(self, operator, out):
@@ -66,7 +66,7 @@ class TestTheHomes:
         state = tmp_path / "state.json"
         state.write_text(json.dumps({"height": "100", "round": 0, "step": 3}))
         ran = make(operator, out, *SETTINGS, "--key", str(key_file), "--state", str(state))
-        assert "Each has the last signed height, 100/0/3 (height/round/step)" in ran.out
+        assert "Each contains the last sign state, 100/0/3 (height/round/step)" in ran.out
         for name in "abc":
             assert config_of(out / name).chains[0].state_file.read_bytes() == state.read_bytes()
 
@@ -86,7 +86,7 @@ class TestItsOutput:
     def test_probable_mistakes_are_reported_before_the_homes_are_copied(self, operator, out):
         ran = make(operator, out, "--chain-id", CHAIN, "--validator-addr", "tcp://0.0.0.0:26659", nodes=NODES[:4])
         assert "2 replicas are less available than one" in ran.err
-        assert "means this machine" in ran.err
+        assert "refers to this host" in ran.err
 
 
 class TestRefusals:
@@ -98,20 +98,20 @@ class TestRefusals:
     def test_an_existing_home_is_not_changed(self, operator, out):
         (out / "b").mkdir(parents=True)
         (out / "b" / "mine").write_text("mine")
-        assert f"{out}/b: exists already. Nothing was changed" in self.refused(operator, out, *SETTINGS)
+        assert f"already exists: {out}/b. Nothing was changed" in self.refused(operator, out, *SETTINGS)
         assert list(tree(out)) == ["b", "b/mine"]
 
     def test_an_address_that_others_cannot_reach(self, operator, out):
         nodes = ("--node", "a=0.0.0.0:9430", *NODES[2:])
-        assert "at which the other replicas reach it" in self.refused(operator, out, *SETTINGS, nodes=nodes)
+        assert "at which the other replicas can reach it" in self.refused(operator, out, *SETTINGS, nodes=nodes)
 
     def test_settings_that_a_replica_would_refuse(self, operator, out):
         twice = ("--validator-addr", "tcp://10.0.0.20:26659") * 2
-        assert "names tcp://10.0.0.20:26659 twice" in self.refused(operator, out, "--chain-id", "c-1", *twice)
+        assert "lists tcp://10.0.0.20:26659 twice" in self.refused(operator, out, "--chain-id", "c-1", *twice)
         assert not out.exists()
 
     def test_a_type_without_a_new_key(self, operator, out):
-        assert "is for --generate-key only" in self.refused(operator, out, *SETTINGS, "--shares", "--type", "secp256k1")
+        assert "requires --generate-key" in self.refused(operator, out, *SETTINGS, "--shares", "--type", "secp256k1")
 
     def test_a_state_of_another_key(self, operator, out, key_file, tmp_path):
         (tmp_path / "state.json").write_bytes(render_state(signed(precommit(7, chain=CHAIN), OTHER_KEY)))

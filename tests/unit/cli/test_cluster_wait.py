@@ -35,29 +35,29 @@ def test_it_ends_after_the_timeout_with_the_reason(operator, served):
     served.status = UNABLE
     ran = wait(operator, served, "--timeout", "0.5")
     assert (ran.code, ran.out) == (1, "")
-    assert ran.err.splitlines() == ["cmkms: gave up after 0.5 s: testnet-1: c (never seen)"]
+    assert ran.err.splitlines() == ["cmkms: timed out after 0.5 s: testnet-1: c (never seen)"]
 
 
 def test_it_reports_what_it_waits_for(operator, served):
     served.status = UNABLE
     why = "testnet-1: c (never seen)"
     ran = wait(operator, served, "--timeout", "1.5")
-    assert ran.err.splitlines() == [why, f"cmkms: gave up after 1.5 s: {why}"]
+    assert ran.err.splitlines() == [why, f"cmkms: timed out after 1.5 s: {why}"]
 
 
 def test_all_includes_the_first_block_of_a_restarted_guard(operator, served):
     served.status = replace(STATUS, chains=(replace(CHAIN, awaits_block=True),))
     assert wait(operator, served).code == 0
-    assert "waits for the first block since its start" in wait(operator, served, "--all", "--timeout", "0.5").err
+    assert "is waiting for the first block since it started" in wait(operator, served, "--all", "--timeout", "0.5").err
 
 
 MISSING = [
     (peer("c", connected=False, detail="connection refused"), "c: not connected: connection refused"),
     (peer("c", connected=False), "c: not connected"),
-    (peer("c", guards=()), "c: its guard of testnet-1: not known"),
+    (peer("c", guards=()), "c: guard for testnet-1: unknown"),
     (
         peer("c", guards=(PeerGuardStatus("testnet-1", "unborn", 0, 0, 0, 0, 0),)),
-        "c: its guard of testnet-1: not activated",
+        "c: guard for testnet-1: not activated",
     ),
 ]
 
@@ -67,7 +67,7 @@ def test_all_waits_until_every_replica_is_connected_and_ready(operator, served, 
     served.status = replace(STATUS, peers=(peer("b"), third))
     assert wait(operator, served).code == 0
     ran = wait(operator, served, "--all", "--timeout", "0.2")
-    assert (ran.code, ran.err.splitlines()) == (1, [f"cmkms: gave up after 0.2 s: {why}"])
+    assert (ran.code, ran.err.splitlines()) == (1, [f"cmkms: timed out after 0.2 s: {why}"])
 
 
 def test_it_waits_for_a_state_file_that_no_guard_has_applied(operator, served):
@@ -76,7 +76,7 @@ def test_it_waits_for_a_state_file_that_no_guard_has_applied(operator, served):
     left = operator.home / "priv" / "priv_validator_state.json"
     left.write_text('{"height": "10')
     ran = operator.at_home("cluster", "wait", "--http-addr", str(served.address), "--timeout", "0.3")
-    assert (ran.code, f"{left}: " in ran.err, "Start no node before" in ran.err) == (1, True, True)
+    assert (ran.code, f"{left}: " in ran.err, "Do not start a node yet" in ran.err) == (1, True, True)
     left.unlink()
     assert operator.at_home("cluster", "wait", "--http-addr", str(served.address)).code == 0
 

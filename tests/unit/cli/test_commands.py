@@ -30,19 +30,19 @@ def test_every_flag_reaches_the_configuration(ready):
 @pytest.mark.parametrize(
     ("typed", "ours"),
     [
-        ("softsign import key.json consensus.key", "tmkms; type here: cmkms import"),
-        ("init -n kira", "tmkms; type here: cmkms init"),
-        ("start -c tmkms.toml", "tmkms; type here: cmkms import"),
-        ("stop", "systemd; type here: sudo systemctl stop cmkms"),
-        ("restart", "systemd; type here: sudo systemctl restart cmkms"),
-        ("logs", "systemd; type here: journalctl -u cmkms"),
-        ("cluster list", "patronictl; type here: cmkms status"),
-        ("switchover", "patronictl; type here: cmkms cluster handover"),
-        ("endpoint health", "etcdctl; type here: cmkms status --check"),
+        ("softsign import key.json consensus.key", "tmkms; use this instead: cmkms import"),
+        ("init -n kira", "tmkms; use this instead: cmkms init"),
+        ("start -c tmkms.toml", "tmkms; use this instead: cmkms import"),
+        ("stop", "systemd; use this instead: sudo systemctl stop cmkms"),
+        ("restart", "systemd; use this instead: sudo systemctl restart cmkms"),
+        ("logs", "systemd; use this instead: journalctl -u cmkms"),
+        ("cluster list", "patronictl; use this instead: cmkms status"),
+        ("switchover", "patronictl; use this instead: cmkms cluster handover"),
+        ("endpoint health", "etcdctl; use this instead: cmkms status --check"),
     ],
 )
 def test_a_command_of_another_program_shows_ours(operator, typed, ours):
-    assert f"is a command of {ours}" in operator.run(*typed.split()).refused
+    assert f"is a command from {ours}" in operator.run(*typed.split()).refused
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,7 @@ def test_usual_aliases_work(operator, typed, same):
 )
 def test_a_command_in_the_wrong_group_shows_the_right_one(operator, typed, right):
     ran = operator.run(*typed.split())
-    assert (ran.code, ran.err.endswith(f"no such command; type cmkms {right}\n")) == (2, True)
+    assert (ran.code, ran.err.endswith(f"; did you mean cmkms {right}?\n")) == (2, True)
 
 
 @pytest.mark.parametrize("command", ["config show", "guard show", "state show", "key show", "history"])
@@ -86,7 +86,7 @@ def test_a_command_without_its_packages_names_them(operator, monkeypatch, comman
     for name in [name for name in sys.modules if name.startswith(("cmkms.secrets", "cmkms.cli.commands.secrets"))]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "httpx", None)
-    missing = "httpx is not installed: pip install 'cmkms[secrets]'"
+    missing = "httpx is not installed; run pip install 'cmkms[secrets]'"
     shown, ran = operator.run(command, "--help"), operator.run(command, "run", "--", "program", "--json")
     assert (shown.code, missing in shown.out) == (0, True)
     assert (ran.code, missing in ran.err) == (2, True)
@@ -101,9 +101,9 @@ def test_the_default_is_the_home_of_the_service(ready, monkeypatch, tmp_path):
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr("cmkms.config.value_sources.SERVICE_HOME", str(ready.home))
     ready.activate()
-    assert ready.run("guard", "verify").out.startswith(f"{CHAIN}: good")
+    assert ready.run("guard", "verify").out.startswith(f"{CHAIN}: ok")
     assert ready.run("config", "check").code == 0
-    assert "there is no home at" in ready.run("guard", "verify", "--home", str(tmp_path / "slip")).err
+    assert "there is no home directory at" in ready.run("guard", "verify", "--home", str(tmp_path / "slip")).err
 
 
 def test_never_signed_for_an_unknown_chain_is_refused(ready):
@@ -135,7 +135,7 @@ class TestTheProcess:
         ran = process(
             "config", "check", COMETKMS_HOME=home, CMKMS_CHAIN_ID="c-1", CMKMS_VALIDATOR_ADDR="unix:///a,unix:///b"
         )
-        assert "kms-1 is the only signer of c-1." in ran.stdout
+        assert "kms-1 is the standalone signer for c-1." in ran.stdout
 
     def test_help_loads_no_signer(self):
         script = (

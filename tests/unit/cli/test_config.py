@@ -11,7 +11,7 @@ from tests.support.operator import CHAIN
 
 def test_a_good_configuration_is_reported(ready):
     ran = ready.at_home("config", "check")
-    assert (ran.code, ran.out) == (0, f"The configuration is good: node-0 is the only signer of {CHAIN}.\n")
+    assert (ran.code, ran.out) == (0, f"The configuration is valid: node-0 is the standalone signer for {CHAIN}.\n")
 
 
 def test_problems_are_listed_on_standard_error(ready):
@@ -29,13 +29,13 @@ def test_the_home_of_another_replica_is_refused(ready):
     own = load_identity(ready.home / "priv" / "identity_key.json").public_key.hex()
     listed = f"node-0=127.0.0.1:9430,node-1=127.0.0.1:9431#{own}"
     ran = ready.at_home("config", "check", "--peer", listed)
-    assert (ran.code, "this is the identity of node-1, but this replica is node-0" in ran.err) == (2, True)
+    assert (ran.code, "this is node-1's identity key, but this replica is node-0" in ran.err) == (2, True)
     assert ready.at_home("config", "check", "--id", "node-1", "--peer", listed).code == 0
 
 
 def test_a_configured_state_file_must_exist_until_the_activation(ready):
     ready.append('state = "~/data/state.json"\n')
-    assert "~/data/state.json: no such file" in ready.refused("config", "check")
+    assert "~/data/state.json does not exist" in ready.refused("config", "check")
     ready.activate()
     assert ready.at_home("config", "check").code == 0
 
@@ -83,4 +83,4 @@ def test_empty_optional_list_means_none(ready, line):
 
 def test_deeply_dotted_key_is_refused_before_it_is_parsed(ready):
     ready.prepend("a" + ".a" * 30_000 + " = 1")
-    assert "line 1 has a name of more than 32 dotted parts" in ready.refused("config", "check")
+    assert "line 1 has a key with more than 32 dotted parts" in ready.refused("config", "check")

@@ -1,6 +1,7 @@
 """All commands and pages report the same troubles of a cluster."""
 
 import re
+from html import unescape
 
 import pytest
 from msgspec.structs import replace
@@ -50,7 +51,7 @@ def test_all_commands_and_pages_report_the_same_trouble(ready, changed, codes):
         for name, words in COMMANDS.items():
             ran = ready.at_home(*words)
             assert (ran.code, text in ran.out + ran.err) == (codes.get(name, 0), True), (name, ran)
-        assert text in page(served, "/")[1]
+        assert text in unescape(page(served, "/")[1])
         code, body = page(served, "/readyz")
         assert (code, text in body) == (codes["/readyz"], code == 503)
 
@@ -62,7 +63,7 @@ def test_jail_on_one_chain_leaves_the_other_signing(ready):
         served.status = replace(STATUS, chains=(CHAIN, jailed))
         shown = ready.at_home("status").out
         codes = [ready.at_home("status", "--check", *chain).code for chain in ((), ("testnet-1",), ("testnet-2",))]
-    assert shown.startswith("CAN SIGN 1 of 2 chains")
+    assert shown.startswith("CAN SIGN for 1 of 2 chains")
     assert re.search(r"What to do for testnet-2: .*unjail.*\ntestnet-2 +JAILED ", shown, re.DOTALL)
     assert codes == [1, 0, 1]
 

@@ -44,10 +44,10 @@ def test_before_a_start_it_names_a_used_port_and_a_missing_node(ready):
         code, found = findings(ready, "--http-addr", http_addr, "--validator-addr", node)
     assert code == 1
     assert found["http_addr"][0] == "bad"
-    assert "another process listens there" in found["http_addr"][1]
+    assert "another process is listening on it" in found["http_addr"][1]
     assert found[node][0] == "bad"
-    assert "Check that the node runs, with priv_validator_laddr set" in found[node][1]
-    assert found[CHAIN] == ("doubt", "its guard: not activated yet")
+    assert "Check that the node is running with priv_validator_laddr set" in found[node][1]
+    assert found[CHAIN] == ("doubt", "guard: not activated yet")
 
 
 def test_it_and_config_check_find_a_home_that_others_can_change(ready):
@@ -68,7 +68,7 @@ def test_it_warns_of_a_python_without_optimisation(ready, monkeypatch):
 def test_it_shows_the_other_replicas_and_their_releases(ready):
     found = findings_while_running(ready, replace(STATUS, peers=(peer("b", release="0.1.0"), peer("c"))))
     assert found["signing"] == ("good", "can sign, and 1 more replica can fail")
-    assert found["b"] == ("doubt", "runs cmkms 0.1.0, and a runs 0.2.0. Upgrade the older one")
+    assert found["b"] == ("doubt", "runs cmkms 0.1.0, while a runs 0.2.0; upgrade the older one")
     assert found["c"][0] == "good"
 
 
@@ -81,7 +81,7 @@ def test_it_does_not_report_the_ports_of_a_replica_that_hangs(ready, monkeypatch
         hangs.listen()
         code, found = findings(ready)
     assert (code, found["replica"][0]) == (1, "bad")
-    assert "did not answer" in found["replica"][1]
+    assert "did not respond" in found["replica"][1]
     assert "http_addr" not in found
 
 
@@ -110,8 +110,8 @@ def test_it_reports_each_trouble_once_with_its_remedy(ready):
         ran = ready.at_home("doctor", "--allow-unsafe-disk")
     assert ran.code == 1
     assert [line for line in ran.out.splitlines() if "no space" in line or "not connected" in line] == [
-        f"WRONG   signing: b: {why}",
-        "WRONG   c: not connected: nobody listens",
+        f"error   signing: b: {why}",
+        "error   c: not connected: nobody listens",
     ]
 
 
@@ -120,14 +120,14 @@ def test_it_looks_for_the_key_in_the_validator_set(ready):
     with rpc(CHAIN, "00" * 20, address) as url:
         assert findings(ready, "--rpc", url)[1]["validator"] == (
             "good",
-            f"{address} is in the set of {CHAIN}, with voting power 7 at {url}",
+            f"{address} is in the validator set of {CHAIN} with voting power 7, according to {url}",
         )
     with rpc(CHAIN, "00" * 20, "11" * 20) as url:
         assert findings(ready, "--rpc", url)[1]["validator"][0] == "bad"
     with rpc("other-1") as url:
-        assert (
-            f"is a node of other-1; this replica signs for {CHAIN}" in findings(ready, "--rpc", url)[1]["validator"][1]
-        )
+        assert (f"is on chain other-1, but this replica signs for {CHAIN}") in findings(ready, "--rpc", url)[1][
+            "validator"
+        ][1]
 
 
 def test_it_reports_a_node_that_uses_another_signer(ready):
@@ -137,4 +137,7 @@ def test_it_reports_a_node_that_uses_another_signer(ready):
         found = findings_while_running(
             ready, replace(STATUS, chains=(replace(chain, can_sign=False, elsewhere=elsewhere, connections=(waits,)),))
         )
-        assert found[waits.address] == (kind, "uses none of the replicas: it uses another signer, or does not respond")
+        assert found[waits.address] == (
+            kind,
+            ("not served by any replica; it is using another signer or is unresponsive"),
+        )

@@ -14,12 +14,16 @@ CMKMS = f"{sys.executable} -m cmkms"
 @pytest.mark.parametrize(
     ("typed", "code", "message"),
     [
-        (f"mkdir gone && cd gone && rmdir ../gone && {CMKMS} config check --home a", 2, "current folder was removed"),
-        (f"{CMKMS} --help >/dev/full", 1, "the output cannot be written"),
-        (f"{CMKMS} version >/dev/full", 1, "the output cannot be written"),
+        (
+            f"mkdir gone && cd gone && rmdir ../gone && {CMKMS} config check --home a",
+            2,
+            ("working directory no longer exists"),
+        ),
+        (f"{CMKMS} --help >/dev/full", 1, "cannot write the output"),
+        (f"{CMKMS} version >/dev/full", 1, "cannot write the output"),
         (f"{CMKMS} version >&-", 0, ""),
-        (f"{CMKMS} status --home \"$(printf '\\377\\303\\251')\"", 2, "expected the directory"),
-        (f"env -u HOME {CMKMS} key show --home '~nobody-there'", 2, "the directory ~ is not known"),
+        (f"{CMKMS} status --home \"$(printf '\\377\\303\\251')\"", 2, "expected the replica's home directory"),
+        (f"env -u HOME {CMKMS} key show --home '~nobody-there'", 2, "cannot expand ~"),
         (f"ulimit -f 0; {CMKMS} init --home new", 1, "could not be written"),
         (f"{CMKMS} relay --home r --log-format json", 2, "node is missing"),
     ],
@@ -48,7 +52,7 @@ def test_a_flag_with_a_typographic_dash_is_accepted(ready):
 
 def test_a_key_on_the_command_line_is_not_repeated(tmp_path):
     key = "PVfGCQx1jSRYmYP0vSLCFg8R9cCMuvxPyg0LXcNVpyU="
-    for line in (f"import {key}", f"key move --to file:{key}", f"status --home {key}", f"cluster begin {key}"):
+    for line in (f"import {key}", f"key move --to file:{key}", f"status --home {key}", f"cluster activate {key}"):
         ran = process(*line.split())
         assert (ran.returncode, key in ran.stdout + ran.stderr) == (2, False), ran
 

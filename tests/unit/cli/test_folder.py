@@ -57,7 +57,7 @@ def test_the_home_of_a_relay_or_key_server_is_refused(operator, tmp_path):
     for words in (["key", "generate"], ["init"], ["start"], ["doctor"], ["identity", "show"]):
         for home, what in ((operator.home, "relay"), (tmp_path / "keys", "key server")):
             ran = operator.run(*words, "--home", str(home))
-            assert (ran.code, f"is the home of a {what}" in ran.err, ran.out) == (2, True, "")
+            assert (ran.code, f"is a {what}'s home" in ran.err, ran.out) == (2, True, "")
 
 
 def test_import_refuses_homes_of_cmkms(ready, tmp_path):
@@ -65,7 +65,7 @@ def test_import_refuses_homes_of_cmkms(ready, tmp_path):
     shutil.copytree(ready.home, tmp_path / "homes" / "a")
     for path in (ready.home, tmp_path / "homes"):
         ran = ready.run("import", str(path), "--out", str(tmp_path / "new"))
-        assert (ran.code, "is the home of a replica of cmkms" in ran.err) == (2, True)
+        assert (ran.code, "is a cmkms replica's home" in ran.err) == (2, True)
     assert not (tmp_path / "new").exists()
 
 
@@ -87,7 +87,7 @@ def test_a_path_inside_a_home_leads_to_the_home(ready, tmp_path):
         path = str(ready.home / part)
         for words in (("status",), ("key", "generate"), ("relay",), ("init",)):
             ran = ready.run(*words, "--home", path)
-            assert (ran.code, f"is in the home {ready.home}" in ran.err) == (2, True), (words, ran)
+            assert (ran.code, f"is inside the home {ready.home}" in ran.err) == (2, True), (words, ran)
     for part in ("priv", "config.toml"):
         assert ready.run("import", str(ready.home / part), "--out", str(tmp_path / "new")).code == 2
     assert not (tmp_path / "new").exists()

@@ -24,7 +24,7 @@ def test_it_warns_of_a_loopback_address(operator):
     operator.init("--alone")
     ran = operator.at_home("identity", "show")
     assert ran.out.startswith("node-0=127.0.0.1:9430#")
-    assert "Only this machine can connect to 127.0.0.1:9430" in ran.err
+    assert "127.0.0.1:9430 is reachable only from this host" in ran.err
 
 
 def test_a_missing_identity_is_reported_with_the_command(operator):

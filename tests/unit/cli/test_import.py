@@ -25,8 +25,10 @@ from tests.unit.cli.samples import ADDRESS, NODES, tree
 def test_every_signer_is_recognised_and_taken_over(operator, tmp_path, source):
     ran = operator.run("import", str(SIGNERS / source), *NODES, "--out", str(tmp_path / "homes"))
     assert (ran.code, ran.err) == (0, "")
-    assert all(text in ran.out for text in (GOLDEN_CHAIN, ADDRESS, "precommit at 31/0", "cmkms cluster begin"))
-    assert f"--from {quote(str(SIGNERS / source))}    (on another machine: a copy, made after the stop)" in ran.out
+    assert all(text in ran.out for text in (GOLDEN_CHAIN, ADDRESS, "precommit at 31/0", "cmkms cluster activate"))
+    assert (
+        f"--from {quote(str(SIGNERS / source))}    (on another host, use a copy taken after the signer stopped)"
+    ) in ran.out
     for name in "abc":
         home = tmp_path / "homes" / name
         assert "priv/priv_validator_state.json" not in tree(home)
@@ -59,7 +61,7 @@ def test_a_state_in_an_old_key_file_counts(operator, tmp_path):
     old = tmp_path / "priv_validator.json"
     old.write_text(json.dumps(document | {"last_height": "812345", "last_round": "0", "last_step": 2}))
     ran = operator.run("import", str(old), "--chain-id", GOLDEN_CHAIN, "--out", str(tmp_path / "homes"))
-    assert f"signed last  precommit at 812345/0 ({old})" in ran.out
+    assert f"last signed  precommit at 812345/0 ({old})" in ran.out
     assert f"--from {quote(str(old))}" in ran.out
 
 
@@ -68,7 +70,7 @@ def test_a_cometkms_with_flags_is_taken_over(operator, tmp_path):
     for config in (tmp_path / "old").glob("*/config.toml"):
         config.write_text(re.sub(r"(?m)^(chain_id|peer) = .*", r'\1 = ""', config.read_text()))
     ran = operator.run("import", str(tmp_path / "old"), "--chain-id", GOLDEN_CHAIN)
-    assert "signed last  precommit at 31/0" in ran.out
+    assert "last signed  precommit at 31/0" in ran.out
 
 
 @pytest.mark.parametrize(
@@ -89,7 +91,7 @@ def test_new_replicas_keep_the_http_addresses_of_the_go_cometkms(operator, tmp_p
     replace_in(first, 'log_level = "info"', 'log_level = "debug"')
     nodes = [word for at, host in enumerate(hosts.split()) for word in ("--node", f"{host}:{9430 + at}")]
     ran = operator.run("import", str(tmp_path / "old"), *nodes, *given, "--out", str(tmp_path / "homes"))
-    assert (ran.code, "left out     allow_unsafe\n" in ran.out) == (0, True), ran.err
+    assert (ran.code, "not imported allow_unsafe\n" in ran.out) == (0, True), ran.err
     names = [host.partition("=")[0] for host in hosts.split()]
     configs = [config_of(tmp_path / "homes" / name) for name in names]
     assert [str(config.http_addr) for config in configs] == expected
@@ -101,7 +103,7 @@ def test_an_invalid_log_setting_is_left_out(operator, tmp_path):
     for config in (tmp_path / "old").glob("*/config.toml"):
         replace_in(config, '"info"', '"trace"')
     ran = operator.run("import", str(tmp_path / "old"), "--out", str(tmp_path / "homes"))
-    assert (ran.code, "left out     allow_unsafe, log_level\n" in ran.out) == (0, True), ran.err
+    assert (ran.code, "not imported allow_unsafe, log_level\n" in ran.out) == (0, True), ran.err
 
 
 def test_one_home_of_a_cometkms_with_flags_is_not_enough(tmp_path):
@@ -109,7 +111,7 @@ def test_one_home_of_a_cometkms_with_flags_is_not_enough(tmp_path):
     shutil.copytree(SIGNERS / "cometkms" / "node-1", tmp_path / "old")
     config = tmp_path / "old" / "config.toml"
     config.write_text(re.sub(r"(?m)^peer = .*", "", config.read_text()))
-    with pytest.raises(OperatorError, match="Name 3 homes"):
+    with pytest.raises(OperatorError, match="Specify 3 homes"):
         read_last_signature([tmp_path / "old"], GOLDEN_CHAIN, GOLDEN_PUB_KEY)
 
 
@@ -129,7 +131,7 @@ def test_a_node_of_tendermint_035_is_read(operator, tmp_path):
 def test_one_share_needs_more_cosigners_or_the_whole_key(operator, tmp_path):
     words = ("import", str(SIGNERS / "horcrux-2of3" / "cosigner_1"))
     out = ("--out", str(tmp_path / "homes"))
-    assert "Add the homes of more cosigners" in operator.run(*words, *out).refused
+    assert "add more cosigners' homes" in operator.run(*words, *out).refused
     assert not (tmp_path / "homes").exists()
     assert operator.run(*words, str(SIGNERS / "priv_validator_key.json"), *out).code == 0
 
@@ -142,9 +144,9 @@ def test_all_chains_are_imported_and_unknown_settings_named(operator, tmp_path):
         + '[[chain]]\nid = "a/b"\n[[validator]]\nchain_id = "a/b"\naddr = "tcp://10.0.0.9:1"\nmax_height = "500"\n'
     )
     ran = operator.run("import", str(config), "--out", str(tmp_path / "homes"))
-    assert "left out     max_height 500" in ran.out
-    assert "left out     key_format\n" in ran.out
-    assert "left out     protocol_version, reconnect, secret_key of tcp://127.0.0.1:26520\n" in ran.out
+    assert "not imported max_height 500" in ran.out
+    assert "not imported key_format\n" in ran.out
+    assert "not imported protocol_version, reconnect, secret_key of tcp://127.0.0.1:26520\n" in ran.out
     chains = config_of(tmp_path / "homes" / "node-0").chains
     assert [(chain.id, load_key_file(chain.key.path).address) for chain in chains] == [
         ("golden-1", ADDRESS),
@@ -167,7 +169,7 @@ def test_each_chain_has_a_row_and_troubles_come_first(operator, tmp_path):
     assert [row.split()[0] for row in rows] == ["no-node-1", "no-key-1", "\\x1b[2J\\nevil-1", "golden-1", "osmosis-1"]
     assert re.fullmatch(r"osmosis-1 +4905C02ED600\S +ed25519 +10\.0\.0\.21:26659 +31/0", rows[-1])
     assert max(map(len, [names, *rows])) <= 80
-    assert "no-node-1: the address of its node is not known" in ran.out
+    assert "no-node-1: its node's address is unknown" in ran.out
     refused = operator.run("import", str(config), "--out", str(tmp_path / "homes"))
     assert (refused.code, f"no-key-1: {config}: no key is configured" in refused.err) == (2, True)
     assert not (tmp_path / "homes").exists()
@@ -203,20 +205,20 @@ def test_a_key_in_a_supported_device_stays_there(operator, tmp_path, name, text,
     (tmp_path / name).write_text(text)
     nodes = [word for number in range(3) for word in ("--node", f"kms-{number}=10.0.0.1{number}:9430")]
     ran = operator.run("import", str(tmp_path / name), *nodes, "--out", str(tmp_path / "homes"))
-    assert (ran.code, "Write the device's PIN into priv/pin" in ran.out) == (0, True), ran.err
+    assert (ran.code, "Write the device's PIN to priv/pin" in ran.out) == (0, True), ran.err
     config = config_of(tmp_path / "homes" / "kms-2")
     assert (config.chains[0].key.store, config.chains[0].key.name) == ("pkcs11", key)
     assert config.key_stores["pkcs11"].get("token") == token
-    assert ("slot 0: write the label of the token" in ran.out) is (token is None)
+    assert ("slot 0: set `token` under [pkcs11] to the label of the token" in ran.out) is (token is None)
     refused = operator.run("import", str(tmp_path / name), *nodes, "--out", str(tmp_path / "others"), "--shares")
-    assert (refused.code, "does not release it" in refused.err) == (2, True)
+    assert (refused.code, "cannot be exported" in refused.err) == (2, True)
 
 
 def test_a_damaged_state_ends_the_import(operator, tmp_path):
     shutil.copytree(SIGNERS / "tmkms", tmp_path / "old")
     (tmp_path / "old" / "tmkms-state.json").write_text('{"height":"3')
     ran = operator.run("import", str(tmp_path / "old"), "--out", str(tmp_path / "homes"))
-    assert (ran.code, "torn" in ran.err, (tmp_path / "homes").exists()) == (2, True, False)
+    assert (ran.code, "truncated" in ran.err, (tmp_path / "homes").exists()) == (2, True, False)
 
 
 def test_a_numeric_chain_id_stays_a_text(operator, tmp_path):
@@ -239,18 +241,18 @@ REFUSED = {
     ),
     "a key of an unknown type": (
         {"key": "ab" * 32, "kms.yaml": UNKNOWN_TYPE},
-        "its key is a secp256k1eth key, which cmkms cannot use",
+        "its key type is secp256k1eth, which cmkms does not support",
     ),
     "the key of a node with a remote signer, which signs nothing": (
         {
             "config/config.toml": 'priv_validator_laddr = "tcp://0.0.0.0:26659"\n',
             "config/priv_validator_key.json": (SIGNERS / "priv_validator_key.json").read_text(),
         },
-        "another program signs for this node",
+        "this node uses a remote signer",
     ),
     "an incomplete configuration": (
         {"tmkms.toml": '[[chain]]\nkey = "secret"\n[providers]\n'},
-        "'id' is missing. Is the file complete?",
+        "'id' is missing; check that the file is complete",
     ),
 }
 
@@ -283,7 +285,11 @@ def test_files_of_another_user_must_be_copied(operator, tmp_path, closed):
     (tmp_path / "old" / closed).chmod(0o600)
     with as_service():
         ran = operator.run("import", str(tmp_path / "old"), "--out", str(tmp_path / "homes"))
-    assert (ran.code, "Make a copy that this user can read" in ran.err, "chown" in ran.err) == (2, True, False), ran
+    assert (ran.code, ("into one directory that this user can read") in ran.err, "chown" in ran.err) == (
+        2,
+        True,
+        False,
+    ), ran
 
 
 def test_a_secp256k1_key_of_tmkms_cannot_be_split(operator, tmp_path):
@@ -294,7 +300,7 @@ def test_a_secp256k1_key_of_tmkms_cannot_be_split(operator, tmp_path):
     (tmp_path / "old" / "consensus.key").write_text(key["priv_key"]["value"])
     (tmp_path / "old" / "tmkms-state.json").unlink()
     words = ("import", str(config), *NODES, "--out", str(tmp_path / "homes"))
-    assert "a secp256k1 key cannot be in shares" in operator.run(*words, "--shares").refused
+    assert "a secp256k1 key cannot be split into shares" in operator.run(*words, "--shares").refused
     assert not (tmp_path / "homes").exists()
     assert operator.run(*words).code == 0
     taken = load_key_file(tmp_path / "homes" / "b" / "priv" / "priv_validator_key.json")

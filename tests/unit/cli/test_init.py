@@ -24,13 +24,13 @@ def test_a_second_init_changes_nothing(operator):
     before = tree(operator.home)
     ran = operator.init("--id", "other")
     assert ran.code == 2
-    assert "is a home already, with config.toml, data, priv. Nothing was changed" in ran.err
+    assert "is already a home directory (it contains config.toml, data, priv). Nothing was changed" in ran.err
     assert tree(operator.home) == before
 
 
 def test_a_file_is_no_place_for_a_home(operator):
     operator.home.write_text("mine")
-    assert f"{operator.home}: is in the way" in operator.init("--alone").failed
+    assert f"{operator.home} exists but is not a directory" in operator.init("--alone").failed
 
 
 def test_an_interrupted_init_can_be_repeated(operator):
@@ -59,9 +59,9 @@ class TestWithoutAList:
         file = operator.config_file
         assert (ran.code, ran.out, ran.err.count("\n")) == (2, "", 1)
         message = ran.err.replace('\\"', '"')  # in the log of `start` it is JSON
-        assert "peer is missing. For several replicas" in message
-        assert f'each as "id=host:port", in peer in {file}, or give each with --peer' in message
-        assert f'For a single replica, write peer = ["node-0=127.0.0.1:9430"] into {file}' in message
+        assert "peer is missing. For a cluster" in message
+        assert f'as "id=host:port" under peer in {file}, or pass each with --peer' in message
+        assert f'For a standalone replica, set peer = ["node-0=127.0.0.1:9430"] in {file}' in message
         assert not list((operator.home / "data").iterdir())
 
 
@@ -78,7 +78,7 @@ class TestAlone:
     )
     def test_the_list_names_only_itself(self, operator, more, listed):
         ran = operator.init("--alone", *more)
-        assert (ran.code, "the home of a replica that is the only signer" in ran.out) == (0, True)
+        assert (ran.code, "the home directory for a standalone replica" in ran.out) == (0, True)
         assert [str(peer) for peer in operator.config().peers] == [listed]
 
 
@@ -91,7 +91,7 @@ class TestOneOfSeveral:
 
     def test_a_wrong_fingerprint_of_its_own_is_refused(self, operator):
         ran = operator.init("--id", "b", "--peer", f"a=10.0.0.10:9430,b=10.0.0.11:9430#{'ab' * 32}")
-        assert f"peer has the fingerprint {'ab' * 32} for b, but the identity in this home has" in ran.refused
+        assert f"peer lists the fingerprint {'ab' * 32} for b, but this home's identity key has" in ran.refused
         assert not operator.config_file.exists()
 
 
@@ -143,9 +143,9 @@ class TestAKeyInShares:
         assert operator.at_home(*again, *self.WORDS).code == 0
         assert read_key_marker(Home(operator.home), CHAIN).key == KEY.pub_key
         other = Ed25519Key(bytes(32)).pub_key.hex()
-        assert "has a share of another key" in operator.at_home(*again, "--shares", "--public-key", other).err
+        assert "has a share of a different key" in operator.at_home(*again, "--shares", "--public-key", other).err
 
     def test_is_refused_if_malformed_or_not_expected(self, operator):
         assert "expected the 64 hex digits" in operator.init("--shares", "--public-key", "ab").err
         operator.init()
-        assert "waits for no key share" in operator.at_home("init", "--chain-id", CHAIN, *self.WORDS).err
+        assert "is not expecting a key share" in operator.at_home("init", "--chain-id", CHAIN, *self.WORDS).err

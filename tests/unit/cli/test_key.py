@@ -24,12 +24,12 @@ def test_a_new_key_must_be_registered(operator):
     ran = operator.at_home("key", "generate")
     assert ran.code == 0
     assert load_key_file(operator.key_file).address in ran.out
-    assert "Register it on the chain" in ran.out
+    assert "Register this new key on the chain" in ran.out
 
 
 def test_a_key_is_never_overwritten(ready):
     before = ready.key_file.read_bytes()
-    assert "is never overwritten" in ready.refused("key", "generate")
+    assert "will not be overwritten" in ready.refused("key", "generate")
     assert ready.key_file.read_bytes() == before
 
 
@@ -71,7 +71,7 @@ def test_a_key_moves_into_an_encrypted_file(ready):
         config.write_text(text)
         ready.key_file.write_bytes(plain)
         ready.key_file.chmod(0o600)
-        assert "which nothing uses" in ready.at_home("key", "check").refused
+        assert "is an unused copy" in ready.at_home("key", "check").refused
         assert ready.at_home(*move).code == 0
         assert (ready.key_file.exists(), line in config.read_text()) == (False, True)
         assert ready.at_home("key", "check").code == 0
@@ -98,7 +98,7 @@ def test_the_new_line_is_printed_if_the_configuration_is_read_only(ready, monkey
 def test_a_key_with_another_public_key_is_refused(ready):
     ready.prepend(f'key = "priv/priv_validator_key.json#{"ab" * 32}"')
     for command in (("key", "check"), ("config", "check"), ("start",)):
-        assert "holds another key" in ready.refused(*command)
+        assert "holds the wrong key" in ready.refused(*command)
 
 
 def test_with_several_chains_a_move_needs_the_chain(ready):
@@ -106,7 +106,7 @@ def test_with_several_chains_a_move_needs_the_chain(ready):
         f'[[chain]]\nid = "{chain_id}"\nvalidator_addr = "unix:///{chain_id}"\n' for chain_id in ("one", "two")
     )
     ready.config_file.write_text(f'id = "a"\npeer = "a=10.0.0.10:1"\n{tables}')
-    assert "Add --chain-id with one of one, two" in ready.refused("key", "move", "--to", "file:moved.json")
+    assert "--chain-id: one of one, two" in ready.refused("key", "move", "--to", "file:moved.json")
     assert re.findall("chain (.*)\n", ready.at_home("key", "show").out) == ["one", "two"]
     assert ready.at_home("key", "show", "--chain-id", "two").code == 0
 

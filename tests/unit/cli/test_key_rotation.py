@@ -28,7 +28,7 @@ def test_the_next_key_is_served_beside_the_first_one_with_the_same_settings(read
 def test_a_key_has_one_guard_also_under_another_name(ready):
     files = ready.loaded().files
     open_offline(files, Disk()).close()
-    with pytest.raises(GuardRefusedError, match=f"{NEXT} has the key of {CHAIN}"):
+    with pytest.raises(GuardRefusedError, match=f"{NEXT} uses the same key as {CHAIN}"):
         open_offline(replace(files, key_id=NEXT), Disk())
 
 
@@ -51,6 +51,6 @@ def test_a_retired_key_is_deleted_and_served_no_more(ready):
     write_rotated_key(config.home, CHAIN, RotatedKey(pub_key=first.pub_key.hex(), last_height=41))
     assert [chain.id for chain in ready.config().chains] == [NEXT]
     ran = ready.at_home("key", "delete-retired", "--yes")
-    assert f"validator {first.address}, signed last at height 41" in ran.out
+    assert f"validator {first.address}, last signed at height 41" in ran.out
     assert not ready.key_file.exists()
-    assert "no key of this machine is retired" in ready.refused("key", "delete-retired", "--yes")
+    assert "no key on this host is retired" in ready.refused("key", "delete-retired", "--yes")

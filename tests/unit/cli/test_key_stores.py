@@ -136,13 +136,13 @@ def test_a_refusal_can_pass_but_a_missing_key_cannot(ready, used):
     used.forget()
     assert "no such secret" in ready.refused("key", "check")
     used.deny()
-    assert "no access to" in ready.at_home("key", "check").failed
+    assert "was denied" in ready.at_home("key", "check").failed
 
 
 def test_a_secret_is_not_sent_unencrypted_or_readable_by_others(ready, used):
     # This is no loopback address, but a connection to it would stay on this machine.
     ready.append(used.table.replace("127.0.0.1", "0.0.0.0"))  # noqa: S104 - nobody listens there
-    assert "in plain, over the network" in move(ready, used.reference).refused
+    assert "over the network in plaintext" in move(ready, used.reference).refused
     ready.config_file.chmod(0o644)
     assert f"run: chmod 600 {quote(str(ready.config_file))}" in move(ready, used.reference).refused
 
@@ -158,13 +158,13 @@ def test_an_outage_is_not_a_refusal(ready, infisical):
         assert (ran.code, f"at {infisical.url}: " in ran.err) == (1, True), ran.err
     assert "the response is larger than" in ran.err
     infisical.identities.clear()
-    assert "and whether it is locked" in ready.at_home("key", "show").failed
+    assert "and whether the identity is locked out" in ready.at_home("key", "show").failed
     infisical.close()
     with socket() as kept:
         # Or another test's server may come to listen there.
         kept.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)
         kept.bind(("127.0.0.1", urlsplit(infisical.url).port))
-        assert "no connection: Connection refused" in ready.at_home("key", "show").failed
+        assert "cannot connect: Connection refused" in ready.at_home("key", "show").failed
 
 
 def test_credentials_are_sent_only_to_a_trusted_certificate(ready, infisical):
@@ -182,7 +182,7 @@ def test_a_client_certificate_is_sent(ready, infisical):
     ran = move(ready, "lux-kms:validator")
     assert (ran.code, infisical.asked) == (1, [])
     ready.append('client_cert = "ca.pem"\n')
-    assert "[infisical] client_cert: cannot be used" in move(ready, "lux-kms:validator").refused
+    assert "[infisical] client_cert: cannot load the file" in move(ready, "lux-kms:validator").refused
     ready.edit('client_cert = "ca.pem"', 'client_cert = "server.pem"')
     assert move(ready, "lux-kms:validator").code == 0
 
@@ -197,10 +197,14 @@ def test_a_locked_role_is_not_a_wrong_secret(ready, bao):
     moved(ready, vault(bao))
     ready.edit(SECRET, "wrong")
     wrong = ready.at_home("key", "check")
-    assert (wrong.code, "no access: the AppRole is refused" in wrong.err, '"wrong"' in wrong.err) == (2, True, False)
+    assert (wrong.code, ("access denied: the AppRole login was rejected") in wrong.err, '"wrong"' in wrong.err) == (
+        2,
+        True,
+        False,
+    )
     bao.lock("cmkms")
     ready.edit("wrong", SECRET)
-    assert "the role is locked for some minutes" in ready.at_home("key", "check").failed
+    assert "the role is temporarily locked out" in ready.at_home("key", "check").failed
 
 
 def test_an_offline_store_hides_no_fault_of_another_chain(ready, bao):
@@ -228,7 +232,7 @@ def test_the_token_file_of_an_agent_must_be_private(ready, bao):
     token = ready.write_secret("token", login["auth"]["client_token"])
     token.chmod(0o640)
     ready.append(vault(bao, login='token = "file:priv/token"'))
-    assert "mode = 0600 in the config of its sink" in move(ready).refused
+    assert "mode = 0600 in its sink's config" in move(ready).refused
     token.chmod(0o600)
     assert move(ready).code == 0
 
@@ -261,7 +265,7 @@ def test_a_malformed_token_is_not_shown(ready, bao, token):
     ready.append(vault(bao, login='token = "file:priv/token"'))
     ready.write_secret("token", token)
     ran = move(ready)
-    assert (ran.code, "its token is not one line of ASCII" in ran.err, "second" in ran.err) == (2, True, False)
+    assert (ran.code, "the token is not a single line of ASCII" in ran.err, "second" in ran.err) == (2, True, False)
 
 
 def test_a_fallback_in_the_same_store_is_refused(ready, bao):
@@ -269,7 +273,7 @@ def test_a_fallback_in_the_same_store_is_refused(ready, bao):
     bao.do("POST", "secret/data/passphrase", {"data": {"passphrase": "correct horse"}})
     ready.append('fallback = "encrypted-file"\n[encrypted-file]\npassphrase = "openbao:secret/passphrase"\n')
     ran = ready.at_home("config", "check")
-    assert "[vault] fallback: the passphrase of the copy is openbao:secret/passphrase" in ran.refused
+    assert "the fallback copy's passphrase is in openbao:secret/passphrase" in ran.refused
 
 
 # ------------------------------------------------------------------------------------------- what is there, or was once
@@ -279,16 +283,22 @@ def test_a_key_is_not_written_to_an_engine_that_cannot_return_it(ready, bao):
     bao.ask("POST", "sys/mounts/old", {"type": "kv", "options": {"version": "1"}})
     bao.allow({"old/*": ["create", "read", "update", "list"]})
     ready.append(vault(bao))
-    assert "nothing was written: old/ is no KV engine of version 2" in move(ready, "vault:old/validator").refused
+    assert ("nothing was written, because old/ is not a KV version 2 engine") in move(
+        ready, "vault:old/validator"
+    ).refused
     assert (bao.ask("GET", "old/data/validator")[0], ready.key_file.exists()) == (404, True)
 
 
 def test_another_secret_is_not_overwritten(ready, bao):
     bao.do("POST", "secret/data/validator", {"data": {"user": "a", "password": "b"}})
     ready.append(vault(bao))
-    assert "is there already, and is never overwritten" in move(ready).refused
+    assert "already exists and will not be overwritten" in move(ready).refused
     ran = move(ready, "vault:secret//validator")
-    assert (ran.code, "sends us to another path; check the name" in ran.err, ready.key_file.exists()) == (1, True, True)
+    assert (ran.code, ("redirects to another path; check the name") in ran.err, ready.key_file.exists()) == (
+        1,
+        True,
+        True,
+    )
 
 
 def test_a_deleted_secret_is_not_another_key(ready, bao):
@@ -303,15 +313,15 @@ def test_a_deleted_secret_is_not_another_key(ready, bao):
 def test_the_path_of_a_policy_is_corrected(ready, bao):
     moved(ready, vault(bao))
     ready.edit("vault:secret/", "vault:secret/data/")
-    assert "leave out data/: vault:secret/validator" in ready.at_home("key", "check").err
+    assert "without data/: vault:secret/validator" in ready.at_home("key", "check").err
     bao.allow({"secret/*": ["read"]})
-    assert "leave out data/: vault:secret/validator" in ready.at_home("key", "check").err
+    assert "without data/: vault:secret/validator" in ready.at_home("key", "check").err
 
 
 def test_an_invalid_name_is_not_an_existing_secret(ready, infisical):
     infisical.capitals = True
     ready.append(lux(infisical))
-    assert "does it need names in capitals, as infisical:VALIDATOR?" in move(ready, "lux-kms:validator").refused
+    assert "if it requires uppercase names, try infisical:VALIDATOR" in move(ready, "lux-kms:validator").refused
     assert move(ready, "lux-kms:VALIDATOR").code == 0
 
 
@@ -336,7 +346,7 @@ def test_a_kubernetes_token_logs_in_without_a_secret(ready, bao):
     times = {"iat": now, "exp": now + 600}
     file.write_text(jwt.encode({"sub": "node-1"} | times, issuer, algorithm="EdDSA"))
     ready.append(vault(bao, login='role = "cmkms"\njwt_file = "jwt"\nauth_mount = "nomad/"'))
-    assert f"it does not take the token in {file}" in move(ready).failed
+    assert f"the token in {file} is not accepted" in move(ready).failed
     file.write_text(jwt.encode({"sub": "node-0"} | times, issuer, algorithm="EdDSA"))
     assert move(ready).code == 0
 
@@ -358,14 +368,14 @@ def test_a_key_moves_to_a_device_and_never_leaves(ready, transit):
     assert not ready.key_file.exists()
     assert ready.loaded().key.sign(b"vote") == key.sign(b"vote")
     assert transit.ask("GET", "transit/export/signing-key/validator")[0] == 400
-    assert "a device does not release its key" in move(ready).refused
+    assert "a key cannot be exported from a device" in move(ready).refused
 
 
 @pytest.mark.slow
 def test_a_new_key_in_a_device_has_no_copy(ready, transit):
     ready.append(vault(transit))
     ready.prepend('key = "vault-transit:new"')
-    assert "This key cannot be copied" in ready.at_home("key", "generate").out
+    assert "This key cannot be exported" in ready.at_home("key", "generate").out
 
 
 def test_after_a_rotation_the_version_of_the_chain_signs(ready, transit):
@@ -414,13 +424,13 @@ def test_missing_settings_of_a_device_are_named(ready, softhsm):
     move = ("key", "move", "--to", "pkcs11:validator")
     assert "[pkcs11] pin is missing" in ready.refused(*move)
     ready.append('pin = "wrong"\n')
-    assert "the PIN is refused" in ready.refused(*move)
+    assert "the PIN was rejected" in ready.refused(*move)
     ready.edit('"wrong"', f'"{SECRET}"')
     ready.edit('"cmkms"', '"other"')
-    assert "and no token that another user has made" in ready.at_home(*move).failed
+    assert "tokens created by other users are not visible" in ready.at_home(*move).failed
     ready.edit('"other"', '"twin"')
     ran = ready.at_home(*move)
-    assert (ran.code, "several have this label" in ran.err, ready.key_file.exists()) == (2, True, True)
+    assert (ran.code, "several tokens have this label" in ran.err, ready.key_file.exists()) == (2, True, True)
     serial = re.search("serial = '([^']+)'", ran.err)[1]
     ready.append(f'serial = "{serial}"\n')
     assert ready.at_home(*move).code == 0
@@ -450,9 +460,9 @@ def test_shares_are_encrypted_with_a_secret_of_their_replica(operator, bao, tmp_
         return file.read_bytes()
 
     plain = share()
-    assert "expected the source of the passphrase" in sealed_by("correct horse").err
+    assert "expected the passphrase's source" in sealed_by("correct horse").err
     assert share() == plain
-    assert "which is new" in sealed_by("vault:secret/a").out
+    assert "newly generated" in sealed_by("vault:secret/a").out
     first = share()
     assert (first.startswith(b'{"form"'), 'sealed_by = "vault:secret/a"' in config.read_text()) == (True, True)
     out = tmp_path / "key.json"
@@ -469,7 +479,7 @@ def test_shares_are_encrypted_with_a_secret_of_their_replica(operator, bao, tmp_
 
     bao.allow({"secret/data/another": ["read"]})
     refused = operator.run(*combine)
-    assert (refused.code, "no access to secret/a" in refused.err, out.exists()) == (1, True, False)
+    assert (refused.code, "access to secret/a was denied" in refused.err, out.exists()) == (1, True, False)
     bao.allow({"secret/data/a": ["read"]})
     assert operator.run(*combine).code == 0
 

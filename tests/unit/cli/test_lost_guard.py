@@ -8,7 +8,7 @@ def test_a_lost_guard_is_not_shown_as_new(ready):
     for command in (("state", "show"), ("guard", "show")):
         for form in ("text", "json"):
             ran = ready.at_home(*command, "--output", form)
-            assert (ran.code, "the guard of chain testnet-1 is lost" in ran.out) == (1, True)
+            assert (ran.code, "the guard for chain testnet-1 is lost" in ran.out) == (1, True)
     assert "guard replace" in ready.refused("config", "check")
 
 

@@ -38,7 +38,7 @@ def served(served):
 def test_troubles_come_first_and_each_chain_has_a_line(monkeypatch):
     lines = terminal(monkeypatch, chains(TROUBLE), 100)
     assert max(map(len, lines)) <= 80
-    assert lines[0] == "CAN SIGN 28 of 30 chains, and 1 more replica can fail"
+    assert lines[0] == "CAN SIGN for 28 of 30 chains, and 1 more replica can fail"
     assert lines[1:3] == [
         "- osmosis-1: the HSM is gone",
         "- juno-1: no node is connected: unix:///run/n.sock: no such socket",
@@ -52,7 +52,7 @@ def test_troubles_come_first_and_each_chain_has_a_line(monkeypatch):
 def test_a_low_terminal_shows_fewer_chains(monkeypatch):
     whole, low = (terminal(monkeypatch, chains(TROUBLE), height) for height in (100, 40))
     assert (len(low), low[:20]) == (39, whole[:20])
-    assert f"{len(whole) + 1 - len(low)} more chains. `cmkms chain list` shows all." in low
+    assert f"{len(whole) + 1 - len(low)} more chains; run `cmkms chain list` to see them all." in low
     assert any(line.startswith("osmosis-1") for line in terminal(monkeypatch, chains(TROUBLE), 5))
 
 
@@ -70,7 +70,9 @@ def test_similar_troubles_are_merged():
     few = {f"new-{number}": {"can_sign": False, "waiting_for": below.format(121, 90 + number)} for number in range(3)}
     assert len(headline(chains(few)).lines) == 3
     many = {f"new-{number}": {"can_sign": False, "waiting_for": below.format(number, 7)} for number in range(9)}
-    assert headline(chains(many)).lines == (f"new-0: {below.format(0, 7)}. Similar: new-1, new-2, new-3 and 5 more",)
+    assert headline(chains(many)).lines == (
+        f"new-0: {below.format(0, 7)}. Similar problems on new-1, new-2, new-3 and 5 more",
+    )
 
 
 def test_different_states_of_guards_are_counted():
@@ -78,14 +80,14 @@ def test_different_states_of_guards_are_counted():
     first, _, *others = status.peers[0].guards
     guards = (replace(first, state="refused", reason="its disk is full"), *others)
     rows = table(replace(status, peers=(peer("b", guards=guards), status.peers[1])))
-    assert [row.guard for row in rows] == ["ready", "28 ready, 1 cannot be used, 1 missing", "ready"]
+    assert [row.guard for row in rows] == ["ready", "28 ready, 1 unusable, 1 missing", "ready"]
 
 
 def test_a_chain_without_a_spare_replica_is_named():
     shown = headline(chains({"juno-1": {"spare": 0, "code": Code.NO_SPARE}}))
     assert (shown.count, shown.prospects) == (
-        "30 of 30 chains",
-        "but if one more replica fails, signing stops for juno-1",
+        "for 30 of 30 chains",
+        "but signing will stop if one more replica fails for juno-1",
     )
 
 
@@ -95,10 +97,10 @@ def test_the_doctor_shows_mistakes_first_and_merges_similar_findings(ready):
     ready.append('on_outage = "hodl"\n')
     ran = ready.at_home("doctor", "--allow-unsafe-disk")
     lines = ran.out.splitlines()
-    assert (ran.code, lines[0].startswith("WRONG   new-8: "), '"hodl"' in lines[0]) == (1, True, True)
+    assert (ran.code, lines[0].startswith("error   new-8: "), '"hodl"' in lines[0]) == (1, True, True)
     alike = [line.partition(": ")[0] for line in lines if "not activated yet" in line or "no such socket" in line]
     assert alike == [
-        "WRONG   unix:///none/0, unix:///none/1, unix:///none/2 and 5 more",
+        "error   unix:///none/0, unix:///none/1, unix:///none/2 and 5 more",
         "warning testnet-1, new-0, new-1 and 6 more",
     ]
 
@@ -109,7 +111,7 @@ def test_commands_and_probes_accept_a_chain(operator, served):
 
     assert "last signed  20/0 precommit" in ask("juno-1").out
     assert [ask("--check", name).code for name in ("good-1", "juno-1", "osmosis-1")] == [0, 1, 1]
-    assert "no chain 'nope' here; there are good-0" in ask("nope").refused
+    assert "unknown chain 'nope'; configured chains: good-0" in ask("nope").refused
 
     def wait(*words):
         return operator.run("cluster", "wait", "--timeout", "0", "--http-addr", str(served.address), *words)
@@ -117,12 +119,12 @@ def test_commands_and_probes_accept_a_chain(operator, served):
     assert [wait(name).code for name in ("good-1", "juno-1", "osmosis-1")] == [0, 0, 1]
     assert "juno-1: no node is connected" in wait("--all", "juno-1").err
     assert [page(served, f"/readyz?chain={name}")[0] for name in ("good-1", "osmosis-1", "nope")] == [200, 503, 404]
-    assert "no chain" in page(served, "/readyz?chain=nope")[1]
+    assert "unknown chain" in page(served, "/readyz?chain=nope")[1]
 
 
 def test_the_page_has_a_line_for_each_chain_and_details_of_one(served):
     shown = page(served, "/")[1]
-    assert "Can sign 28 of 30 chains" in shown
+    assert "Can sign for 28 of 30 chains" in shown
     assert shown.index('<a href="?chain=osmosis-1">') < shown.index('<a href="?chain=good-0">')
     assert "<svg viewBox" in page(served, "/?chain=juno-1")[1]
     assert page(served, "/?chain=nope")[0] == 404

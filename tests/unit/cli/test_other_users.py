@@ -29,7 +29,7 @@ def test_a_file_that_only_root_can_open_ends_a_command_with_2(ready, roots):
         ran = ready.at_home(*COMMAND)
     assert (ran.code, ran.err.count("\n")) == (2, 1)
     assert str(ready.home / roots) in ran.err
-    assert "belong" in ran.err or "start cmkms as the user who owns its home" in ran.err
+    assert "owned by" in ran.err or "start cmkms as the user that owns the home directory" in ran.err
 
 
 def test_a_link_instead_of_a_guard_ends_a_start_with_2(ready):

@@ -216,12 +216,14 @@ class Advice:
         """
         if found := re.search(r"cmkms cluster renew-guard --home (\S+) ", self.message):
             return ["guard", "replace", "--home", found[1], CHAIN]
-        found = re.search(r"cmkms ((?:guard replace|cluster birth|state import) --.+?)(?=[`,;(\n]|\. |$)", self.message)
+        found = re.search(
+            r"cmkms ((?:guard replace|cluster retry-activation|state import) --.+?)(?=[`,;(\n]|\. |$)", self.message
+        )
         return shlex.split(found[1].replace("HEIGHT", "1000")) if found is not None else []
 
     def follow(self, operator):
         words = self.command
-        lists = re.search(r"[Pp]ut the (?:old )?peer list .*?back", self.message) is not None
+        lists = re.search(r"[Rr]estore the (?:old )?peer list", self.message) is not None
         # The start then says what is wrong, and is asked in its turn.
         starts = re.search(r"the next start|start (?:the|all) replicas", self.message) is not None
         assert words or lists or starts, f"nothing to do in: {self.message}"
@@ -263,7 +265,7 @@ def test_a_member_never_gets_a_guard_that_signs_alone(ready, happened):
     for event in happened:
         event(ready)
     ran = ready.at_home("guard", "replace", CHAIN, "--above", "1000", "--confirm", CHAIN)
-    assert (ran.code, "is for a replica that signs alone" in ran.err) == (2, True)
+    assert (ran.code, "only for a standalone replica" in ran.err) == (2, True)
 
 
 def test_a_new_key_needs_a_new_home(ready):
@@ -271,7 +273,7 @@ def test_a_new_key_needs_a_new_home(ready):
     ready.key_file.unlink()
     assert ready.at_home("key", "generate").code == 0
     ran = ready.at_home("guard", "verify")
-    assert (ran.code, "`cmkms init --alone`" in ran.out, "guard replace" in ran.out) == (1, True, False)
+    assert (ran.code, "`cmkms init --standalone`" in ran.out, "guard replace" in ran.out) == (1, True, False)
     new = type(ready)(ready.home.with_name("new"))
     assert new.init("--alone").code == 0
     shutil.copy(ready.key_file, new.key_file)

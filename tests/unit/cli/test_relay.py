@@ -33,18 +33,18 @@ def test_a_replica_has_the_name_before_its_fingerprint(tmp_path):
 
 @pytest.mark.parametrize("missing", NEEDED)
 def test_missing_settings_are_named(tmp_path, missing):
-    with pytest.raises(ConfigError, match=rf"^{missing} is missing; write {missing} = "):
+    with pytest.raises(ConfigError, match=f"^{missing} is missing; add {missing} = "):
         load(tmp_path, **{name: value for name, value in NEEDED.items() if name != missing})
 
 
 @pytest.mark.parametrize(
     ("changed", "why"),
     [
-        ({"replica": ("abc",)}, "expected 64 hex digits: what `cmkms identity show` prints behind the #"),
+        ({"replica": ("abc",)}, "expected 64 hex digits, which `cmkms identity show` prints after the #"),
         ({"replica": (PINS[0], PINS[0])}, "two replicas have the identity"),
         ({"replica": (f"a#{PINS[0]}", f"a#{PINS[1]}")}, "two replicas have the name a"),
         ({"pub_key": "c2hvcnQ="}, "expected the validator's public key in base64"),
-        ({"listen": "10.0.0.20:0"}, "port 0 is any free one"),
+        ({"listen": "10.0.0.20:0"}, "port 0 selects a random port"),
         ({"node": "tcp://127.0.0.1:26659", "listen": ":26659"}, "is the node's own address"),
     ],
 )

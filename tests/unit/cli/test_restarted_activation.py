@@ -27,7 +27,7 @@ def guard_file(operator):
 def test_it_starts_again_and_keeps_the_old_file(begun):
     ran = begun.at_home("cluster", "birth", "--restart", typed=f"{CHAIN}\n")
     assert ran.code == 0
-    assert "set aside as guard.restarted-at-" in ran.out
+    assert "moved the guard to guard.restarted-at-" in ran.out
     assert "every other replica" in ran.err
     assert not guard_file(begun).exists()
     assert [path for path in guard_file(begun).parent.iterdir() if path.name.startswith("guard.restarted-at-")]
@@ -45,18 +45,21 @@ def test_without_the_chain_id_nothing_is_changed(begun):
 
 def test_a_script_gets_the_missing_option(begun):
     ran = begun.at_home("cluster", "birth", "--restart")
-    assert (ran.code, ran.err.splitlines()[-1]) == (1, "nothing was changed; a script has to give --confirm CHAIN")
+    assert (ran.code, ran.err.splitlines()[-1]) == (
+        1,
+        ("nothing was changed; to run this non-interactively, pass --confirm CHAIN"),
+    )
     assert guard_file(begun).exists()
 
 
 def test_without_restart_it_only_shows_the_guard(begun):
     ran = begun.at_home("cluster", "birth")
     assert ran.code == 0
-    assert ran.out.startswith(f"{CHAIN}: unbound\n{CHAIN}: not activated yet: permanently stop the old signer")
+    assert ran.out.startswith(f"{CHAIN}: unbound\n{CHAIN}: not activated yet; permanently stop the old signer")
     assert guard_file(begun).exists()
 
 
 def test_an_armed_guard_is_refused(ready):
     ready.activate()
-    assert "never starts over" in ready.refused("cluster", "birth", "--restart", "--yes", CHAIN)
+    assert "never start over" in ready.refused("cluster", "birth", "--restart", "--yes", CHAIN)
     assert guard_file(ready).exists()

@@ -82,8 +82,8 @@ def test_one_home_and_the_recovery_key_rebuild_the_key(operator, homes, tmp_path
         words = "--recovery", str(keys[key]), "--out", str(tmp_path / "whole.json")
         return operator.run("shares", "combine", str(homes / "a"), *words)
 
-    assert "is no recovery key" in combine("half").err
-    assert "not the recovery key of these shares" in combine("other").err
+    assert "is not a recovery key" in combine("half").err
+    assert "not the recovery key for these shares" in combine("other").err
     assert ADDRESS in combine("key").out
 
 
@@ -96,9 +96,9 @@ def test_a_new_cluster_has_no_key_until_all_are_connected(operator, tmp_path):
     words = ("cluster", "init", "--chain-id", "testnet-1", *NODES, "--out", str(tmp_path / "homes"))
     for threshold in ("1", "4"):
         assert "expected 2 to 3" in operator.run(*words, "--shares", "--threshold", threshold).refused
-    assert "Add --shares" in operator.run(*words, "--threshold", "3").err
-    assert "3 of 3 replicas sign together" in operator.run(*words, "--shares", "--threshold", "3").out
-    assert "The replicas make it" in operator.run("key", "show", "--home", str(tmp_path / "homes" / "a")).refused
+    assert "requires --shares" in operator.run(*words, "--threshold", "3").err
+    assert "3 of 3 replicas are needed to sign" in operator.run(*words, "--shares", "--threshold", "3").out
+    assert "they will generate it" in operator.run("key", "show", "--home", str(tmp_path / "homes" / "a")).refused
 
 
 class ServedShares(Served):
@@ -131,9 +131,9 @@ def test_it_shows_the_holders_and_what_they_wait_for(operator, tmp_path):
     cluster.run(200)
     with ServedShares(cluster.live["a"], operator.home):
         shown = operator.at_home("shares", "show").out
-    assert "; renewed every 1m\nsign        2 of 3 together\n  a  set 1\n  b  set 1\n  c  away\n" in shown
+    assert "; renewed every 1m\nthreshold   2 of 3\n  a  set 1\n  b  set 1\n  c  away\n" in shown
     assert "\noverdue     since " in shown
-    assert "c not connected" in shown
+    assert "are offline: c" in shown
 
 
 class ServedCluster(Served):
@@ -158,9 +158,9 @@ def test_a_new_threshold_needs_enough_approvals(operator, tmp_path):
     operator.init("--alone")
     with ServedCluster(Cluster(tmp_path / "sim", threshold=2).up(), operator.home):
         done = operator.at_home("shares", "threshold", "3", "--why", "two may be stolen")
-        assert (done.code, "needs        this command on 3 of node-0, node-1, node-2" in done.out) == (0, True)
-        assert done.out.endswith("\n3 of 3 replicas sign together\n")
-        assert "sign        3 of 3 together (two may be stolen)" in operator.at_home("shares", "show").out
+        assert (done.code, "requires     this command on 3 of node-0, node-1, node-2" in done.out) == (0, True)
+        assert done.out.endswith("\n3 of 3 replicas are needed to sign\n")
+        assert "threshold   3 of 3 (two may be stolen)" in operator.at_home("shares", "show").out
         assert "expected 2 to 3" in operator.at_home("shares", "threshold", "1").err
 
 
@@ -176,8 +176,8 @@ def test_shares_from_one_machine_are_overdue_at_once(operator, homes):
     operator.init("--alone")
     with ServedShares(by_itself(ShareStore(Home(homes / "a"), "golden-1", KeyMarker())), operator.home):
         shown = operator.at_home("shares", "show").out
-    assert "set 1, all made by one machine; renewed every 24h" in shown
-    assert "\noverdue     stolen shares" in shown
+    assert "set 1, dealt by a single host; renewed every 24h" in shown
+    assert "\noverdue     any stolen shares" in shown
 
 
 def test_a_plan_to_split_a_key_changes_nothing(operator, tmp_path):
@@ -186,13 +186,13 @@ def test_a_plan_to_split_a_key_changes_nothing(operator, tmp_path):
     store = ShareStore(Home(tmp_path), "x", KeyMarker(), whole_key(ED25519.base(secret), secret, "abc", "a"))
     with ServedShares(by_itself(store), operator.home):
         planned = operator.at_home("cluster", "change", "--shares", "--plan")
-    assert (planned.code, "a, b, c get a share each" in planned.out) == (0, True)
+    assert (planned.code, "a, b, c will each get a share" in planned.out) == (0, True)
 
 
 def test_a_key_with_shares_is_not_split_again(operator, homes):
     operator.init("--alone")
     with ServedShares(by_itself(ShareStore(Home(homes / "a"), "golden-1", KeyMarker())), operator.home):
-        assert "has shares already" in operator.at_home("cluster", "change", "--shares", "--plan").refused
+        assert "is already split into shares" in operator.at_home("cluster", "change", "--shares", "--plan").refused
 
 
 def test_shares_follow_a_new_chain_id(operator, homes, tmp_path):
@@ -203,7 +203,7 @@ def test_shares_follow_a_new_chain_id(operator, homes, tmp_path):
         message = operator.run("config", "check", "--home", home).err
         assert f"`cmkms shares rename golden-1 golden-2 --home {home}`" in message
         assert operator.run("shares", "rename", "golden-1", "golden-2", "--home", home).code == 0
-        assert "no key shares of chain x-1" in operator.run("shares", "rename", "x-1", "x", "--home", home).err
+        assert "no key shares for chain x-1" in operator.run("shares", "rename", "x-1", "x", "--home", home).err
         assert GOLDEN_PUB_KEY.hex() in operator.run("key", "show", "--home", home).out
         assert list((homes / name / "data").glob("golden-1/*")) == []
     (share,) = (homes / "a" / "data" / "golden-2").glob("share-*")
@@ -244,7 +244,7 @@ def test_a_rename_does_not_bring_back_a_former_threshold(operator, homes):
 
 def test_no_whole_key_is_made_beside_shares(operator, homes):
     home = ("--home", str(homes / "a"))
-    assert f"the key of validator {ADDRESS}, in shares" in operator.run("key", "check", *home).out
+    assert f"key for validator {ADDRESS}, in shares" in operator.run("key", "check", *home).out
     for words in (("generate",), ("move", "--to", "file:priv/other.json")):
         assert "uses key shares" in operator.run("key", *words, *home).refused
     assert not (homes / "a" / "priv" / "priv_validator_key.json").exists()

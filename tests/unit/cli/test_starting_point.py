@@ -112,7 +112,7 @@ def test_a_state_without_a_proof_is_doubted_until_a_node_asks(tmp_path):
 def test_a_state_at_height_0_shows_nothing(tmp_path):
     never = tmp_path / "state.json"
     never.write_text(json.dumps({"height": "0", "round": 0, "step": 0}))
-    with pytest.raises(OperatorError, match="does not show what was signed"):
+    with pytest.raises(OperatorError, match="does not show what has been signed"):
         find(history(), [str(never)], None)
 
 

@@ -63,11 +63,11 @@ SHOWN = {
     ),
     "a removed replica": (
         replace(STATUS, chains=(replace(CHAIN, roster=replace(CHAIN.roster, members=("b", "c"))),)),
-        "- a was removed from testnet-1 and does not sign for it: stop it",
+        "- a was removed from testnet-1 and no longer signs for it; stop it",
     ),
     "a node of another chain": (
         OTHER_CHAIN,
-        "replicas are ready, but no node sends requests\n- tcp://10.0.0.20:26659: the node asks for chain 'x-1'\n",
+        "replicas are ready, but no node is sending requests\n- tcp://10.0.0.20:26659: the node asks for chain 'x-1'\n",
     ),
     "too few replicas": (
         replace(STATUS, chains=(UNABLE,), lease=None, leader_id="", leader_addr=""),
@@ -98,11 +98,11 @@ class TestThePage:
             "This replica: a, cmkms 0.2.0, up 1 h 1 min",
             "chain testnet-1",
             f"validator {'AB' * 20}",
-            "guard ready at 20/0/3; member list 1: a, b, c",
+            "guard ready at 20/0/3; membership version 1: a, b, c",
             "last signed 20/0 precommit",
-            "members a, b, c; 2 sign together, member list 1, since 2026-12-21 07:00:00 UTC, approved on a, b",
+            "members a, b, c; quorum 2, membership version 1, since 2026-12-21 07:00:00 UTC, approved on a, b",
             "refused conflict 2",
-            "node tcp://10.0.0.20:26659 connected: uses this replica, 61 requests",
+            "node tcp://10.0.0.20:26659 connected: served by this replica, 61 requests",
             "node unix:///run/n.sock dialling: no such socket",
         ):
             assert line in lines
@@ -113,7 +113,7 @@ class TestThePage:
             CHAIN, spare=0, parts=(ReplicaHealth("a"), ReplicaHealth("b"), ReplicaHealth("c", "not connected"))
         )
         lines = terminal(monkeypatch, replace(STATUS, peers=(peer("b"), lost), chains=(chain,)), 100)
-        assert lines[:2] == ["CAN SIGN, but if one more replica fails, signing stops", "- c: not connected"]
+        assert lines[:2] == ["CAN SIGN, but signing will stop if one more replica fails", "- c: not connected"]
         assert max(map(len, lines)) <= 80
 
     def test_the_table_is_the_same_on_every_replica(self):
@@ -128,7 +128,7 @@ class TestThePage:
                 ("c", False, "ready at 20", "standby"),
             ]
         assert table(body)[2].notes == ("* reported by b",)
-        assert headline(body).lines == ("a has no connection to c, but b has: no answer",)
+        assert headline(body).lines == ("a is not connected to c, although b is: no answer",)
 
     def test_a_relay_is_shown_with_the_replica_that_it_asks(self, operator, served):
         relayed = replace(CHAIN.connections[0], relay="b")
@@ -136,7 +136,7 @@ class TestThePage:
         served.status = replace(STATUS, chains=(replace(CHAIN, connections=(relayed,)),), peers=peers)
         assert [row.node for row in table(served.status)] == ["standby", "serves 1 node through a relay", "standby"]
         assert (
-            "connected: uses this replica through a relay, which asks b first, 61 requests" in ask(operator, served).out
+            "connected: served by this replica through a relay that prefers b, 61 requests" in ask(operator, served).out
         )
 
     @pytest.mark.parametrize(("status", "lines"), SHOWN.values(), ids=SHOWN)
@@ -159,7 +159,7 @@ def test_the_status_of_the_last_release_is_read():
             if new not in {"can_sign", "waiting_for"}:
                 del chain[new]
     reported = read_status(json.dumps(body), "here")
-    assert headline(reported) == Headline("good", "Can sign", "as this replica sees it", (), "")
+    assert headline(reported) == Headline("good", "Can sign", "as far as this replica can tell", (), "")
 
 
 class TestForPrograms:
@@ -183,7 +183,7 @@ class TestForPrograms:
         ran = ask(operator, served, "--check")
         assert (ran.code, ran.out, ran.err) == (1, "", "cannot sign: testnet-1: c (never seen)\n")
         served.status = OTHER_CHAIN
-        assert "but testnet-1: no node is connected" in ask(operator, served, "--check").failed
+        assert "warning: testnet-1: no node is connected" in ask(operator, served, "--check").failed
 
 
 class TestWhomItAsks:
@@ -199,12 +199,12 @@ class TestWhoAnswers:
     @pytest.mark.parametrize(
         ("answer", "why"),
         [
-            (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", "not from a cmkms of this release: Object missing"),
-            (b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n<html>", "not from a cmkms of this release: JSON is"),
-            (b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n", "it answered 403 Forbidden"),
-            (b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n", "it answered 302"),
-            (b"\x15\x03\x01\x00\x02\x02\x46", "Does a replica run there?"),
-            (None, "closed connection without response. Does a replica run there?"),
+            (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", "not from this release of cmkms: Object missing"),
+            (b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n<html>", "not from this release of cmkms: JSON is"),
+            (b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n", "HTTP 403 Forbidden"),
+            (b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n", "HTTP 302"),
+            (b"\x15\x03\x01\x00\x02\x02\x46", "check that a replica is listening there"),
+            (None, "closed connection without response; check that a replica is listening there"),
         ],
         ids=["other form", "page", "forbidden", "redirect", "tls", "hangs up"],
     )
@@ -216,4 +216,6 @@ class TestWhoAnswers:
     def test_a_silent_program(self, operator, monkeypatch):
         monkeypatch.setattr("cmkms.cli.replica_client.TIMEOUT_SECONDS", 0.2)
         with answering(b"") as address:
-            assert "timed out. Does a replica run there?" in operator.run("status", "--http-addr", address).failed
+            assert ("timed out; check that a replica is listening there") in operator.run(
+                "status", "--http-addr", address
+            ).failed

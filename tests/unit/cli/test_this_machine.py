@@ -45,10 +45,15 @@ def test_an_impossible_address_is_reported_with_its_effect(ready, wrong):
         ports = [f"{AT}:{taken.getsockname()[1]}" for taken in (one, other)]
         raft_addr, http_addr = ports if wrong == "taken" else (f"{NOT_HERE}:9430", f"{NOT_HERE}:8080")
         with started(ready, raft_addr, http_addr):
-            wait_until(lambda: "no status page" in "".join(first_lines(ready)), what="its HTTP address is tried")
+            wait_until(
+                lambda: "the status page and metrics are unavailable" in "".join(first_lines(ready)),
+                what="its HTTP address is tried",
+            )
             first, second, *_ = first_lines(ready)
-    assert first.startswith(f"- the other replicas cannot connect to a: raft_addr {raft_addr}: cannot listen: ")
-    assert second.startswith(f"- no status page and no metrics: http_addr {http_addr}: cannot listen: ")
+    assert first.startswith(f"- the other replicas cannot connect to a: raft_addr: cannot listen on {raft_addr}: ")
+    assert second.startswith(
+        f"- the status page and metrics are unavailable: http_addr: cannot listen on {http_addr}: "
+    )
 
 
 def test_a_missing_control_socket_is_reported_and_retried(ready, monkeypatch):
@@ -56,7 +61,9 @@ def test_a_missing_control_socket_is_reported_and_retried(ready, monkeypatch):
     in_the_way.mkdir(parents=True)
     in_the_way.parent.chmod(0o700)
     with started(ready, f"{AT}:{free_port()}", http_addr):
-        assert first_lines(ready, "--http-addr", http_addr)[0].startswith("- commands do not work here: ")
+        assert first_lines(ready, "--http-addr", http_addr)[0].startswith(
+            "- the control socket is unavailable, so CLI commands will not work: "
+        )
         in_the_way.rmdir()
         assert not any("commands do not work" in line for line in first_lines(ready))
 

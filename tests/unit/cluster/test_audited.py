@@ -36,7 +36,9 @@ def copy(tmp_path, monkeypatch):
 def test_a_changed_source_file_is_refused(copy):
     path = copy / "journal.py"
     path.write_bytes(path.read_bytes().replace(b"1024", b"1025", 1))
-    with pytest.raises(OperatorError, match=r"pysyncobj: this pysyncobj is not .* install exactly pysyncobj==0\.3\.17"):
+    with pytest.raises(
+        OperatorError, match=r"the pysyncobj in .*pysyncobj is not .* install exactly pysyncobj==0\.3\.17"
+    ):
         check_audited()
 
 

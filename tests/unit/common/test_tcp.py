@@ -137,10 +137,10 @@ async def test_a_name_that_never_resolved_is_an_error_each_time(monkeypatch):
 
 @pytest.mark.parametrize(
     ("host", "why"),
-    [("no-such-host.invalid", "the name does not resolve"), ("192.0.2.1", "no interface of this machine has that")],
+    [("no-such-host.invalid", "the name does not resolve"), ("192.0.2.1", "no interface on this host has that")],
 )
 async def test_a_missing_address_is_reported(host, why):
-    with pytest.raises(UnavailableError, match=f"{host}:8080: cannot listen: {why}"):
+    with pytest.raises(UnavailableError, match=f"cannot listen on {host}:8080: {why}"):
         await listen(HostPort(host, 8080))
 
 
@@ -161,7 +161,7 @@ def test_a_name_that_only_this_machine_can_reach_is_reported(host, ip, others, i
     with socket.create_server((ip, 0)) as sock:
         why = loopback_problem(HostPort(host, 9430), sock, others)
     assert bool(why) is not is_well
-    assert is_well or f"because {host} is {ip} here. Write `:9430` there" in str(why)
+    assert is_well or f"because {host} resolves to {ip} here. Use `:9430`" in str(why)
 
 
 async def test_every_interface_means_ipv6_and_ipv4_if_the_kernel_has_both():

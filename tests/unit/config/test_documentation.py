@@ -27,9 +27,9 @@ PAGE = (Path(__file__).parents[3] / "docs" / "REFERENCE.md").read_text()
 
 # Defaults that are worked out from other settings.
 WORKED_OUT = {
-    ID: "the host's name",
-    RAFT_ADDR: "its entry in `peer`",
-    STATE: "`priv_validator_state.json` beside the key",
+    ID: "The hostname",
+    RAFT_ADDR: "Its entry in `peer`",
+    STATE: "`priv_validator_state.json` next to the key",
 }
 
 
@@ -53,7 +53,7 @@ def code(text):
 
 
 def default(setting):
-    return WORKED_OUT.get(setting) or code(setting.default or "") or "must be given"
+    return WORKED_OUT.get(setting) or code(setting.default or "") or "Required"
 
 
 def test_the_table_of_settings_is_correct():
@@ -61,7 +61,7 @@ def test_the_table_of_settings_is_correct():
         ["" if setting is HOME else code(setting.key), code(setting.flag), default(setting), setting.meaning]
         for setting in (HOME, *NODE_SETTINGS, *CHAIN_SETTINGS)
     ]
-    assert table("key") == expected
+    assert table("Key") == expected
 
 
 def test_the_table_of_chain_settings_is_correct():
@@ -69,7 +69,7 @@ def test_the_table_of_chain_settings_is_correct():
         [code(setting.key), default(setting), code(flat.key)]
         for setting, flat in zip(CHAIN_TABLE_SETTINGS, CHAIN_SETTINGS, strict=True)
     ]
-    assert table("key in a table") == expected
+    assert table("Key in `[[chain]]`") == expected
 
 
 @pytest.mark.parametrize("number", range(3))

@@ -83,7 +83,7 @@ class TestReadSecret:
     def test_the_sticky_bit_protects_a_secret(self, secret):
         secret.parent.chmod(0o1777)
         assert read_secret(secret, MAX_BYTES) == b"hush"
-        with pytest.raises(SecretFileError, match="A home needs its own folder"):
+        with pytest.raises(SecretFileError, match="a home needs a private directory"):
             check_private_dir(secret.parent)
 
     def test_a_symbolic_link_is_refused(self, secret):
@@ -98,7 +98,7 @@ class TestReadSecret:
     @as_root
     def test_a_file_of_another_user_is_refused(self, secret):
         os.chown(secret, 12345, -1)
-        refused(secret, r"belongs to user 12345.*run `sudo -u '#12345' cmkms ")
+        refused(secret, r"is owned by user 12345.*run `sudo -u '#12345' cmkms ")
 
 
 @as_root
@@ -155,7 +155,7 @@ class TestVolumesOfKubernetes:
     def test_a_user_in_an_access_list_is_refused(self, secret):
         self.fs_group(secret.parent)
         let_in(secret, user=5)
-        refused(secret, "open to group or others")
+        refused(secret, "accessible to group or others")
 
     def test_the_links_of_a_secret_are_followed(self, tmp_path):
         assert read_secret(self.secret_volume(tmp_path / "volume"), MAX_BYTES) == b"hush"
@@ -193,7 +193,7 @@ class TestWhatOthersHandOver:
     def test_a_credential_that_a_group_can_read_is_refused(self, secret, monkeypatch):
         monkeypatch.setattr(os, "geteuid", lambda: 12345)
         let_in(secret, user=12345, group=4)
-        refused(secret, "open to group or others")
+        refused(secret, "accessible to group or others")
 
     def test_for_a_mounted_secret_the_error_names_where_to_set_the_mode(self, directory):
         read = (
@@ -208,7 +208,7 @@ class TestWhatOthersHandOver:
         """
         ran = subprocess.run(["unshare", "--mount", "sh", "-ec", lines], capture_output=True, text=True, check=False)
         message = ran.stderr.splitlines()[-1]
-        assert ("mode 0444" in message, "uid and mode: 0400 (a secret of Docker)" in message) == (True, True)
+        assert ("mode 0444" in message, "uid and mode: 0400 (Docker secrets)" in message) == (True, True)
         assert "chmod" not in message
 
 

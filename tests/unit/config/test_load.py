@@ -86,24 +86,24 @@ class TestMalformedValues:
         ("key", "value", "expected"),
         [
             ("id", '"no de"', '"no de": expected 1 to 32 letters'),
-            ("id", "7", "expected a string, in quotes"),
-            ("id", "[]", "expected a string, in quotes"),
+            ("id", "7", "expected a quoted string"),
+            ("id", "[]", "expected a quoted string"),
             ("raft_addr", '"x"', '"x": expected "host:port"'),
-            ("http_addr", "8080", "expected a string, in quotes"),
+            ("http_addr", "8080", "expected a quoted string"),
             ("http_addr", '"8080"', '"8080": expected "host:port"'),
-            ("default_ttl", "400", "expected a string, in quotes"),
+            ("default_ttl", "400", "expected a quoted string"),
             ("default_ttl", '"4x"', '"4x": expected a duration such as "400ms"'),
             ("peer", "[1]", "expected a string or an array of strings"),
             ("peer", "{a = 1}", "expected a string or an array of strings"),
             ("peer", '["x"]', '"x": expected "id=host:port"'),
-            ("chain_id", '""', '"": expected the chain_id of the genesis file'),
+            ("chain_id", '""', '"": expected the chain_id from the genesis file'),
             ("validator_addr", '["noise://h:1"]', '"noise://h:1": expected "noise://ID@host:port"'),
             ("validator_addr", "true", "expected a string or an array of strings"),
             ("log_level", '"loud"', '"loud": expected "debug", "info", "warning", "error" or "none"'),
             ("log_format", '"xml"', '"xml": expected "auto", "console", "json" or "plain"'),
             ("allow_unsafe_disk", "1", "expected true or false, without quotes"),
-            ("key", '""', '"": expected a path'),
-            ("state", "2024-01-01", "expected a string, in quotes"),
+            ("key", '""', '"": expected an absolute path'),
+            ("state", "2024-01-01", "expected a quoted string"),
             ("on_outage", '"wait"', '"wait": expected "hold" or "refuse"'),
         ],
     )
@@ -132,7 +132,7 @@ class TestUnknownKeys:
 class TestTheFile:
     def test_invalid_toml_is_refused_with_its_line(self, tmp_path):
         found = problem(tmp_path, "id = 'node-0\x01'\n")
-        assert re.fullmatch(r"config\.toml: is not valid TOML: .*\(at line 1, column \d+\)", found)
+        assert re.fullmatch(r"config\.toml: invalid TOML: .*\(at line 1, column \d+\)", found)
 
 
 class TestMissingValues:
@@ -141,14 +141,14 @@ class TestMissingValues:
         found = problems(tmp_path, "")
         assert found == [
             (
-                'peer is missing. For several replicas, list all of them, each as "id=host:port", in peer in '
-                "config.toml, or give each with --peer. The list is the same on every replica. For a single replica, "
-                'write peer = ["host-7=127.0.0.1:9430"] into config.toml, or give --peer host-7=127.0.0.1:9430'
+                'peer is missing. For a cluster, list every replica as "id=host:port" under peer in config.toml, '
+                "or pass each with --peer, using the same list on every replica. For a standalone replica, set peer "
+                '= ["host-7=127.0.0.1:9430"] in config.toml, or pass --peer host-7=127.0.0.1:9430'
             ),
-            'chain_id is missing; write chain_id = "testnet-1" into config.toml, or give --chain-id testnet-1',
+            'chain_id is missing; add chain_id = "testnet-1" to config.toml, or pass --chain-id testnet-1',
             (
-                'validator_addr is missing; write validator_addr = ["tcp://10.0.0.20:26659"] into config.toml, '
-                "or give --validator-addr tcp://10.0.0.20:26659"
+                'validator_addr is missing; add validator_addr = ["tcp://10.0.0.20:26659"] to config.toml, '
+                "or pass --validator-addr tcp://10.0.0.20:26659"
             ),
         ]
 
@@ -156,13 +156,12 @@ class TestMissingValues:
 class TestPeers:
     def test_a_missing_list_is_refused_with_the_line(self, tmp_path):
         content = GOOD.replace('peer = ["node-0=10.0.0.10:9430"]', "")
-        assert 'write peer = ["node-0=10.0.0.10:9430"] into' in problem(tmp_path, content)
+        assert 'set peer = ["node-0=10.0.0.10:9430"] in' in problem(tmp_path, content)
 
     def test_a_list_without_this_replica_is_refused(self, tmp_path):
         found = problem(tmp_path, GOOD, peer=peers(3)[1:])
         assert found == (
-            "--peer: names node-1, node-2, but not this replica, whose id is node-0; expected all members, "
-            "with this replica"
+            "--peer: lists node-1, node-2, but not this replica (node-0); it must list every member, including this one"
         )
 
     def test_the_same_fingerprint_for_two_members_is_refused(self, tmp_path):
@@ -174,7 +173,9 @@ class TestPeers:
 
 class TestChains:
     def test_a_flag_beside_tables_is_refused(self, tmp_path):
-        assert problem(tmp_path, TWO_CHAINS, chain_id="c").startswith("--chain-id: cannot be used beside the [[chain]]")
+        assert problem(tmp_path, TWO_CHAINS, chain_id="c").startswith(
+            "--chain-id: cannot be combined with the [[chain]]"
+        )
 
     def test_an_error_in_a_table_names_its_chain(self, tmp_path):
         found = problem(tmp_path, TWO_CHAINS.replace('on_outage = "refuse"', 'on_outage = "wait"'))
@@ -182,9 +183,9 @@ class TestChains:
 
     def test_two_tables_of_one_chain_are_refused(self, tmp_path):
         found = problem(tmp_path, TWO_CHAINS.replace('id = "two"', 'id = "one"'))
-        assert found == 'two [[chain]] tables have the chain "one"; expected one for each chain'
+        assert found == 'chain "one" has two [[chain]] tables; expected one per chain'
 
     def test_two_chains_with_one_node_are_refused(self, tmp_path):
         pinned = f"tcp://{'ab' * 20}@10.0.0.20:26659"
         found = problem(tmp_path, TWO_CHAINS.replace("tcp://10.0.0.30:26659", pinned))
-        assert found == f'chains "one" and "two" share the validator {pinned}; a node signs for one chain'
+        assert found == f'chains "one" and "two" share the validator {pinned}; a node serves only one chain'

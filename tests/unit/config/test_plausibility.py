@@ -24,7 +24,7 @@ class TestANodesAddress:
 
     @pytest.mark.parametrize(
         ("addr", "why"),
-        [("tcp://0.0.0.0:26659", "means this machine"), ("tcp://10.0.0.20:26657", "a node's default port for its RPC")],
+        [("tcp://0.0.0.0:26659", ("refers to this host")), ("tcp://10.0.0.20:26657", "a node's default RPC port")],
     )
     def test_that_is_probably_a_mistake_gets_a_warning(self, addr, why):
         (warning,) = load(validator_addr=(addr,)).warnings
@@ -46,7 +46,7 @@ class TestAChainOfCelestia:
 
     def test_without_raw_bytes_gets_a_warning(self):
         (warning,) = load(chain_id="celestia").warnings
-        assert 'proposes no block, without raw_bytes = "celestia"' in str(warning)
+        assert 'without raw_bytes = "celestia", this validator can vote but cannot propose' in str(warning)
 
 
 class TestAsPeopleSaveIt:

@@ -61,7 +61,9 @@ def test_the_configuration_has_the_saved_list(home):
 
 def test_a_saved_list_that_contradicts_peer_is_refused(home):
     write_saved_peers(home, SavedPeerList(lines("a@1 b@2"), lines("a@1")))
-    with pytest.raises(ConfigError, match=r"members\.json, with the later changes of peer: names 10\.0\.0\.1:2 twice"):
+    with pytest.raises(
+        ConfigError, match=r"members\.json, merged with later changes to peer: lists 10\.0\.0\.1:2 twice"
+    ):
         load(home, "a=10.0.0.1:1", "c=10.0.0.1:2")
 
 
@@ -70,5 +72,5 @@ def test_a_saved_list_that_contradicts_peer_is_refused(home):
 )
 def test_a_damaged_list_is_reported_with_the_remedy(home, content):
     home.saved_peers_file.write_bytes(content)
-    with pytest.raises(ConfigError, match=r"members\.json is damaged\. Remove it"):
+    with pytest.raises(ConfigError, match=r"members\.json is corrupt; delete it"):
         load(home, "a=10.0.0.1:1")

@@ -13,7 +13,7 @@ from cmkms.nodes.connection_errors import from_os_error
 SERVICE, POD = {"INVOCATION_ID": "1"}, {"KUBERNETES_SERVICE_HOST": "10.0.0.1"}
 CAUSES = [
     (errno.EROFS, SERVICE, "ReadWritePaths="),
-    (errno.EROFS, POD, "mount one there"),
+    (errno.EROFS, POD, "mount one at that path"),
     (errno.EROFS, {}, ""),
     (errno.EMFILE, SERVICE, "LimitNOFILE="),
     (errno.EMFILE, {}, "`ulimit -n 4096`"),

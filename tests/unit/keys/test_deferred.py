@@ -51,7 +51,7 @@ async def test_an_error_in_the_devices_library_is_reported_and_retried(monkeypat
 
     key = DeferredKey(KEY.pub_key, lambda: sign, SILENT)
     signed = signature_of(key, b"vote")
-    await eventually(lambda: "the consensus key's store failed: RuntimeError. It is asked again" in str(key.trouble))
+    await eventually(lambda: "the key store failed: RuntimeError" in str(key.trouble))
     fixed.set()
     assert await signed == KEY.sign(b"vote")
 

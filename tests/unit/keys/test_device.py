@@ -91,13 +91,13 @@ def test_a_key_half_with_another_label_is_found_by_its_id(table):
 def test_a_key_without_its_public_half_signs_if_the_reference_has_the_public_key(table):
     device.Device(table).create("validator", KEY)
     public = device.pkcs11.lib("").objects.pop()
-    with pytest.raises(OperatorError, match="has the private key, but not its public key"):
+    with pytest.raises(OperatorError, match="has the private key but not its public key"):
         device.Device(table).load("validator", "", SILENT)
-    with pytest.raises(OperatorError, match="is not that of"):
+    with pytest.raises(OperatorError, match="does not match"):
         device.Device(table).load("validator", "ab" * 32, SILENT)
     assert device.Device(table).load("validator", KEY.pub_key.hex(), SILENT).sign(b"vote") == KEY.sign(b"vote")
     device.pkcs11.lib("").objects[:] = [public]
-    with pytest.raises(OperatorError, match="has the public key, but not its private key"):
+    with pytest.raises(OperatorError, match="has the public key, but its private key is missing"):
         device.Device(table).load("validator", "", SILENT)
 
 

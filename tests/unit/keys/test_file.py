@@ -36,7 +36,7 @@ def refusal(directory, content):
     with pytest.raises(SecretFileError) as caught:
         load_key_file(path)
     message = str(caught.value)
-    assert message.startswith(f"{path}: ")
+    assert message.startswith(str(path))
     for form in (SEED.hex(), b64(SEED)[:20], b64(SEED + PUB_KEY)[:20], repr(SEED)[2:20]):
         assert form not in message
     assert caught.value.__cause__ is None
@@ -46,7 +46,7 @@ def refusal(directory, content):
 def test_a_written_file_equals_cometbfts_and_is_never_overwritten(tmp_path):
     path = tmp_path / "key.json"
     write_key_file(path, Ed25519Key(SEED))
-    with pytest.raises(OperatorError, match="never overwritten"):
+    with pytest.raises(OperatorError, match="will not be overwritten"):
         write_key_file(path, Ed25519Key(bytes(32)))
     assert (path.read_text(), list(tmp_path.iterdir())) == (GO_FILE, [path])
 
@@ -69,13 +69,13 @@ NO_SEED = "not a seed followed by its public key"
 REFUSED = {
     "another public key": (
         GO_FILE.replace(b64(PUB_KEY), b64(OTHER)),
-        f"pub_key says {OTHER.hex()}, but the private key in the same file belongs to {PUB_KEY.hex()}",
+        f"pub_key is {OTHER.hex()}, but the private key in the same file belongs to {PUB_KEY.hex()}",
     ),
     "an expanded key": (with_priv_key(ED25519, b64(bytes(range(64)))), NO_SEED),
-    "64 bytes that are no seed and its public key": (b64(SEED + SEED), "it is an expanded key"),
-    "a seed alone": (with_priv_key(ED25519, b64(SEED)), "is a 32-byte seed alone, expected 64 bytes"),
-    "the node's own key for P2P": (with_priv_key(ED25519, b64(SEED + PUB_KEY)), "node_key.json"),
-    **{name: (with_priv_key(name, b64(SEED)), f"'{name}', which is not in this release") for name in TYPES},
+    "64 bytes that are no seed and its public key": (b64(SEED + SEED), "an expanded key"),
+    "a seed alone": (with_priv_key(ED25519, b64(SEED)), "is only a 32-byte seed, expected 64 bytes"),
+    "the node's P2P key": (with_priv_key(ED25519, b64(SEED + PUB_KEY)), "node_key.json"),
+    **{name: (with_priv_key(name, b64(SEED)), f"'{name}', which this release does not support") for name in TYPES},
 }
 
 
@@ -94,5 +94,5 @@ def test_one_flipped_bit_anywhere_is_refused(tmp_path, bit):
 def test_key_file_of_gno_land_is_read_and_its_bech32_address_is_checked(tmp_path):
     content = (Path(__file__).parents[2] / "data" / "signers" / "gnoland" / "priv_validator_key.json").read_bytes()
     assert parse_key(content, tmp_path).pub_key == base64.b64decode(json.loads(content)["pub_key"]["value"])
-    with pytest.raises(SecretFileError, match="address says g1qq"):
+    with pytest.raises(SecretFileError, match="address is g1qq"):
         parse_key(content.replace(b'"g1er', b'"g1qq'), tmp_path)

@@ -34,6 +34,6 @@ def test_a_created_identity_is_private_and_can_be_loaded(tmp_path):
 def test_an_existing_identity_is_never_overwritten(tmp_path):
     path = tmp_path / "identity_key.json"
     path.write_text("mine")
-    with pytest.raises(OperatorError, match="never overwritten"):
+    with pytest.raises(OperatorError, match="will not be overwritten"):
         create_identity(path)
     assert path.read_text() == "mine"

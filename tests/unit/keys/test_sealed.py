@@ -21,16 +21,16 @@ def test_a_secret_opens_only_with_its_passphrase_and_for_its_owner():
     assert b"a secret" not in content
     sealer = Sealer(b"correct")
     assert sealer.open(content, FILE, HERE) == b"a secret"
-    with pytest.raises(SecretFileError, match="another passphrase, or the file is damaged"):
+    with pytest.raises(SecretFileError, match="the passphrase is wrong or the file is corrupt"):
         Sealer(b"wrong").open(content, FILE, HERE)
-    with pytest.raises(SecretFileError, match="begins or ends with spaces"):
+    with pytest.raises(SecretFileError, match="starts or ends with whitespace"):
         Sealer(b"correct ").open(content, FILE, HERE)
-    with pytest.raises(SecretFileError, match="encrypted for the replica 'node-0', and this is 'node-1'"):
+    with pytest.raises(SecretFileError, match="encrypted for replica 'node-0', not 'node-1'"):
         sealer.open(content, FILE, HERE | {"replica": "node-1"})
-    with pytest.raises(SecretFileError, match="another passphrase, or the file is damaged"):
+    with pytest.raises(SecretFileError, match="the passphrase is wrong or the file is corrupt"):
         sealer.open(content.replace(b"node-0", b"node-1"), FILE, HERE | {"replica": "node-1"})
     for damaged in (b"", b"{}", content[:60], content.replace(b'"salt"', b'"Salt"')):
-        with pytest.raises(SecretFileError, match="no file that cmkms has encrypted"):
+        with pytest.raises(SecretFileError, match="was not encrypted by cmkms"):
             sealer.open(damaged, FILE, HERE)
 
 

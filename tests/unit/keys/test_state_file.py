@@ -101,23 +101,26 @@ FOREIGN = "another validator"
 HEIGHTS = [31.0, "-1", "+1", "0x1f", "1e3", " 31", "31 ", "", "1_000", "\uff13\uff11", str(2**63), "9" * 5000, True]
 SIGN_BYTES = [(precommit(31, 2)[:-1]).hex(), (precommit(31, 2) + b"\0").hex(), "00", "0", "xyz"]
 REFUSED = [
-    *((data, "empty, torn") for data in (b"", b"\n", bytes(100), b"\xff\xfe\xfd", b"[" * 60_000, FILE + FILE)),
+    *((data, "empty, truncated") for data in (b"", b"\n", bytes(100), b"\xff\xfe\xfd", b"[" * 60_000, FILE + FILE)),
     *((data, "expected a JSON object") for data in (b"[]", b"null", b'"31"')),
-    (b" " * (MAX_STATE_FILE_BYTES + 1), "more than any state file"),
-    (b"{}", "lacks height, round, step"),
-    (b'{"height": "5"}', "lacks round, step"),
-    (b'{"Height": "5", "round": 0, "step": 0}', "lacks height"),
-    *((FILE.rstrip()[:-1] + b"," + field.encode() + b"}", "torn") for field in FILE.decode().strip("{}\n").split(",")),
+    (b" " * (MAX_STATE_FILE_BYTES + 1), "too large for a state file"),
+    (b"{}", "missing height, round, step"),
+    (b'{"height": "5"}', "missing round, step"),
+    (b'{"Height": "5", "round": 0, "step": 0}', "missing height"),
+    *(
+        (FILE.rstrip()[:-1] + b"," + field.encode() + b"}", "truncated")
+        for field in FILE.decode().strip("{}\n").split(",")
+    ),
     *((bare(height=height), "") for height in HEIGHTS),
     *((bare(round=round_), "") for round_ in (2.0, -1, 2**31, True, [2])),
     *((bare(step=step), "") for step in (3.0, -1, 4, 6, True, {})),
     (changed(signature=""), "only one of"),
     (changed(signbytes=""), "only one of"),
     # Dangerous are sign-bytes whose height is lower than what was signed.
-    (changed(height="30"), "says 30/2/3.*31/2/3"),
-    (changed(round=1), "says 31/1/3.*31/2/3"),
-    (changed(step=2), "says 31/2/2.*31/2/3"),
-    (render_state(signed(precommit(31, 2, chain="other-1"))), "chain 'other-1', this is 'guarded-1'"),
+    (changed(height="30"), "claims to be at 30/2/3.*31/2/3"),
+    (changed(round=1), "claims to be at 31/1/3.*31/2/3"),
+    (changed(step=2), "claims to be at 31/2/2.*31/2/3"),
+    (render_state(signed(precommit(31, 2, chain="other-1"))), "chain 'other-1', not 'guarded-1'"),
     (render_state(signed(precommit(31, 2), OTHER_KEY)), FOREIGN),
     *((changed(signature=base64.b64encode(bytes(length)).decode()), FOREIGN) for length in (1, 63, 65, 3309)),
     *((changed(signature=signature), "signature") for signature in ("AA", "!!!!", "AAAA AAAA", 5, ["AA=="])),

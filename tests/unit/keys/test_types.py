@@ -49,7 +49,7 @@ def test_no_private_part_is_shown(key_type):
     key = generate_key(key_type)
     assert repr(key) == f"{type(key).__name__}(address={key.address})"
     for protocol in range(pickle.HIGHEST_PROTOCOL + 1):
-        with pytest.raises(TypeError, match="not pickled"):
+        with pytest.raises(TypeError, match="cannot be pickled"):
             pickle.dumps(key, protocol)
 
 
@@ -64,5 +64,5 @@ def test_a_signature_with_a_high_s_is_invalid():
 @pytest.mark.parametrize("value", [bytes(32), b"\xff" * 32, b"\x01" * 31, b"\x01" * 64])
 def test_a_number_above_the_order_is_no_secp256k1_key(tmp_path, value):
     path = put(tmp_path, with_priv_key("tendermint/PrivKeySecp256k1", b64(value)))
-    with pytest.raises(SecretFileError, match="is no private key of secp256k1"):
+    with pytest.raises(SecretFileError, match="is not a valid 32-byte secp256k1 private key"):
         load_key_file(path)

@@ -27,10 +27,10 @@ def test_it_shows_new_leaders_and_lost_votes(tmp_path):
         history.request(Request(1_700_000_005.0, "a", lost, 5.0))
     history.write()
     assert kept(tmp_path / "history") == [
-        "The disk of c is slow: a write takes 60 ms",
-        "c is the leader (term 8), because b is offline: the connection broke",
+        "The disk on c is slow: writes take 60 ms",
+        "c is the leader (term 8) because b is offline: the connection broke",
         "b is offline: the connection broke",
-        "No signature: prevote 21/0 of testnet-1 in 5.0 s: 2 of 3 guards are needed",
+        "No signature: prevote 21/0 on testnet-1 within 5.0 s: 2 of 3 guards are needed",
     ]
 
 
@@ -42,7 +42,7 @@ def test_jail_release_and_tombstone_are_each_recorded_once(tmp_path):
         history.record_changes(replace(STATUS, chains=(chain,)), {})
     assert [event.text for event in history.latest][::-1] == [
         "JAILED on testnet-1: until noon",
-        "No longer jailed on testnet-1",
+        "Unjailed on testnet-1",
         "TOMBSTONED on testnet-1: for good",
     ]
 
@@ -53,8 +53,8 @@ def test_it_shows_why_nothing_can_be_signed(tmp_path):
     for status in (STATUS, unable, unable, unable, STATUS):
         history.record_changes(status, {})
     assert [event.text for event in history.latest][::-1] == [
-        "Nothing can be signed for testnet-1: b (not connected)",
-        "Signing works again for testnet-1",
+        "Cannot sign for testnet-1: b (not connected)",
+        "Signing resumed for testnet-1",
     ]
 
 
@@ -64,7 +64,7 @@ def test_an_election_is_one_entry(tmp_path):
     for status in (STATUS, election, replace(STATUS, leader_id="c", term=8)):
         history.record_changes(status, {})
     [entry] = history.latest
-    assert entry.text.startswith("c is the leader (term 8), because b did not answer")
+    assert entry.text.startswith("c is the leader (term 8) because b timed out")
 
 
 def test_a_node_that_is_behind_gets_one_entry(tmp_path):
@@ -72,7 +72,7 @@ def test_a_node_that_is_behind_gets_one_entry(tmp_path):
     for height in (*range(21, 500), 1000):
         past = SignEvent("testnet-1", "prevote", height, 0, 2, b"", "x", "refused", "regression", "it is signed")
         history.request(Request(1_700_000_000.0 + 6 * height, "a", past, 0.0))
-    assert [(event.kind, event.text.partition(" of ")[0]) for event in history.latest] == [
+    assert [(event.kind, event.text.partition(" on ")[0]) for event in history.latest] == [
         ("doubt", "Refused: prevote 1000/0"),
         ("doubt", "Refused: prevote 21/0"),
     ]
@@ -83,7 +83,7 @@ def test_a_missing_node_gets_an_entry_after_some_checks(tmp_path):
     for status in (STATUS, unasked, STATUS, *[unasked] * 20, STATUS, STATUS):
         history.record_changes(status, {})
     assert [event.text for event in history.latest][::-1] == [
-        "No node is connected, so nothing is signed for testnet-1",
+        "No node is connected, so nothing is being signed for testnet-1",
         "A node is connected for testnet-1",
     ]
 
@@ -100,7 +100,7 @@ def test_an_outage_lasts_until_the_next_signature(tmp_path):
     assert recent.in_vain("testnet-1") == 80.0
     now += 1.8
     recent.signed(replace(asked, result="signed", reason="", detail="", seconds=1.8))
-    assert history.latest[0].text == "Late: prevote 21/0 of testnet-1 was signed after 1 min 21 s"
+    assert history.latest[0].text == "Late: prevote 21/0 on testnet-1 was signed after 1 min 21 s"
     assert recent.in_vain("testnet-1") == 0.0
 
 
@@ -124,7 +124,7 @@ class TestMaintenance:
         again.announce(0)  # within the same second
         assert not again.maintained_until
         assert [event.text for event in again.latest][::2] == [
-            "Maintenance is over",
+            "Maintenance ended",
             "Maintenance until 2023-11-14 23:13 UTC",
         ]
 
@@ -183,11 +183,11 @@ def test_the_same_event_of_many_chains_is_one_entry(tmp_path):
     for status in (good, *[replace(good, chains=tuple(begins))] * 2):
         history.record_changes(status, {})
     assert [entry.text for entry in history.latest][::-1] == [
-        "Nothing can be signed for chain-0, chain-1, chain-2 and 27 more: b",
-        "Signing works again for chain-0, chain-1, chain-2 and 27 more",
+        "Cannot sign for chain-0, chain-1, chain-2 and 27 more: b",
+        "Signing resumed for chain-0, chain-1, chain-2 and 27 more",
         f"No signature: {', '.join(f'prevote 21/0 of chain-{n} in 5.0 s' for n in range(3))} and 27 more: why",
-        "Nothing can be signed for chain-0, chain-1, chain-2 and 27 more: b",
+        "Cannot sign for chain-0, chain-1, chain-2 and 27 more: b",
         "Refused for chain-0, chain-1, chain-2 and 27 more: above \u2026",
-        "Signing works again for chain-0, chain-1, chain-2 and 27 more",
-        "Nothing can be signed for chain-0, chain-1, chain-2 and 27 more: `begin CHAIN`",
+        "Signing resumed for chain-0, chain-1, chain-2 and 27 more",
+        "Cannot sign for chain-0, chain-1, chain-2 and 27 more: `begin CHAIN`",
     ]

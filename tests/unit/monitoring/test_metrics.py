@@ -75,7 +75,7 @@ def documented():
     for line in DOCUMENT.read_text().partition("\n### Metrics\n")[2].splitlines():
         cells = [cell.strip() for cell in line.strip("|").split("|")]
         if line.startswith("| `") and len(cells) >= 3:
-            labels = () if cells[2] == "none" else tuple(sorted(label.strip(" `") for label in cells[2].split(",")))
+            labels = () if cells[2] == "None" else tuple(sorted(label.strip(" `") for label in cells[2].split(",")))
             found[cells[0].strip("`")] = (cells[1], labels)
     return found
 

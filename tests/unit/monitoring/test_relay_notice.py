@@ -26,5 +26,5 @@ def test_a_relay_that_needs_every_member_gets_a_warning(capsys):
 
 
 def test_a_relay_that_needs_more_than_all_members_prevents_a_rotation():
-    with pytest.raises(OperatorError, match="Keep only a, b, c in its `replica` setting"):
+    with pytest.raises(OperatorError, match="List only a, b, c in its `replica` setting"):
         _check_relays(behind_relay(4))

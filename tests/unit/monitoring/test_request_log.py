@@ -92,7 +92,7 @@ def test_a_second_proposal_is_no_alarm(log_pipe, tmp_path):
         Journal(Log(), metrics).signed(event)
         history.request(Request(1000.0, "a", event, 0.0))
     assert [line["level"] for line in log_pipe.objects()] == ["info", "error"]
-    assert [entry.text.split(" of ")[0] for entry in history.latest] == ["Refused: precommit 1234/1"]
+    assert [entry.text.split(" on ")[0] for entry in history.latest] == ["Refused: precommit 1234/1"]
     page = metrics.expose(STATUS).decode()
     for reason in ("proposal", "conflict"):
         assert f'cmkms_double_sign_prevented_total{{chain_id="testnet-1",reason="{reason}"}} 1.0' in page

@@ -35,18 +35,33 @@ KEYS_GONE = (A, Participant("b", key=KeyNotRead()), Participant("c", key=KeyNotR
 
 SIGNED = [
     ("all are there", ChainView(parts, 2), 1, "and 1 more replica can fail"),
-    ("one is gone", ChainView((A, B, GONE), 2), 0, "but if one more replica fails, signing stops"),
-    ("it is alone", ChainView((A,), 1), 0, "with a alone"),
-    ("all three sign together", ChainView(parts, 3, shared=True), 0, "but if one more replica fails"),
-    ("one has no share", ChainView((A, B, NO_SHARE), 2, shared=True), 0, "but if one more replica fails"),
-    ("the others' keys are out of reach", ChainView(KEYS_GONE, 2), 0, "but if one more replica fails"),
+    ("one is gone", ChainView((A, B, GONE), 2), 0, "but signing will stop if one more replica fails"),
+    ("it is alone", ChainView((A,), 1), 0, "with a as the only replica"),
+    ("all three sign together", ChainView(parts, 3, shared=True), 0, "but signing will stop if one more replica fails"),
+    (
+        "one has no share",
+        ChainView((A, B, NO_SHARE), 2, shared=True),
+        0,
+        ("but signing will stop if one more replica fails"),
+    ),
+    (
+        "the others' keys are out of reach",
+        ChainView(KEYS_GONE, 2),
+        0,
+        ("but signing will stop if one more replica fails"),
+    ),
     (
         "it has yet to join the others",
         ChainView(parts, 2, first=Inactive(), holder="b"),
         1,
         "and 1 more replica can fail",
     ),
-    ("the holder reaches more than we do", ChainView(BOTH_GONE, 2, holder="b"), 0, "but if one more replica fails"),
+    (
+        "the holder reaches more than we do",
+        ChainView(BOTH_GONE, 2, holder="b"),
+        0,
+        ("but signing will stop if one more replica fails"),
+    ),
 ]
 
 
@@ -128,9 +143,9 @@ def test_disconnected_replicas_are_not_another_signer():
 @pytest.mark.parametrize(
     ("standing", "code", "text"),
     [
-        (OnChain(is_outside=True), Code.NO_VALIDATOR, "not among the validators"),
-        (OnChain(is_jailed=True, jailed_until="2026-12-26T11:00:03.000Z"), Code.JAILED, "from 2026-12-26 11:00:03 UTC"),
-        (OnChain(is_jailed=True, is_tombstoned=True), Code.TOMBSTONED, "can never return"),
+        (OnChain(is_outside=True), Code.NO_VALIDATOR, "not in the chain's validator set"),
+        (OnChain(is_jailed=True, jailed_until="2026-12-26T11:00:03.000Z"), Code.JAILED, "2026-12-26 11:00:03 UTC"),
+        (OnChain(is_jailed=True, is_tombstoned=True), Code.TOMBSTONED, "can never rejoin"),
     ],
 )
 def test_validator_whose_votes_do_not_count_is_reported_although_the_replicas_can_sign(standing, code, text):
@@ -147,8 +162,8 @@ def test_inactive_cluster_warns_while_the_old_signer_signs(signed, is_warned):
 
 def test_before_the_first_signature_the_first_height_is_shown():
     alone = ChainView((Participant("a"),), 1, passed=SEALED)
-    assert judge(alone).prospects == "from height 45 on, with a alone"
-    assert judge(structs.replace(alone, passed=SIGNED_UP_TO)).prospects == "with a alone"
+    assert judge(alone).prospects == "starting at height 45, with a as the only replica"
+    assert judge(structs.replace(alone, passed=SIGNED_UP_TO)).prospects == "with a as the only replica"
 
 
 SEALED, SIGNED_UP_TO = HRS(44, 2**31 - 1, Step.PRECOMMIT), HRS(44, 0, Step.PRECOMMIT)

@@ -114,4 +114,4 @@ class TestStatus:
             assert (dialler.status().state, dialler.seen.state) == ("refused", "away")
             await node.stop()
             await seat.trouble(TroubleKind.REFUSED)
-            assert "the node asks for chain 'other-9'" in dialler.status().detail
+            assert "the node is asking for chain 'other-9'" in dialler.status().detail

@@ -78,4 +78,4 @@ def test_doctor_warns_about_an_address_with_several_node_ids(tmp_path):
     with balancer("oos") as url:
         warning, _ = doctor(url, tmp_path)
     assert warning.kind == "doubt"
-    assert "answers as 2 different nodes, including the validator's own" in warning.text
+    assert "2 different nodes respond there, including the validator's own" in warning.text

@@ -98,11 +98,11 @@ async def test_they_are_signed_beside_votes_and_logged_by_their_id(seat, tmp_pat
 @pytest.mark.parametrize(
     ("request_", "why"),
     [
-        (message(chain="other-1"), b"signs for another chain"),
-        (message(unique_id="other"), b"does not list the id 'other'"),
-        (message(unique_id=""), b"this request has none"),
+        (message(chain="other-1"), b"signs for a different chain"),
+        (message(unique_id="other"), b"does not list the ID 'other'"),
+        (message(unique_id=""), b"must have a unique ID"),
         (message(content=b""), b"the raw bytes are empty"),
-        (message(content=bytes(MAX_RAW_BYTES + 1)), b"are too many"),
+        (message(content=bytes(MAX_RAW_BYTES + 1)), b"but the limit is"),
         # CometBFT 1.x requests a signature over bare bytes in the same field: that could be its precommit.
         (delimited(b"\x4a" + delimited(b"\x0a" + delimited(PRECOMMIT))), b"not valid protobuf"),
     ],

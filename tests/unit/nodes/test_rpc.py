@@ -49,9 +49,9 @@ def test_jail_is_read_from_the_slashing_and_staking_modules(how, expected):
     ("how", "reason"),
     [
         ({"sync": {"catching_up": True}}, "still catching up"),
-        ({"sync": {"latest_block_time": "2023-11-14T22:13:20.123456789Z"}}, "newest block is"),
-        ({"chain": "c-2"}, "is a node of c-2, not of c-1"),
-        ({"chain": "`rm`\x1b[2J\n" + "x" * 200}, "is a node of \"'rm' [2J xxx"),
+        ({"sync": {"latest_block_time": "2023-11-14T22:13:20.123456789Z"}}, "latest block is"),
+        ({"chain": "c-2"}, "is on chain c-2, not c-1"),
+        ({"chain": "`rm`\x1b[2J\n" + "x" * 200}, "is on chain \"'rm' [2J xxx"),
     ],
 )
 def test_node_that_is_behind_or_on_another_chain_shows_no_figures(how, reason):
@@ -74,8 +74,8 @@ def test_chain_without_slashing_has_no_record():
     ("abci", "reason"),
     [
         ((403, {}), "/abci_query failed with HTTP 403"),
-        ((200, {"response": []}), "unknown form"),
-        ((200, {"response": {"value": "/////w=="}}), "unknown form"),
+        ((200, {"response": []}), "unexpected format"),
+        ((200, {"response": {"value": "/////w=="}}), "unexpected format"),
     ],
 )
 def test_blocks_are_reported_although_the_application_cannot_be_queried(abci, reason):

@@ -86,7 +86,7 @@ def test_request_has_a_user_agent_and_the_login_path_and_query_of_the_url():
 
 @pytest.mark.parametrize("head", [b"", b"HTTP/1.1 200 OK\r\nX: ", OK], ids=["status line", "header", "body"])
 def test_deadline_covers_a_response_that_arrives_byte_by_byte(head):
-    with raw([head, *[b" "] * 3000], pause=0.02) as url, pytest.raises(RpcError, match=r"in time|too slow"):
+    with raw([head, *[b" "] * 3000], pause=0.02) as url, pytest.raises(RpcError, match=r"timed out|too slow"):
         NodeRpc(url).status(0.2)
 
 
@@ -128,13 +128,13 @@ def test_huge_string_is_never_decoded_and_no_failed_response_is_retained(field):
     with web(answer) as url:
         witness = Witness(NodeRpc(url), "c-1", "AB" * 20)
         _, peak = peak_memory(lambda: [[*witness.show(MAX_HEIGHT)] for _ in range(3)])
-    assert ("unknown form" in str(witness.problem), peak < 12 * MIB) == (True, True)
+    assert ("unexpected format" in str(witness.problem), peak < 12 * MIB) == (True, True)
 
 
 def test_response_with_too_many_objects_is_not_decoded():
     rounds = b'{"round":0,"prevotes":[],"precommits":[]},' * 150_000
     body = b'{"round_state":{"height":1,"round":0,"votes":[%s]},"peers":[]}' % rounds[:-1]
-    with raw([OK, body]) as url, pytest.raises(RpcError, match="unknown form"):
+    with raw([OK, body]) as url, pytest.raises(RpcError, match="unexpected format"):
         NodeRpc(url).consensus_state()
 
 
@@ -172,7 +172,7 @@ def test_no_client_sends_a_request_during_a_long_pause(retry_after):
     with scripted((429, b"", ("Retry-After", retry_after)), GOOD, times=times) as url:
         messages = {failure(url), failure(url)}
     (message,) = messages
-    assert ("HTTP 429: it limits the rate" in message, len(times)) == (True, 1)
+    assert ("rate-limited (HTTP 429)" in message, len(times)) == (True, 1)
 
 
 def test_gateway_error_is_retried_twice():
@@ -187,14 +187,14 @@ SEI_ERROR = json.dumps({"code": -32603, "message": "Internal error", "data": "he
 @pytest.mark.parametrize(
     ("response", "expected"),
     [
-        ((401, b""), "HTTP 401: it needs a valid login"),
-        ((403, b"<html>"), "HTTP 403: access is denied"),
+        ((401, b""), "HTTP 401: it requires valid credentials"),
+        ((403, b"<html>"), "HTTP 403: access was denied"),
         ((404, b""), "HTTP 404: check the URL"),
         ((417, b""), "the node is lagging"),
         ((308, b"", ("Location", "https://me:pw@rpc.example/key/status")), "redirects to https://rpc.example; use"),
-        ((200, b"<html>"), "unknown form; check that this is the RPC"),
-        ((200, b"[" * 100_000), "unknown form"),
-        ((200, GOOD[1].replace(b'"7"', b'"-7"')), "unknown form"),
+        ((200, b"<html>"), "unexpected format; check that this is the RPC"),
+        ((200, b"[" * 100_000), "unexpected format"),
+        ((200, GOOD[1].replace(b'"7"', b'"-7"')), "unexpected format"),
         ((500, b"<html>"), "/status failed with HTTP 500"),
         ((500, b'{"error":%s}' % SEI_ERROR), 'failed with "height 9 is not available"'),
         ((200, SEI_ERROR), 'failed with "height 9 is not available"'),

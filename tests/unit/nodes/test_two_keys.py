@@ -110,4 +110,4 @@ async def test_each_change_of_the_key_is_logged_once(keys, peer, seat):
         for height in range(CHANGED - 3, CHANGED + 1):
             await votes(peer, height)
             assert await public_key(peer) is (NEW if height + 1 >= CHANGED else KEY)
-    assert seat.log == ["the node receives a key"] * 2
+    assert seat.log == ["offering a key to the node"] * 2

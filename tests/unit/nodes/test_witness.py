@@ -3,6 +3,8 @@
 import json
 import time
 
+import re
+
 import pytest
 
 from cmkms.core.guard.doubt_rules import ChainObservation
@@ -56,7 +58,7 @@ def test_sei_sentry_shows_the_last_vote_of_this_key(votes, voted):
 def test_sentry_with_votes_of_an_unknown_form_counts_as_silent(old, new):
     with node(votes=[(0, 1)], rewrite=lambda body: body.replace(old, new)) as witness:
         assert settled(witness).round < 0
-        assert "unknown form" in str(witness.problem)
+        assert re.search("(unknown|unexpected) format", str(witness.problem))
 
 
 def test_vote_of_this_key_counts_even_beside_one_of_an_unknown_form():
@@ -98,11 +100,11 @@ def test_it_returns_whether_the_chain_needs_this_key(power, needs_key):
 @pytest.mark.parametrize(
     ("how", "found"),
     [
-        ({}, "shows what the key of c-1 has signed"),
-        ({"own": True}, "after a restore it may sign twice"),
-        ({"shows": False}, "does not show votes"),
-        ({"version": "0.34.28"}, "does not show votes"),
-        ({"network": "c-2"}, "is a node of c-2"),
+        ({}, "reports what the c-1 key has signed"),
+        ({"own": True}, "could double-sign after a restore"),
+        ({"shows": False}, "does not report votes"),
+        ({"version": "0.34.28"}, "does not report votes"),
+        ({"network": "c-2"}, "is on chain c-2"),
     ],
 )
 def test_doctor_asks_like_a_guard_in_doubt(how, found, tmp_path):

@@ -47,7 +47,7 @@ def test_an_altered_handshake_fails(at):
 
 
 def test_a_node_at_tcp_is_recognised():
-    with pytest.raises(HandshakeError, match="the node speaks tcp:// there"):
+    with pytest.raises(HandshakeError, match="the node is using tcp:// at that address"):
         started().receive(bytes.fromhex("220a20") + bytes(32))
 
 
@@ -61,7 +61,7 @@ def test_an_altered_or_repeated_frame_ends_the_connection():
 
 
 def test_a_key_of_low_order_is_refused():
-    with pytest.raises(HandshakeError, match="low order"):
+    with pytest.raises(HandshakeError, match="low-order"):
         started().receive(MESSAGE_2[:2] + bytes(32) + MESSAGE_2[34:])
 
 
@@ -75,5 +75,5 @@ def test_peer_ids_are_those_of_libp2p():
     "text", ["", "12D3KooW", NODE[:-1], NODE + "1", NODE[:-1] + "0", "1" + NODE, "z" * 52, "ab" * 19 + "xy", "é" * 52]
 )
 def test_an_invalid_peer_id_is_refused(text):
-    with pytest.raises(ValueError, match="as its command `show-node-id` prints it"):
+    with pytest.raises(ValueError, match="as printed by its `show-node-id` command"):
         parse_peer_id(text)

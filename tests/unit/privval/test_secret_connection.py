@@ -126,7 +126,7 @@ def test_an_ephemeral_key_of_low_order_is_refused(point):
     connection = SecretConnection(SIGNER_SEED)
     connection.start()
 
-    with pytest.raises(HandshakeError, match="low order"):
+    with pytest.raises(HandshakeError, match="low-order"):
         connection.receive(bytes.fromhex("220a20" + point))
 
 
@@ -179,7 +179,7 @@ def test_an_altered_frame_is_refused(position):
     sealed = bytearray(FrameSealer(KEY).seal(b"abc"))
     sealed[position] ^= 0x80
 
-    with pytest.raises(CipherError, match="did not open"):
+    with pytest.raises(CipherError, match="cannot decrypt a frame"):
         FrameOpener(KEY).open(bytes(sealed))
 
 

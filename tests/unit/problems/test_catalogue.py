@@ -83,7 +83,7 @@ def test_problem_without_a_command_has_that_of_its_cause():
 
 @pytest.mark.parametrize(("members", "text"), [("a", "a is"), ("ab", "a and b are"), ("abc", "a, b and c are")])
 def test_lists_are_rendered_as_english(members, text):
-    assert str(ReadyToBegin(tuple(members))) == f"{text} ready to begin"
+    assert str(ReadyToBegin(tuple(members))) == f"{text} ready for activation"
 
 
 def test_error_keeps_the_problem_that_it_was_raised_with():

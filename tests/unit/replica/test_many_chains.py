@@ -75,7 +75,7 @@ def test_key_is_refused_under_a_second_name(tmp_path, first, second, guards_betw
     index = GuardIndex()
     for key_id in ("other", first, *(f"c-{number}" for number in range(guards_between))):
         create_guard(tmp_path, key_id, index)
-    with pytest.raises(GuardRefusedError, match=f"{second} has the key of {first}"):
+    with pytest.raises(GuardRefusedError, match=f"{second} uses the same key as {first}"):
         create_guard(tmp_path, second, index)
 
 
@@ -84,7 +84,7 @@ def test_guard_that_was_moved_aside_still_blocks_a_second_name(tmp_path):
     files = create_guard(tmp_path, "net", index)
     create_guard(tmp_path, "other", index)
     files.path.parent.rename(files.home.data_dir / "old")
-    with pytest.raises(GuardRefusedError, match="net#2 has the key of net"):
+    with pytest.raises(GuardRefusedError, match="net#2 uses the same key as net"):
         create_guard(tmp_path, "net#2", index)
 
 

@@ -92,7 +92,7 @@ def test_named_key_overrides_the_configured_one_and_drops_its_state(operator, tm
     named = softsign(tmp_path / "named", SECOND)
     shown = operator.run("import", str(config), str(named), "--out", str(tmp_path / "homes")).out
     assert f"validator    {SECOND.address}" in shown
-    assert f"(validator {FIRST.address}) and its state, because another key was named" in shown
+    assert f"(validator {FIRST.address}) and its state, because a different key was specified" in shown
     assert ("900" in shown.replace(str(tmp_path), ""), "--from STATE_FILE" in shown) == (False, True)
 
 
@@ -158,7 +158,7 @@ def two_chains(tmp_path):
 
 
 def test_named_key_is_not_given_to_every_chain(operator, two_chains, tmp_path):
-    assert "which of a-1, b 1 this key is for" in operator.run("import", two_chains, str(tmp_path / "2")).refused
+    assert "which of a-1, b 1 this key belongs to" in operator.run("import", two_chains, str(tmp_path / "2")).refused
 
 
 def test_each_chain_gets_its_rpc_by_the_advice_of_the_refusal(operator, two_chains, tmp_path):
@@ -184,9 +184,9 @@ def test_configuration_in_json_is_not_taken_for_a_state(operator, tmp_path, name
 
 ALIASES = "a0: &a0 [x, x]\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(40))
 BOMBS = {
-    "dotted key": ("tmkms.toml", "a" + ".a" * 30_000 + "=1", "line 1 has a name of more than 32 dotted parts"),
-    "quoted parts": ("tmkms.toml", "\n[a" + ' . "\\"."' * 9_000 + "]", "line 2 has a name of more than 32"),
-    "YAML aliases": ("config.yaml", f"{ALIASES}raft_addr: x\nhttp_addr: *a40", "once its aliases are expanded"),
+    "dotted key": ("tmkms.toml", "a" + ".a" * 30_000 + "=1", "line 1 has a key with more than 32 dotted parts"),
+    "quoted parts": ("tmkms.toml", "\n[a" + ' . "\\"."' * 9_000 + "]", "line 2 has a key with more than 32"),
+    "YAML aliases": ("config.yaml", f"{ALIASES}raft_addr: x\nhttp_addr: *a40", "remove its YAML aliases"),
 }
 
 

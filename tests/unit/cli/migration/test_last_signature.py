@@ -48,20 +48,20 @@ def test_a_partial_signature_of_one_cosigner_counts(tmp_path):
 def test_a_home_without_a_state_does_not_count(tmp_path):
     shutil.copytree(SIGNERS / "cometkms", tmp_path / "c")
     (tmp_path / "c" / "node-1" / "priv" / "priv_validator_state.json").unlink()
-    with pytest.raises(OperatorError, match="only some homes of"):
+    with pytest.raises(OperatorError, match="not every home of"):
         last(tmp_path / "c")
 
 
 @pytest.mark.parametrize("home", ["cometkms/node-1", "horcrux-2of3/cosigner_1"])
 def test_one_home_is_not_enough_if_another_may_be_newer(home):
-    with pytest.raises(OperatorError, match="only some homes of"):
+    with pytest.raises(OperatorError, match="not every home of"):
         last(SIGNERS / home)
 
 
 def test_a_state_at_height_0_shows_nothing():
     found = last(SIGNERS / "cometkms" / "node-2" / "priv" / "priv_validator_state.json")
     assert found.state.hrs == NEVER
-    assert "does not show what was signed" in found.where
+    assert "does not show what has been signed" in found.where
 
 
 def test_the_paths_of_a_container_are_found_beside_its_configuration(tmp_path):
@@ -88,7 +88,7 @@ def test_a_key_file_instead_of_a_state_is_named():
 
 @pytest.mark.parametrize("signer", ["tmkms", "cosmos-kms", "cometkms", "horcrux-single", "horcrux-2of3"])
 def test_the_state_beside_another_key_is_refused(signer):
-    with pytest.raises(OperatorError, match="is another key"):
+    with pytest.raises(OperatorError, match="is a different key"):
         last(SIGNERS / signer, pub_key=OTHER_KEY.pub_key)
 
 
@@ -102,7 +102,7 @@ def test_a_state_without_signature_or_key_proves_nothing(tmp_path):
 
 
 def test_files_of_no_signer_are_refused(tmp_path):
-    with pytest.raises(OperatorError, match="has no complete file"):
+    with pytest.raises(OperatorError, match="does not contain a complete signer file"):
         last(tmp_path)
     with pytest.raises(OperatorError, match="no such file"):
         last(tmp_path / "state.json")

@@ -30,12 +30,12 @@ def test_a_leaf_proves_the_identity_that_issued_it():
 
 def test_a_leaf_that_names_another_identity_proves_nothing():
     forged = make_leaf(replace(identity(), public_key=identity().public_key))
-    with pytest.raises(PeerError, match="its signature is not the issuer's"):
+    with pytest.raises(PeerError, match="it was not signed by its issuer"):
         issuer_of(certificate_of(forged.pem))
 
 
 def test_an_anchor_is_no_proof():
-    with pytest.raises(PeerError, match="its signature is not the issuer's"):
+    with pytest.raises(PeerError, match="it was not signed by its issuer"):
         issuer_of(anchor_for(identity().public_key))
 
 
@@ -45,7 +45,7 @@ def test_an_invalid_certificate_is_an_error_of_the_peer(data):
         issuer_of(data)
     # Not the parser's own message.
     assert str(refused.value) == (
-        "the certificate is none of a cmkms replica: it is damaged, or its issuer's name is no public key"
+        "the certificate does not belong to a cmkms replica: it is corrupt, or its issuer name is not a public key"
     )
 
 
@@ -54,7 +54,7 @@ def test_a_certificate_that_the_parser_warns_of_is_refused_without_output_on_std
     data = bytearray(certificate_of(make_leaf(identity()).pem))
     serial = data.index(b"\x02\x01\x02\x02") + len(b"\x02\x01\x02\x02") + 1  # behind the version and a length
     data[serial] |= 0x80
-    with pytest.raises(PeerError, match="it is damaged"):
+    with pytest.raises(PeerError, match="it is corrupt"):
         issuer_of(bytes(data))
 
 
@@ -67,7 +67,7 @@ def test_a_private_key_is_neither_printed_nor_copied():
     leaf = make_leaf(identity())
     assert "PRIVATE" not in repr(leaf)
     for copying in (pickle.dumps, copy.copy, copy.deepcopy):
-        with pytest.raises(TypeError, match="not pickled or copied"):
+        with pytest.raises(TypeError, match="cannot be pickled or copied"):
             copying(leaf)
 
 

@@ -65,7 +65,7 @@ async def test_a_stop_sends_a_goodbye_and_is_quick():
         assert time.monotonic() - before < within(0.2)
         for other in (one, two):
             await eventually(partial(other.count, "down", "node-2"))
-            assert ("node-2", LinkState.LEFT, "stopped in good order") in other.connections
+            assert ("node-2", LinkState.LEFT, "shut down gracefully") in other.connections
             assert ("node-2", Goodbye()) in other.messages
 
 
@@ -97,7 +97,7 @@ async def test_a_replica_retries_to_listen(monkeypatch):
     one, two = cluster()
     another = socket.create_server((two.address.host, two.address.port))
     async with running(one, two):
-        await eventually(lambda: two.has_reported("another process listens there"))
+        await eventually(lambda: two.has_reported("another process is listening on it"))
         assert not one.connected()
         another.close()
         await eventually(lambda: one.connected() and two.connected())

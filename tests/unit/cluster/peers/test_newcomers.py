@@ -76,7 +76,7 @@ async def test_under_a_known_id_it_is_accepted_once_it_is_in_the_roster(three):
     second.peers += (replace(line, pin=identity().public_key.hex()),)
     async with running(*three):
         await eventually(lambda: first.connected() == {second.me, new.me})
-        await eventually(lambda: second.has_reported("does not have the fingerprint that the peer list has for node-2"))
+        await eventually(lambda: second.has_reported("does not match the fingerprint for node-2 in the peer list"))
         assert second.connected() == {first.me}
         second.net.set_signers(roster_of(new))
         await eventually(lambda: second.connected() == {first.me, new.me})

@@ -14,18 +14,18 @@ from tests.unit.cluster.peers.caller import Caller
 DIFFERENCES = {
     "ttl_ms": (
         lambda _: 150,
-        "default_ttl differs: node-1 has 150 ms, node-0 has 400 ms",
-        "default_ttl differs: node-0 has 400 ms, node-1 has 150 ms",
+        "default_ttl differs: node-1 has 150 ms, but node-0 has 400 ms",
+        "default_ttl differs: node-0 has 400 ms, but node-1 has 150 ms",
     ),
     "peers": (
         lambda peers: (*peers, replace(peers[1], id="node-2", pin="ab" * 32)),
-        "the peer lists differ: node-1 has node-0, node-1, node-2, node-0 has node-0, node-1",
-        "the peer lists differ: node-0 has node-0, node-1, node-1 has node-0, node-1, node-2",
+        "the peer lists differ: node-1 has node-0, node-1, node-2, but node-0 has node-0, node-1",
+        "the peer lists differ: node-0 has node-0, node-1, but node-1 has node-0, node-1, node-2",
     ),
     "versions": (
         lambda _: (2, 3),
-        "no protocol version in common: node-1 speaks 2 to 3, node-0 speaks 1",
-        "no protocol version in common: node-0 speaks 1, node-1 speaks 2 to 3",
+        "no protocol version in common: node-1 supports 2 to 3, but node-0 supports 1",
+        "no protocol version in common: node-0 supports 1, but node-1 supports 2 to 3",
     ),
 }
 """By field of node-1: its change, and the reports of node-0 and node-1."""
@@ -63,14 +63,17 @@ async def declined(hello, one, two):
 async def test_the_id_of_another_member_is_refused():
     one, _, three = cluster(3)
     why = await declined(replace(one.hello(), member_id="node-1"), one, three)
-    assert "the replica with the identity of node-0 calls itself node-1: ids or fingerprints are mixed up" in why
+    assert "the replica with the identity of node-0 claims to be node-1: either IDs or fingerprints are mixed up" in why
 
 
 async def test_other_fingerprints_are_refused():
     one, two = cluster()
     theirs = tuple(replace(member, pin="ab" * 32) for member in one.hello().members)
     why = await declined(replace(one.hello(), members=theirs), one, two)
-    assert f"the fingerprints of node-0 differ: node-0 has {'ab' * 32}, node-1 has {one.pin}; 'cmkms identity" in why
+    assert (
+        f"the fingerprints for node-0 differ: node-0 has {'ab' * 32}, but node-1 has {one.pin}; run 'cmkms identity"
+        in why
+    )
 
 
 async def test_a_newer_release_that_still_speaks_our_version_connects():

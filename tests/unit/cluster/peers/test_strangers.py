@@ -17,10 +17,10 @@ from tests.support.peer_replica import cluster, identity, running
 from tests.support.timeouts import eventually
 from tests.unit.cluster.peers.caller import Caller, GoneError, issued_by_a_leaf, without_certificate
 
-NO_CERTIFICATE = ("127.0.0.1", "it has no certificate, so it is no replica")
+NO_CERTIFICATE = ("127.0.0.1", "it presented no certificate, so it is not a replica")
 NO_MEMBER = (
     "127.0.0.1",
-    "its certificate proves no identity that is known: another cluster's replica, or a wrong fingerprint",
+    "its certificate does not match any known identity; it belongs to another cluster, or a fingerprint is wrong",
 )
 
 
@@ -104,7 +104,7 @@ async def test_a_frame_that_is_too_long_is_refused_by_its_header():
         caller = await Caller.greeted(one, two)
         await caller.send(struct.pack(">I", MAX_FRAME_BYTES + 1))
         await caller.wait_closed()
-        assert two.has_reported(f"a frame of {MAX_FRAME_BYTES + 1} bytes was announced")
+        assert two.has_reported(f"invalid frame length of {MAX_FRAME_BYTES + 1} bytes")
         await still_serves(one, two)
 
 
@@ -114,7 +114,7 @@ async def test_a_message_before_the_hello_is_refused():
         caller = await Caller.with_identity(one.identity, two)
         await caller.send_message(Goodbye())
         await caller.wait_closed()
-        assert two.has_reported("its first message is no hello")
+        assert two.has_reported("its first message was not a hello")
         assert two.messages == []
 
 
@@ -131,7 +131,7 @@ async def test_a_peer_that_does_not_read_is_disconnected_and_costs_bounded_memor
             await asyncio.sleep(0.02)
             assert sent < 64
         caller.close()
-        assert two.has_reported("it does not read what it is sent")
+        assert two.has_reported("it has stopped reading from the connection")
         await still_serves(one, two)
 
 

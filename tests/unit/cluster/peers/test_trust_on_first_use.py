@@ -14,7 +14,7 @@ from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from tests.support.peer_replica import cluster, identity, meshed, running, with_pin
 from tests.support.timeouts import eventually
 
-OTHER_KEY = "another consensus key, or none: compare `cmkms key show`"
+OTHER_KEY = "a different consensus key, or none; compare the output of `cmkms key show`"
 
 
 def new_key():
@@ -55,7 +55,7 @@ async def test_an_operator_has_to_confirm_a_new_identity_under_an_old_id(renewed
         new.identity = identity()
         await new.start()
         await eventually(lambda: left.has_reported(f"`cmkms identity forget {new.me}`"))
-        await eventually(lambda: new.has_reported(f'{left.me} declines: "{new.me} has another identity than before'))
+        await eventually(lambda: new.has_reported(f'{left.me} declined the session: "the identity of {new.me} has changed'))
         assert not left.connected()
         assert new.count("up", left.me) == 1
         left.home.known_peer_file(new.me).unlink()
@@ -69,7 +69,7 @@ async def test_a_bound_identity_survives_a_restart():
         pass
     two.identity = identity()
     async with running(one.restarted(), two):
-        await eventually(lambda: two.has_reported("node-1 has another identity than before"))
+        await eventually(lambda: two.has_reported("the identity of node-1 has changed"))
 
 
 async def test_replicas_that_have_met_connect_without_the_consensus_key():
@@ -97,7 +97,7 @@ async def test_a_fingerprint_takes_precedence_over_the_consensus_key():
     one.peers = with_pin(one.peers, "node-2", identity().public_key.hex())
     async with running(one, two, three):
         await eventually(lambda: one.connected() == {"node-1"} and three.connected() == {"node-1"})
-        await eventually(lambda: one.has_reported("does not have the fingerprint that the peer list has for node-2"))
+        await eventually(lambda: one.has_reported("does not match the fingerprint for node-2 in the peer list"))
 
 
 async def test_a_copied_home_is_named():
@@ -105,7 +105,9 @@ async def test_a_copied_home_is_named():
     two.identity = one.identity
     async with running(one, two):
         await eventually(
-            lambda: one.has_reported("has the identity of node-0: the address is its own, or its home was copied")
+            lambda: one.has_reported(
+                "has the identity of node-0: either that is this replica's own address, or its home was copied"
+            )
         )
 
 
@@ -114,7 +116,7 @@ async def test_mixed_up_addresses_are_named():
     there = {"node-1": three.address, "node-2": two.address}
     one.peers = tuple(replace(peer, addr=there.get(peer.id, peer.addr)) for peer in one.peers)
     async with running(one, two, three):
-        await eventually(lambda: one.has_reported(f"node-2 answers at {three.address}, where the peer list has node-1"))
+        await eventually(lambda: one.has_reported(f"node-2 responded at {three.address}, but the peer list has node-1"))
 
 
 async def test_the_first_bound_identity_stays_even_if_another_session_began_before():
@@ -124,7 +126,7 @@ async def test_the_first_bound_identity_stays_even_if_another_session_began_befo
         slow.key = two.identity.public_key
         one.net.identify(slow, "node-1")
         TrustOnFirstUse(one.home, ()).bind("node-1", identity().public_key)
-        with pytest.raises(PeerError, match="node-1 has another identity than before"):
+        with pytest.raises(PeerError, match="the identity of node-1 has changed"):
             one.net.established(slow, two.hello())
         assert one.events == []
 
@@ -134,5 +136,5 @@ async def test_a_damaged_binding_is_refused_by_its_name():
     path = one.home.known_peer_file("node-1")
     path.parent.mkdir()
     path.write_text("node-1")
-    with pytest.raises(OperatorError, match="expected the 64 hex digits of node-1's identity; remove the file"):
+    with pytest.raises(OperatorError, match=r"expected node-1's identity as 64 hex digits\. If you remove the file"):
         await one.start()

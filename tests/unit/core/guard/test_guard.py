@@ -41,6 +41,6 @@ class TestTheFile:
             replace(last, sequence=last.sequence + 1, nonce=bytes(16)),
             replace(last, sequence=last.sequence + 1, roster_id=NO_ROSTER),
         ):
-            with pytest.raises(BrokenInvariantError, match="is not written: "):
+            with pytest.raises(BrokenInvariantError, match="refusing to write the guard "):
                 file.write(wrong)
         assert bytes(lives.disk.media[GUARD].platter) == before

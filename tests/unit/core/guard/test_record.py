@@ -73,7 +73,7 @@ def test_every_field_survives_a_round_trip_at_its_limits(one):
     ids=["chain id", "chain id in bytes, not letters", "member id", "sign-bytes"],
 )
 def test_a_value_that_is_too_long_is_refused_and_never_cut(one):
-    with pytest.raises(RecordTooLargeError, match="does not fit"):
+    with pytest.raises(RecordTooLargeError, match="record allows at most"):
         encode_record(one)
 
 

@@ -258,7 +258,10 @@ class TestAnApproval:
 
     def test_makes_no_roster_of_machines_that_share_an_id(self):
         d = replace(member("d"), id="b")
-        self.refuses("no plan", ApprovedPlan(Plan((*members("ab"), d), 2), approved("abd", by="a").approvals))
+        self.refuses(
+            "proposed membership is invalid",
+            ApprovedPlan(Plan((*members("ab"), d), 2), approved("abd", by="a").approvals),
+        )
 
 
 def elected(roster, before, by="ab", ballot=2):
@@ -285,7 +288,7 @@ class TestTheProof:
 
     def test_never_leads_to_an_earlier_or_unrelated_roster(self):
         for known in (self.THIRD, ACD):
-            with pytest.raises(RosterError, match="nothing follows"):
+            with pytest.raises(RosterError, match="no successor of"):
                 follow(known, [elected(ABD, ABC), elected(self.THIRD, ABD)])
 
     def test_is_checked_against_the_roster_that_the_guard_knows(self):

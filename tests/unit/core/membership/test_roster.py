@@ -50,7 +50,7 @@ class TestWhoMayFollow:
 
     def test_with_key_shares_a_change_needs_the_remaining_members(self):
         shared = replace(ABC, epoch=NEW_EPOCH)
-        with pytest.raises(RosterError, match="members are there that stay"):
+        with pytest.raises(RosterError, match="too few of the remaining members"):
             may_follow(shared, 2, stated(a=at(5), c=at(5)), ABD)
         assert may_follow(shared, 2, stated(a=at(5), c=at(5)), ACD).members == ACD.members
 
@@ -99,7 +99,7 @@ class TestALostGuard:
 
     def test_a_new_file_may_not_vote_if_two_of_three_sign(self):
         a, c = stated(a=at(5), c=Watermark(NEVER))
-        with pytest.raises(RosterError, match="lost their guard"):
+        with pytest.raises(RosterError, match="lost their guards"):
             may_follow(ABC, 2, [a, replace(c, forgot=True)], ABD)
 
 
@@ -123,7 +123,7 @@ class TestWhereItBegins:
 
     def test_a_guard_far_above_all_others_needs_a_witness(self):
         far = at(7 + FAR, b"y")
-        with pytest.raises(RosterError, match="bring back one more replica"):
+        with pytest.raises(RosterError, match="bring one more replica online"):
             where_it_begins(3, 2, [at(6, b"x"), far])
         assert where_it_begins(3, 2, [at(6, b"x"), far], signed=hrs(7)) == far
         assert where_it_begins(3, 2, [at(6, b"x"), far, at(6, b"x")]) == at(6, b"x")
@@ -160,7 +160,7 @@ class TestAChangeOfAnOlderRelease:
     def test_its_members_follow_if_most_guards_may_have_moved(self):
         a, b, c = stated(a=at(5), b=at(5), c=at(5))
         for other in (ACD, ABC.renewed):
-            with pytest.raises(RosterError, match="a change to a, b, d: approve"):
+            with pytest.raises(RosterError, match="a membership change to a, b, d; approve"):
                 may_follow(ABC, 2, [self.moved(a, ABD), b], other)
         assert may_follow(ABC, 2, [self.moved(a, ABD), b, c], ACD).members == ACD.members
 
@@ -172,7 +172,7 @@ class TestAChangeOfAnOlderRelease:
     def test_two_unfinished_changes_need_one_more_guard(self):
         a, b, c = stated(a=at(5), b=at(5), c=at(5))
         reported = [self.moved(a, ABD), self.moved(b, ACD)]
-        with pytest.raises(RosterError, match="two changes"):
+        with pytest.raises(RosterError, match="two different membership changes"):
             may_follow(ABC, 2, reported, ACD)
         assert may_follow(ABC, 2, [*reported, self.moved(c, ACD)], ACD).members == ACD.members
 

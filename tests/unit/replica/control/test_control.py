@@ -56,7 +56,7 @@ async def test_a_request_is_answered(served, name):
 
 
 async def test_a_missing_field_of_another_release_is_a_clear_error(served):
-    with pytest.raises(UnavailableError, match="of another release, and does not report 'status'"):
+    with pytest.raises(UnavailableError, match="from a different release and does not report 'status'"):
         await served.ask(GetStatus())
 
 
@@ -69,8 +69,8 @@ async def test_refusal_reaches_the_client_and_is_not_reported_as_a_bug(served):
 @pytest.mark.parametrize(
     ("line", "reason"),
     [
-        (b"[]", "one JSON object"),
-        (b'{"do": 1}', "what to do"),
+        (b"[]", "a JSON object on a single line"),
+        (b'{"do": 1}', "must be strings"),
         (b'{"do": "open"}', "`height`"),
         (b'{"do": "plan", "members": "a"}', "$.members"),
     ],

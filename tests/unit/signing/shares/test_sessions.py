@@ -47,7 +47,7 @@ def test_a_key_stays_the_same_on_other_machines():
     assert {*new} == {*"def"}
     assert ED25519.base(secret_of(new, "d", "f")) == seed.verify_key.encode()
     assert [new[name].index for name in "def"] == [4, 5, 6]
-    with pytest.raises(ValueError, match="takes 4"):
+    with pytest.raises(ValueError, match="requires 4"):
         plan_next(CONTEXT, 0, six["f"], 3, [*"def"], [*"def"], 2)
     # Shares of two epochs cannot be combined.
     mixed = {six["d"].index: six["d"].secret_share, new["e"].index: new["e"].secret_share}
@@ -72,7 +72,7 @@ def test_a_damaged_epoch_is_refused():
     assert decode_epoch(data) == epoch
     assert epoch.secret_share.hex() not in repr(epoch)
     for damaged in (data[:-9], data.replace(b'"threshold": 2', b'"threshold": 1'), b"[]", b"", b"[" * 100_000):
-        with pytest.raises(ValueError, match="damaged"):
+        with pytest.raises(ValueError, match="corrupt"):
             decode_epoch(damaged)
 
 
@@ -86,7 +86,7 @@ def test_an_impossible_plan_is_refused():
         {"group_key": bytes(32)},
         {"dealers": plan.dealers[:1] * 2},
     ):
-        with pytest.raises(PeerProtocolError, match="cannot be"):
+        with pytest.raises(PeerProtocolError, match="the plan has invalid"):
             PLAN.unpack(PLAN.write(replace(plan, **fault)))
     leaver = DealingSession(ED25519, plan_next(CONTEXT, 0, OLD["a"], 2, ["a", "b"], ["b", "c"], 2), "a", OLD["a"])
     member = DealingSession(ED25519, leaver.plan, "b", OLD["b"])
