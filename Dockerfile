@@ -1,16 +1,16 @@
-# Image of one cmkms replica: only the locked dependencies and the package, no pip, no compiler, no shell needed.
-# On one base one commit gives one digest: buildah build --timestamp 0 (in Docker's own format the same layers).
+# Container image for a cmkms replica. It needs only the package and its locked dependencies: no pip, compiler or shell.
+# Builds are reproducible: `buildah build --timestamp 0` yields the same digest (or, in Docker's format, the same layers).
 #
 #   docker build -t cmkms .
-#   docker run --rm -it -v cmkms:/var/lib/cmkms cmkms init --alone
+#   docker run --rm -it -v cmkms:/var/lib/cmkms cmkms init --standalone
 #   docker run -d --name cmkms --restart=always --read-only --cap-drop=ALL --security-opt=no-new-privileges \
 #       --ulimit core=0 --network=host --ipc=host -v cmkms:/var/lib/cmkms cmkms
 #
-# Three of them: configs/compose.yaml on one engine, configs/kubernetes. Each replica has a volume of its own.
-# The home must be a volume: the guard refuses the overlay file system of a container, which forgets.
-# Where no engine runs, tests/packaging/dockerfile_steps.py runs the steps below one by one in a chroot.
+# For a cluster, see configs/compose.yaml or configs/kubernetes. Each replica needs its own volume for its home, because
+# the guard refuses to run on a container's ephemeral overlay file system.
+# Without a container runtime, tests/packaging/dockerfile_steps.py runs the steps below in a chroot.
 
-# By digest, so that one commit gives one image. Each release takes the newest one of that tag (CONTRIBUTING.md).
+# Pinned by digest for reproducibility, and updated for each release (see CONTRIBUTING.md).
 ARG BASE_IMAGE=python:3.13-slim-bookworm@sha256:a5a7017efc5969e00ae2b91c8eb0631049a569652aa4ffc4501769049ae45c72
 
 FROM ${BASE_IMAGE} AS build
@@ -19,7 +19,7 @@ WORKDIR /src
 COPY requirements/build.txt requirements/runtime.txt requirements/
 RUN python3 -m venv /opt/build
 RUN /opt/build/bin/python -m pip install --require-hashes --only-binary :all: -r requirements/build.txt
-# Wheels, all by hash; pysyncobj has none, and gets one from its source by the setuptools of build.txt.
+# Install hash-pinned wheels. pysyncobj has none, so it is built from source with the setuptools in build.txt.
 RUN /opt/build/bin/python -m pip wheel --require-hashes --only-binary :all: --no-binary pysyncobj --no-build-isolation \
     --wheel-dir /dist -r requirements/runtime.txt
 COPY pyproject.toml README.md LICENSE ./
@@ -28,12 +28,12 @@ RUN /opt/build/bin/python -m hatchling build --target wheel --directory /dist
 RUN python3 -m venv /opt/cmkms
 RUN /opt/cmkms/bin/python -m pip install --no-compile --no-index --find-links /dist 'cmkms[pkcs11,secrets]'
 RUN /opt/cmkms/bin/python -m pip uninstall --yes setuptools pip
-# The root is read-only when it runs: what Python would write beside its modules is written now, without their times.
+# The root file system is read-only at run time, so compile the bytecode now, without timestamps.
 RUN /opt/cmkms/bin/python -m compileall -q --invalidation-mode unchecked-hash /opt/cmkms/lib
 RUN /opt/cmkms/bin/cmkms version
 
 FROM ${BASE_IMAGE}
-# A number needs no entry in /etc/passwd, and only of a number can Kubernetes check runAsNonRoot.
+# A numeric user needs no entry in /etc/passwd, and lets Kubernetes verify runAsNonRoot.
 RUN install -d -o 65532 -g 65532 -m 0700 /var/lib/cmkms
 COPY --from=build /opt/cmkms /opt/cmkms
 ENV PATH=/opt/cmkms/bin:/usr/local/bin:/usr/bin:/bin \
@@ -44,11 +44,11 @@ ENV PATH=/opt/cmkms/bin:/usr/local/bin:/usr/bin:/bin \
 USER 65532:65532
 WORKDIR /var/lib/cmkms
 VOLUME ["/var/lib/cmkms"]
-# 8080: health, status, metrics. 9430: the other replicas.
+# 8080 serves the health check, status and metrics, and 9430 is the peer port.
 EXPOSE 8080 9430
 STOPSIGNAL SIGTERM
-# Says only that the event loop lives: whether the replica can sign is /status' and /metrics' to tell. It finds a replica by
-# its home, a relay by its --http-addr, and a key server at its usual port; for another one, set HEALTHCHECK_URL.
+# This only checks that the event loop is alive; /status and /metrics report whether the replica can sign. It probes a replica
+# through its home, a relay at its --http-addr and a key server on its default port. Set HEALTHCHECK_URL to override that.
 HEALTHCHECK --interval=10s --timeout=3s --start-period=5s --retries=3 CMD ["python3", "-m", "cmkms.alive"]
 ENTRYPOINT ["cmkms"]
 CMD ["start"]

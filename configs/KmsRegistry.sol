@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.20;
 
-/// The operators of a KMS, for `cmkms kms-server --rpc-url URL --registry ADDRESS`. Any contract that has
-/// `getNodeInfos()` in this form will do; this one lets its owner list them.
+/// A registry of key servers for `cmkms kms-server --rpc-url URL --registry ADDRESS`. Any contract with this
+/// `getNodeInfos()` signature works; in this one, the owner maintains the list.
 contract KmsRegistry {
     struct NodeInfo {
-        uint256 id; // --node-id, never another operator's again
-        string url; // where its server is reached
-        bytes32 publicKey; // Ed25519, as the server says at its start
+        uint256 id; // the server's --node-id, which must never be reused
+        string url; // the server's URL
+        bytes32 publicKey; // its Ed25519 identity key, as logged at startup
     }
 
     address public immutable owner = msg.sender;

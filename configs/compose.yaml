@@ -1,38 +1,38 @@
-# Three replicas on one engine: to try a cluster out. One engine is one machine, so this survives the death of a
-# process, not of the machine; for three hosts see the end.
+# A three-replica cluster on one Docker host, for evaluation. It survives the failure of a process, but not of the host.
+# For a deployment on three hosts, see the end of this file.
 #
 #   docker build -t cmkms .
 #   install -d -o 65532 -g 65532 -m 0700 homes
 #   docker run --rm -v "$PWD/homes:/homes" cmkms cluster init --out /homes \
-#       --node node-0=node-0:9430 --node node-1=node-1:9430 --node node-2=node-2:9430 \
+#       --replica node-0=node-0:9430 --replica node-1=node-1:9430 --replica node-2=node-2:9430 \
 #       --raft-addr :9430 --http-addr :8080 --chain-id testnet-1 --validator-addr tcp://validator:26659
-#   # put the same priv_validator_key.json into priv/ of every home (owner 65532, mode 0600); then
+#   # copy the same priv_validator_key.json into priv/ in every home (owner 65532, mode 0600), then:
 #   docker compose -f configs/compose.yaml --project-directory . up -d
-#   # once the old signer is stopped; a new key: --never-signed
-#   docker compose -f configs/compose.yaml --project-directory . exec node-0 cmkms cluster begin --above now
+#   # once the old signer is stopped (for a new key, use --never-signed):
+#   docker compose -f configs/compose.yaml --project-directory . exec node-0 cmkms cluster activate --above now
 #
-# Each replica has a home of its own. Never let two share one, never `--scale` a replica, never put a home back from a
-# snapshot: a guard from yesterday does not know what was signed today. The home must lie on a local disk: the guard
-# refuses a container's own file system, and network volumes.
+# Each replica needs its own home. Never share a home, `--scale` a replica or restore a home from a snapshot, because an old
+# guard does not know what has been signed since. The home must be on a local disk: the guard refuses to run on a container's
+# own file system or on a network volume.
 #
-# The node has to be on the network `signing` as `validator`, with priv_validator_laddr = "tcp://0.0.0.0:26659", and
-# nothing else but the replicas: CometBFT does not check who connects there.
+# Attach the node to the `signing` network as `validator`, with priv_validator_laddr = "tcp://0.0.0.0:26659". Keep everything
+# except the replicas off that network, because CometBFT does not authenticate its signer.
 
 name: cmkms
 
 x-replica: &replica
   image: cmkms
   restart: always
-  # Time to hand the leadership over; it takes well below a second.
+  # Allow time to transfer leadership, which takes well under a second.
   stop_grace_period: 5s
-  # /dev/shm outlives a restart of the container, so a replica need not ask the chain what it may have forgotten.
+  # Keep /dev/shm across container restarts, so that the guard does not have to be verified against the chain.
   ipc: host
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   ulimits:
     core: 0
-  # Memory and swap together: so nothing of the key is ever swapped out.
+  # Equal memory and swap limits disable swap, which keeps the key off the disk.
   mem_limit: 256m
   memswap_limit: 256m
   networks: [peers, signing]
@@ -52,10 +52,10 @@ services:
     ports: ["127.0.0.1:8082:8080"]
 
 networks:
-  # Between the replicas alone.
+  # For peer traffic only.
   peers:
     internal: true
   signing: {}
 
-# On three hosts: one of these services on each, with `network_mode: host` in the place of `networks` and `ports`, the
-# home of that host alone, and homes made with the hosts' own addresses (--node node-0=10.0.0.10:9430 ...).
+# On three hosts, run one of these services on each, with `network_mode: host` instead of `networks` and `ports`. Generate the
+# homes with the hosts' own addresses (--replica node-0=10.0.0.10:9430 ...), and copy only its own home to each host.

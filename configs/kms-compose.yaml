@@ -1,5 +1,5 @@
-# Three key servers for applications' secrets on one engine, to try them out (docs/secrets/README.md). One engine is one
-# machine, and who has it has every secret: for real, run one of these services on each of three machines.
+# Three key servers for application secrets on one Docker host, for evaluation (docs/secrets/README.md). Anyone who controls
+# that host can read every secret, so in production run each server on a separate host.
 #
 #   docker build -t cmkms .
 #   install -d -o 65532 -g 65532 -m 0700 kms-1 kms-2 kms-3
@@ -11,8 +11,8 @@
 #   docker compose -f configs/kms-compose.yaml --project-directory . up -d
 #   docker compose -f configs/kms-compose.yaml --project-directory . exec kms-1 cmkms kms-server wait
 #
-# Write your releases into kms/kms.toml then: the servers take the changed file while they run. For that, its folder is
-# mounted: a file that is mounted alone stays as it was when an editor writes another one in its place.
+# Then add your releases to kms/kms.toml, which the servers reload while running. The directory is mounted rather than the
+# file, because a single-file mount goes stale when an editor replaces the file.
 
 name: cmkms-kms
 
@@ -23,14 +23,14 @@ x-server: &server
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   ulimits: {core: 0, nofile: 4096}
-  # Memory and swap together: so no share is ever swapped out.
+  # Equal memory and swap limits disable swap, which keeps the share off the disk.
   mem_limit: 512m
   memswap_limit: 512m
 
 x-settings: &settings
   KMS_HOME: /var/lib/cmkms
   KMS_CONFIG: /etc/kms-server/kms.toml
-  # The master key is made as soon as all have met.
+  # Generate the master key as soon as all servers are connected.
   KMS_DKG_AT: "0"
   HEALTHCHECK_URL: http://127.0.0.1:8000/healthz
 

@@ -1,15 +1,15 @@
-# Three key servers for applications' secrets in one Kubernetes cluster (docs/secrets/README.md). Who runs the cluster has
-# every secret then: for key servers of several operators, each runs one pod in a cluster of their own.
+# Three key servers for application secrets in one Kubernetes cluster (docs/secrets/README.md). The cluster's administrators
+# can read every secret, so independent operators should each run one pod in their own cluster.
 #
-#   1. Name the image that you have built and pushed (Dockerfile), by its digest, in the place of `image: cmkms`. Then
+#   1. Build and push the image (see Dockerfile), replace `image: cmkms` with its digest, and run:
 #      kubectl apply -f kms-kubernetes.yaml
-#   2. Each pod prints what the configuration file has to say of it. Write all three entries into kms.toml:
+#   2. Each pod logs its entry for the shared configuration file. Collect all three in kms.toml:
 #      for n in 1 2 3; do kubectl -n kms logs kms-server-$n -c entry; done >kms.toml
 #   3. kubectl -n kms create configmap kms-server --from-file=kms.toml
-#      The pods start, and make the master key. Their volumes must never come back from a backup.
-#   4. For another release, edit kms.toml, and replace the ConfigMap. The servers see it within a minute or two:
+#      The pods start and generate the master key. Never restore their volumes from a backup.
+#   4. To change the releases, edit kms.toml and replace the ConfigMap. The servers reload it within a minute or two:
 #      kubectl -n kms create configmap kms-server --from-file=kms.toml --dry-run=client -o yaml | kubectl replace -f -
-#   5. For another image, run `kubectl apply` again, and then restart the pods one by one:
+#   5. To upgrade the image, run `kubectl apply` again, then restart the pods one at a time:
 #      for n in 1 2 3; do
 #          kubectl -n kms exec kms-server-$n -- cmkms kms-server wait --timeout 300 || break
 #          kubectl -n kms delete pod kms-server-$n
@@ -25,7 +25,7 @@ kind: Service
 metadata: {name: kms-server, namespace: kms, labels: {app.kubernetes.io/name: kms-server}}
 spec:
   clusterIP: None
-  # They have to find each other before any is ready.
+  # The servers must be able to find each other before any of them is ready.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: kms-server}
   ports:
@@ -44,10 +44,10 @@ metadata: {name: kms-server, namespace: kms, labels: {app.kubernetes.io/name: km
 spec:
   serviceName: kms-server
   replicas: 3
-  # The number of a pod is that of its key server, which begins at 1. Needs Kubernetes 1.28.
+  # Pod ordinals are the key servers' numbers, which start at 1. This requires Kubernetes 1.28.
   ordinals: {start: 1}
   podManagementPolicy: Parallel
-  # Another image restarts no pod by itself. RollingUpdate would take a second key server down while one is lost already.
+  # Do not restart pods automatically, because RollingUpdate would take down a second server while one is already down.
   updateStrategy: {type: OnDelete}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector: {matchLabels: {app.kubernetes.io/name: kms-server}}
@@ -78,7 +78,7 @@ spec:
             - {name: KMS_NODE_ID, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
             - {name: KMS_HOME, value: /volume/home}
             - {name: KMS_CONFIG, value: /etc/kms-server/kms.toml}
-            # The master key is made as soon as all have met.
+            # Generate the master key as soon as all servers are connected.
             - {name: KMS_DKG_AT, value: "0"}
           securityContext: &locked
             allowPrivilegeEscalation: false
@@ -102,7 +102,7 @@ spec:
             requests: {cpu: 250m, memory: 128Mi}
             limits: {memory: 512Mi}
       volumes:
-        # Not there at first: until kms.toml is, the server says what it needs, and is started again.
+        # The ConfigMap does not exist at first. Until it does, the server logs what it needs and is restarted.
         - {name: config, configMap: {name: kms-server, optional: true}}
   volumeClaimTemplates:
     - metadata:

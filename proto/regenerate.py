@@ -1,6 +1,6 @@
-"""Makes cmkms/privval/pb/ out of the .proto files beside this script; with --check it only compares.
+"""Generate cmkms/privval/pb/ from the .proto files in this directory, or compare the two with --check.
 
-Needs grpcio-tools in the version of the lock: another protoc writes another version into what it makes.
+This requires the locked version of grpcio-tools, because protoc embeds its version in the output.
 """
 
 from __future__ import annotations
@@ -18,23 +18,23 @@ PACKAGE = Path("cmkms/privval/pb")
 
 
 def generate(target: Path) -> None:
-    """Run protoc on every .proto file; the results lie in `target` as they lie in the repository."""
+    """Run protoc on every .proto file, writing the output to `target` in the repository's layout."""
     sources = [str(path.relative_to(PROTO_DIR)) for path in sorted((PROTO_DIR / PACKAGE).glob("*.proto"))]
     outputs = [f"-I{PROTO_DIR}", f"--python_out={target}", f"--pyi_out={target}"]
     if subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *outputs, *sources], check=False).returncode:
-        sys.exit("protoc failed; its words stand above")
+        sys.exit("protoc failed; see its output above")
     for stub in (target / PACKAGE).glob("*_pb2.pyi"):
-        # protoc leaves out the type arguments, which a strict type checker asks for.
+        # protoc omits the type arguments that strict type checking requires.
         stub.write_text(stub.read_text().replace("_Mapping]", "_Mapping[str, object]]"))
 
 
 def read_generated(root: Path) -> dict[str, str]:
-    """Return the generated files below `root` by name."""
+    """Return the generated files under `root` by name."""
     return {path.name: path.read_text() for path in sorted((root / PACKAGE).glob("*_pb2.py*"))}
 
 
 def check() -> int:
-    """Print how the checked-in files differ from what the .proto files give; 1 if they do, else 0."""
+    """Print a diff between the checked-in and generated files, and return 1 if they differ or 0 if not."""
     with tempfile.TemporaryDirectory() as scratch:
         generate(Path(scratch))
         wanted = read_generated(Path(scratch))
@@ -45,14 +45,13 @@ def check() -> int:
             print(line)
     if wanted == present:
         return 0
-    print(f"{PACKAGE} is not what proto/ gives: run `python proto/regenerate.py` and commit the result.")
+    print(f"{PACKAGE} is out of date; run `python proto/regenerate.py` and commit the result.")
     return 1
 
 
 def main() -> int:
-    """Entry point of the script."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--check", action="store_true", help="change nothing; exit with 1 if anything would change")
+    parser.add_argument("--check", action="store_true", help="only check; exit with 1 if anything would change")
     if parser.parse_args().check:
         return check()
     generate(REPOSITORY)

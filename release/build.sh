@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Builds what is shipped of the commit that is checked out, into the folder OUT. The same commit gives the same bytes.
-# usage: release/build.sh PYTHON OUT, with the absolute path of a Python that has what requirements/dev.txt says
+# Build the release artifacts for the current commit into the directory OUT. The build is reproducible.
+# usage: release/build.sh PYTHON OUT, where PYTHON is the absolute path of a Python with requirements/dev.txt installed
 set -Eeuo pipefail
-trap 'echo "release/build.sh: line $LINENO failed (exit code $?), and nothing was built: run the same command again" >&2' ERR
+trap 'echo "release/build.sh: line $LINENO failed (exit code $?) and nothing was built; run the same command again" >&2' ERR
 umask 022
 cd "$(dirname "$0")/.."
 
@@ -23,14 +23,14 @@ mkdir -p "$archive/wheels"
 
 pip() { "$python" -m pip --quiet --disable-pip-version-check "$@"; }
 
-# The entry of pysyncobj in the lock, or with "!" all others.
+# Print the lock's entry for pysyncobj or, with "!", all of the other entries.
 entries() { awk "/^[^ #]/ { ours = /^pysyncobj==/ } $1 ours" "$work/source/requirements/runtime.txt"; }
 
-# The wheels of others take minutes to fetch, and are kept for as long as the lock stays as it is.
+# Third-party wheels take minutes to download, so they are cached until the lock changes.
 entries ! >"$work/fetched.txt"
 fetched=${CMKMS_TEST_CACHE:-.cache}/wheels-$(sha256sum "$work/fetched.txt" | cut -c -16)
 if [ ! -d "$fetched" ]; then
-    echo "Fetching the packages of the lock for each Python and processor, once ..."
+    echo "Downloading the locked packages for each Python version and architecture (first build only) ..."
     for wanted in $pythons; do
         for processor in $processors; do
             pip download --no-deps --require-hashes --only-binary :all: --python-version "$wanted" \
@@ -44,16 +44,16 @@ if [ ! -d "$fetched" ]; then
 fi
 cp "$fetched"/*.whl "$archive/wheels"
 (cd "$archive/wheels" && sha256sum -- *.whl) | while read -r sum wheel; do
-    grep -q -- "--hash=sha256:$sum" "$work/fetched.txt" || { echo "$fetched/$wheel: is not in the lock" >&2 && exit 1; }
+    grep -q -- "--hash=sha256:$sum" "$work/fetched.txt" || { echo "$fetched/$wheel is not in the lock" >&2 && exit 1; }
 done
 
-# Two are built here. pysyncobj has no wheel: it gets one from its audited source.
+# Build two wheels here: our own, and one from pysyncobj's audited source, since it publishes none.
 entries '' >"$work/built.txt"
 pip wheel --no-cache-dir --no-deps --require-hashes --no-binary pysyncobj --no-build-isolation \
     --wheel-dir "$archive/wheels" -r "$work/built.txt"
 (cd "$work/source" && "$python" -m hatchling build --target wheel --directory "$archive/wheels" 2>/dev/null)
 
-# What pip installs from the archive: every package in it, by the hash of each of its wheels.
+# Write the requirements file that pip installs from the archive, with the hash of every wheel.
 (cd "$archive/wheels" && sha256sum -- *.whl) | awk -F '[ -]+' '
     $2 != last { printf "%s%s==%s", (last ? "\n" : ""), $2, $3; last = $2 }
     { printf " \\\n    --hash=sha256:%s", $1 }
@@ -68,7 +68,7 @@ done
 
 cp -r "$work/source"/{release/install.sh,configs,docs,README.md,LICENSE} "$archive"
 
-# The Debian package is the archive in other places: it runs install.sh, too.
+# The Debian package has the same contents as the archive in a different layout, and also runs install.sh.
 package=$work/package
 install -d "$package/DEBIAN" "$package/lib/systemd/system" "$package/usr/bin" "$package/usr/share/doc/cmkms"
 cp -r "$archive" "$package/usr/share/cmkms"
@@ -76,16 +76,16 @@ mv "$package/usr/share/cmkms/configs/"{cmkms,cmkms-relay,kms-server}.service "$p
 mv "$package/usr/share/cmkms/LICENSE" "$package/usr/share/doc/cmkms/copyright"
 ln -s /opt/cmkms/bin/cmkms "$package/usr/bin/cmkms"
 cp "$work/source/release/debian"/* "$package/DEBIAN"
-# Before the release come its trials: 0.1.0.dev7 and 0.1.0rc1 are 0.1.0~dev7 and 0.1.0~rc1 there.
+# Pre-releases must sort before the release, so 0.1.0.dev7 and 0.1.0rc1 become 0.1.0~dev7 and 0.1.0~rc1.
 debian_version=$(sed -E 's/\.?(a|b|rc|dev)([0-9]+)/~\1\2/' <<<"$version")
 control=$(<"$work/source/release/debian/control")
 control=${control/@VERSION@/"$debian_version"}
 control=${control/@SIZE@/"$(du -sk --apparent-size "$package/usr" | cut -f 1)"}
-# Whoever made the commit of the release.
+# The maintainer is the author of the release commit.
 control=${control/@MAINTAINER@/"$(git log -1 --format='%aN <%aE>')"}
 echo "$control" >"$package/DEBIAN/control"
 
-# Only whole files reach OUT.
+# Move the files into OUT only once they are complete.
 mkdir "$work/done"
 dpkg-deb --root-owner-group -Znone --build "$package" "$work/done/cmkms_${debian_version}_all.deb" >/dev/null
 tar --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -C "$work" -c "cmkms-$version" |

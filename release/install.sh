@@ -1,17 +1,17 @@
 #!/bin/sh
-# Installs this release without a network, beside those that are there, and then turns a link to it.
+# Install this release offline, next to any existing ones, and switch a symlink to it.
 #
-#   install.sh            as root: /opt/cmkms, the command cmkms, and the service cmkms with its home /var/lib/cmkms. If a
-#                         home is there that never ran, its replica is started; if none is, lay it there and run this again
-#   install.sh --upgrade  also restarts what runs here, replica or key server, if all others are well, and waits until
-#                         all are well again
-#   install.sh --relay USER WORDS...
-#                         as root, on the machine of a node that runs as USER: the service cmkms-relay, which is told
-#                         what `cmkms relay` is (docs/OPERATING.md). Without USER, after an upgrade, it is restarted
+#   install.sh            As root: install /opt/cmkms, the cmkms command and the cmkms service. If /var/lib/cmkms holds a
+#                         home that has never run, start its replica. If it is empty, copy a home there and run this again.
+#   install.sh --upgrade  Also restart this host's replica or key server, provided that all the others are healthy, and
+#                         wait until the cluster is healthy again.
+#   install.sh --relay USER OPTIONS...
+#                         As root, on the host of a node that runs as USER: install the cmkms-relay service with the given
+#                         `cmkms relay` options (docs/OPERATING.md). Without USER, upgrade and restart the existing relay.
 #   install.sh --kms-server NUMBER URL
-#                         as root: the service kms-server, a key server for applications' secrets (docs/secrets).
-#                         Prints what the configuration file of all key servers has to say of this one
-#   install.sh FOLDER     only the program, as any user: FOLDER/bin/cmkms
+#                         As root: install the kms-server service, a key server for application secrets (docs/secrets),
+#                         and print its entry for the shared configuration file.
+#   install.sh DIR        As any user: install only the program, as DIR/bin/cmkms.
 set -eu
 umask 022
 
@@ -23,9 +23,9 @@ home=/var/lib/cmkms
 relay=/var/lib/cmkms-relay
 secrets=/var/lib/kms-server
 settings=/etc/kms-server
-# sudo looks here on every system; on RHEL and its kin it does not look in /usr/local/bin.
+# This is in sudo's path everywhere, whereas /usr/local/bin is not on RHEL and its derivatives.
 command=/usr/bin/cmkms
-# The Go CometKMS has this name, too.
+# The Go CometKMS uses the same unit name.
 unit=/etc/systemd/system/cmkms.service
 
 fail() {
@@ -33,24 +33,24 @@ fail() {
     exit 1
 }
 
-# The system's own Python comes first: the service cannot run one that is in somebody's home.
+# Prefer the system's Python, because the service cannot run one from a user's home directory.
 find_python() {
     for python in ${PYTHON:-/usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11}; do
         "$python" -c 'import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null && return
     done
-    fail "needs Python 3.11 to 3.14 with its venv module: on Debian and Ubuntu, apt install python3-venv. If this system has only a newer Python, take a newer release"
+    fail "needs Python 3.11 to 3.14 with its venv module (on Debian and Ubuntu: apt install python3-venv). If this system only has a newer Python, use a newer release of cmkms"
 }
 
-# Its list of packages comes last into an environment: where that is, all is, unless the system has another Python since.
-# A replica may be running from it.
+# requirements.txt is copied last, so its presence marks a complete installation, unless the system's Python has changed.
+# A replica may be running from this directory.
 install_program() {
     if [ -e "$1/requirements.txt" ] && "$1/bin/cmkms" version >/dev/null 2>&1; then
         cmp -s "$here/requirements.txt" "$1/requirements.txt" ||
-            fail "$1 holds another build of $version; remove it first, if no replica runs from it"
+            fail "$1 contains a different build of $version; remove it first, provided that no replica is running from it"
         return
     fi
     find_python
-    # A replica that runs still loads modules from the folder of the Python that the system had before.
+    # Keep the directory after a Python upgrade, because a running replica still loads modules from it.
     [ ! -e "$1/lib/python$("$python" -c 'import sys; print("%d.%d" % sys.version_info[:2])')" ] || rm -rf "$1"
     "$python" -I -m venv "$1"
     "$1/bin/python" -I -m pip --isolated --disable-pip-version-check install --quiet --no-index --only-binary :all: \
@@ -66,7 +66,7 @@ turn_link() {
 
 all_well() { runuser -u cmkms -- "$program/bin/cmkms" cluster wait --home "$home" --all --timeout "$1"; }
 
-# Whether all key servers have a share. The release before may not have this command.
+# Check that every key server has a share, using the new release because the old one may lack this command.
 servers_well() (
     set -a
     KMS_CONFIG=$settings/kms.toml
@@ -74,16 +74,16 @@ servers_well() (
     exec "$program-$version/bin/cmkms" kms-server wait --timeout "$1"
 )
 
-# The Debian package has the unit and the command in places of its own. An operator's unit in /etc goes before either.
+# The Debian package installs the unit and the command itself. An operator's unit in /etc overrides both locations.
 install_unit() {
     if [ -e "$here/configs/$1.service" ]; then
         install -D -m 0644 "$here/configs/$1.service" "/usr/local/lib/systemd/system/$1.service"
-        # Some systems have a /usr that nobody can write to, except for /usr/local.
+        # On some systems /usr is read-only, except for /usr/local.
         ln -s "$program/bin/cmkms" "$command" 2>/dev/null || [ -e "$command" ] ||
             ln -s "$program/bin/cmkms" /usr/local/bin/cmkms 2>/dev/null || true
         for found in "$command" /usr/local/bin/cmkms; do
             [ ! -e "$found" ] || [ "$(readlink "$found")" = "$program/bin/cmkms" ] ||
-                echo "$found is another program, and stays; this one is $program/bin/cmkms"
+                echo "$found is a different program and was left in place; cmkms is at $program/bin/cmkms"
         done
     fi
     if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
@@ -93,16 +93,16 @@ make_service() {
     getent passwd cmkms >/dev/null ||
         useradd --system --user-group --home-dir "$home" --no-create-home --shell /usr/sbin/nologin cmkms
     install -d -o cmkms -g cmkms -m 0700 "$home"
-    # A home that root has laid there is the service's.
+    # If root copied the home here, hand it over to the service user.
     if [ "$(stat -c %u "$home/config.toml" 2>/dev/null)" = 0 ]; then chown -R cmkms:cmkms "$home"; fi
     install_unit cmkms
 }
 
-# It runs as the node's user, who may connect to the node's socket.
+# The relay runs as the node's user, which has access to the node's socket.
 make_relay() {
     user=$1
     shift
-    id "$user" >/dev/null 2>&1 || fail "--relay $user: no such user; name the one that the node runs as"
+    id "$user" >/dev/null 2>&1 || fail "--relay $user: no such user; specify the user that runs the node"
     "$program/bin/cmkms" relay --save --home "$relay" "$@"
     chown -R "$user:" "$relay"
     mkdir -p /etc/systemd/system/cmkms-relay.service.d
@@ -114,23 +114,23 @@ make_key_server() {
         useradd --system --user-group --home-dir "$secrets" --no-create-home --shell /usr/sbin/nologin kms-server
     install -d -o kms-server -g kms-server -m 0700 "$secrets"
     mkdir -p "$settings"
-    # The master key is made as soon as all key servers have met. Once it is there, the second line means nothing.
+    # KMS_DKG_AT=0 generates the master key as soon as all key servers are connected, and has no effect after that.
     [ -e "$settings/environment" ] || printf 'KMS_NODE_ID=%s\nKMS_DKG_AT=0\n' "$1" >"$settings/environment"
     install_unit kms-server
-    echo "Write this into the configuration file of all key servers:"
+    echo "Add this to the configuration file that all key servers share:"
     runuser -u kms-server -- "$program/bin/cmkms" kms-server entry --home "$secrets" --node-id "$1" --url "$2"
-    echo "Copy that file to $settings/kms.toml on each of them, and start them: systemctl enable --now kms-server"
+    echo "Copy that file to $settings/kms.toml on each server, and start them with: systemctl enable --now kms-server"
 }
 
 case $#${1:-} in
 0 | 1--upgrade | *--relay | 3--kms-server) ;;
 1-h | 1--help)
-    sed -n 's/^#   //p' "$0"
+    sed -n '2,/^set /s/^# \{0,1\}//p' "$0"
     exit
     ;;
-1 | 1-* | 1upgrade | [!1]*) fail "usage: install.sh [--upgrade | --relay USER WORDS... | --kms-server NUMBER URL | FOLDER]" ;;
+1 | 1-* | 1upgrade | [!1]*) fail "usage: install.sh [--upgrade | --relay USER OPTIONS... | --kms-server NUMBER URL | DIR]" ;;
 *)
-    if [ -e "$1" ] && [ ! -L "$1" ]; then fail "$1 is there already; name a folder that is to be made"; fi
+    if [ -e "$1" ] && [ ! -L "$1" ]; then fail "$1 already exists; specify a new directory"; fi
     mkdir -p "$(dirname "$1")"
     program=$(cd "$(dirname "$1")" && pwd)/$(basename "$1")
     install_program "$program-$version"
@@ -139,10 +139,10 @@ case $#${1:-} in
     ;;
 esac
 
-[ "$(id -u)" = 0 ] || fail "needs root; without it the program alone can be installed: install.sh FOLDER"
+[ "$(id -u)" = 0 ] || fail "needs root; to install only the program as another user, run: install.sh DIR"
 if [ "${1:-}" = --relay ]; then
     shift
-    [ $# != 0 ] || [ -e "$relay/config.toml" ] || fail "--relay USER WORDS...: what \`cmkms cluster init\` has printed"
+    [ $# != 0 ] || [ -e "$relay/config.toml" ] || fail "--relay USER OPTIONS...: pass the options that \`cmkms cluster init\` printed"
     install_program "$program-$version"
     turn_link "$program-$version" "$program"
     if [ $# != 0 ]; then make_relay "$@"; fi
@@ -150,7 +150,7 @@ if [ "${1:-}" = --relay ]; then
     if [ -d /run/systemd/system ]; then
         systemctl enable cmkms-relay
         systemctl restart cmkms-relay
-        echo "The relay runs: journalctl -u cmkms-relay"
+        echo "The relay is running. To see its log: journalctl -u cmkms-relay"
     fi
     exit
 fi
@@ -161,21 +161,21 @@ if [ "${1:-}" = --kms-server ]; then
     exit
 fi
 if [ -e "$unit" ] && ! grep -qF "$program/bin/cmkms" "$unit"; then
-    fail "$unit starts another program; rename that service first, or install this program alone: install.sh FOLDER"
+    fail "$unit starts a different program; rename that service first, or install only the program: install.sh DIR"
 fi
 install_program "$program-$version"
 
 if [ "${1:-}" = --upgrade ]; then
     running() { systemctl --quiet is-active "$1" 2>/dev/null; }
-    # Without a key server, a replica is expected, and missed if it does not run.
+    # Unless this host runs a key server, expect a replica, and fail below if it is not running.
     if running kms-server; then has_server=yes; else has_server=; fi
     if [ -z "$has_server" ] || running cmkms; then has_replica=yes; else has_replica=; fi
     [ -z "$has_replica" ] || all_well 10 ||
-        fail "not restarted: first all replicas have to be well, since nothing is signed without a majority"
+        fail "not restarted: all replicas must be healthy first, because signing requires a majority"
     [ -z "$has_server" ] || servers_well 10 ||
-        fail "not restarted: first all key servers need a share, since applications get no secrets from too few"
+        fail "not restarted: all key servers must have a share first, because serving secrets requires a threshold"
     before=$(readlink "$program") || {
-        # Installed by hand, the folder was the environment itself.
+        # In a manual installation, this path is the environment itself rather than a symlink.
         before=$program-before
         mv -T "$program" "$before"
     }
@@ -183,27 +183,27 @@ if [ "${1:-}" = --upgrade ]; then
     if [ -n "$has_replica" ]; then
         make_service
         { systemctl restart cmkms && all_well 120; } ||
-            fail "not all replicas are well. To go back: ln -sfn $before $program && systemctl restart cmkms"
+            fail "not all replicas are healthy. To roll back: ln -sfn $before $program && systemctl restart cmkms"
     fi
     if [ -n "$has_server" ]; then
         install_unit kms-server
         { systemctl restart kms-server && servers_well 120; } ||
-            fail "not all key servers have a share. To go back: ln -sfn $before $program && systemctl restart kms-server"
+            fail "not all key servers have a share. To roll back: ln -sfn $before $program && systemctl restart kms-server"
     fi
     exit
 fi
 
-[ -L "$program" ] || [ ! -e "$program" ] || fail "$program was installed by hand: install.sh --upgrade takes it over"
+[ -L "$program" ] || [ ! -e "$program" ] || fail "$program was installed manually; run install.sh --upgrade to take it over"
 turn_link "$program-$version" "$program"
 make_service
 if [ ! -e "$home/config.toml" ]; then
-    echo "Now lay the home of this replica into $home, and run $here/install.sh again."
+    echo "Now copy this replica's home to $home, and run $here/install.sh again."
 elif [ -e "$home/data/@lock" ]; then
-    # Its operator may have stopped it because the key signs elsewhere now.
-    echo "The replica of $home has run before, and is neither started nor restarted."
+    # The operator may have stopped it because the key now signs elsewhere.
+    echo "The replica in $home has run before, so it was not started or restarted."
 elif [ -d /run/systemd/system ]; then
     systemctl enable --now cmkms
-    echo "The replica runs: sudo -u cmkms cmkms status --home $home"
+    echo "The replica is running. To check it: sudo -u cmkms cmkms status --home $home"
 else
-    echo "No systemd runs here. As the user cmkms: cmkms start --home $home"
+    echo "systemd is not running. Start the replica as the cmkms user: cmkms start --home $home"
 fi

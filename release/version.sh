@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Prints the version of a build of the commit that is checked out. A commit that is no release has a number of its own, which
-# grows, so that install.sh tells two builds apart, and an upgrade has a folder of its own.
+# Print the version for a build of the current commit. Unreleased commits get increasing numbers, so that install.sh can tell
+# builds apart and install each into its own directory.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Makes the virtual environment DIR with the first Python that is new enough, or says what is missing and how to get it.
-# A DIR that already holds a working environment is kept: whoever made it by hand keeps it.
+# Create the virtual environment DIR with the first suitable Python, or explain what is missing and how to install it.
+# An existing, working environment in DIR is left as it is.
 # usage: [PYTHON=/path/to/python3.11] requirements/venv.sh DIR
 set -eu
 
@@ -34,10 +34,10 @@ done
 [ -n "$found" ] || fail \
     "cmkms: needs Python 3.11 or newer; tried: ${PYTHON:-python3 python3.14 python3.13 python3.12 python3.11}." \
     "  Debian 12, Ubuntu 24.04 and later: apt install python3 python3-venv" \
-    "  Another place:                     make PYTHON=/path/to/python3.12 ..."
+    "  Another location:                  make PYTHON=/path/to/python3.12 ..."
 
 "$found" -c 'import venv, ensurepip' 2>/dev/null || fail \
     "cmkms: $(command -v "$found") has no venv module." \
-    "  Debian and Ubuntu keep it in a package of its own: apt install python3-venv"
+    "  On Debian and Ubuntu it is a separate package: apt install python3-venv"
 
 "$found" -m venv "$DIR"

@@ -1,10 +1,10 @@
 name: Something is wrong
-description: A replica, a relay, a key server or a command does not do what it should
+description: A replica, relay, key server or command does not behave as expected
 body:
   - type: markdown
     attributes:
       value: >-
-        Could it make a validator double-sign, or reveal a key? Then do not write here: report it privately, as SECURITY.md describes.
+        If this could make a validator double-sign or expose a key, do not file it here. Report it privately as described in SECURITY.md.
         [Troubleshooting](../blob/HEAD/docs/TROUBLESHOOTING.md) explains most messages.
   - type: textarea
     id: what
@@ -16,13 +16,13 @@ body:
     attributes:
       label: cmkms doctor
       description: >-
-        Run `cmkms version`, `cmkms status` and `cmkms doctor` as the user who runs the replica, and paste all that they print. It contains no keys, but
-        addresses and chain ids. Replace these if they are secret.
+        Run `cmkms version`, `cmkms status` and `cmkms doctor` as the user that runs the replica, and paste the full output. It contains no keys,
+        but it does contain addresses and chain IDs, which you may want to redact.
       render: text
     validations: {required: true}
   - type: textarea
     id: log
     attributes:
       label: Log
-      description: The lines around the time when it happened, from `journalctl -u cmkms`.
+      description: The output of `journalctl -u cmkms` from around the time of the problem.
       render: text

@@ -1,4 +1,4 @@
-# All that a change must pass is .ci/run, which also runs on any other forge, and on your machine.
+# All checks live in .ci/run, so that they also run on other CI systems and on your own machine.
 name: CI
 on: [push, pull_request]
 permissions: {contents: read}

@@ -1,20 +1,20 @@
-# Three replicas of cmkms in the place of sekin's service `tmkms`: laid over dev-compose.yml, as README.md says.
-# The first has the old service's name and address, so that the old container ends as this one starts.
+# A Compose override for dev-compose.yml that replaces sekin's `tmkms` service with three cmkms replicas (see README.md).
+# The first replica takes over the old service's name and address, so starting it stops the old container.
 #
-# Each home lies in a folder of its own under tmkms/state/. Never let two replicas share one, never `--scale` a replica,
-# never put a home back from a snapshot: a guard from yesterday does not know what was signed today.
+# Each replica has its own home under tmkms/state/. Never share a home, `--scale` a replica or restore a home from a snapshot,
+# because an old guard does not know what has been signed since.
 
 x-replica: &replica
   image: cmkms
   restart: always
-  # Time to hand the leadership over; it takes well below a second.
+  # Allow time to transfer leadership, which takes well under a second.
   stop_grace_period: 5s
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   ulimits:
     core: 0
-  # Memory and swap together: so nothing of the key is ever swapped out.
+  # Equal memory and swap limits disable swap, which keeps the key off the disk.
   mem_limit: 256m
   memswap_limit: 256m
   logging:
@@ -24,7 +24,7 @@ x-replica: &replica
       syslog-facility: local0
       tag: "tmkms"
 
-# Runs once, by `docker compose run --rm NAME`: as root, since tmkms' files are root's, and without a network.
+# One-off jobs for `docker compose run --rm NAME`. They run without a network, and as root because root owns tmkms's files.
 x-once: &once
   image: cmkms
   profiles: [once]
@@ -33,7 +33,7 @@ x-once: &once
   volumes: ["./tmkms:/tmkms"]
 
 services:
-  # `!override`: nothing of the old service is left, its `build` least of all.
+  # `!override` discards the old service's whole definition, including its `build`.
   tmkms: !override
     <<: *replica
     hostname: tmkms.local
@@ -59,7 +59,7 @@ services:
       kiranet:
         ipv4_address: 10.1.0.23
 
-  # Makes the three homes. Writes nothing else, so tmkms signs on meanwhile.
+  # Creates the three homes and changes nothing else, so tmkms can keep signing.
   import:
     <<: *once
     entrypoint:
@@ -67,12 +67,12 @@ services:
       - -ec
       - |
         said=$$(cmkms import /tmkms/tmkms.toml --out /tmkms/state --rpc http://sekai.local:26657 "$$@" \
-            --node tmkms=10.1.0.20:9430 --node tmkms-2=10.1.0.22:9430 --node tmkms-3=10.1.0.23:9430)
+            --replica tmkms=10.1.0.20:9430 --replica tmkms-2=10.1.0.22:9430 --replica tmkms-3=10.1.0.23:9430)
         chown -R 65532:65532 /tmkms/state/tmkms /tmkms/state/tmkms-2 /tmkms/state/tmkms-3
-        # What follows there is for homes that are copied to other machines.
+        # Omit the next steps, which assume that the homes are copied to other hosts.
         echo "$$said" | sed '/^Next:/,$$d'
       - import
-  # Reads what tmkms signed last, and lets the replicas sign from there.
+  # Reads tmkms's last sign state and activates the replicas above it.
   begin:
     <<: *once
-    entrypoint: [cmkms, cluster, begin, --home, /tmkms/state/tmkms, --from, /tmkms/tmkms.toml]
+    entrypoint: [cmkms, cluster, activate, --home, /tmkms/state/tmkms, --from, /tmkms/tmkms.toml]

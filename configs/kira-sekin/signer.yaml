@@ -1,6 +1,6 @@
-# A replica on a machine of its own, and its end of the tunnel. Lies in the replica's home, as compose.yaml.
+# A replica on its own host, with its end of the tunnel. This file is installed in the replica's home as compose.yaml.
 #
-# Both use the machine's own network, so that either may restart alone.
+# Both services use the host's network, so that either can restart independently.
 
 name: cmkms
 
@@ -15,14 +15,14 @@ services:
   tmkms:
     image: cmkms
     restart: always
-    # Time to hand the leadership over; it takes well below a second.
+    # Allow time to transfer leadership, which takes well under a second.
     stop_grace_period: 5s
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
     ulimits:
       core: 0
-    # Memory and swap together: so nothing of the key is ever swapped out.
+    # Equal memory and swap limits disable swap, which keeps the key off the disk.
     mem_limit: 256m
     memswap_limit: 256m
     network_mode: host

@@ -1,13 +1,13 @@
 #!/bin/sh
-# Makes both ends of a WireGuard tunnel for each replica: the validator's in tunnel/, the signer's in the replica's home,
-# with the Compose file that runs it there. Give the name or address by which the signers reach the validator.
+# Generate both ends of a WireGuard tunnel for each replica: the validator's in tunnel/, and the signer's in the replica's
+# home along with its Compose file. Pass the hostname or address at which the signers reach the validator.
 set -eu
 umask 077
 validator=${1:?expected the name or address of the validator}
 cd "$(dirname "$0")"
 mkdir tunnel
 
-# A key's last 32 bytes, as `wg genkey` and `wg pubkey` write them.
+# Print a key's last 32 bytes in the format of `wg genkey` and `wg pubkey`.
 private() { openssl pkey -in "$1" -outform DER | tail -c 32 | base64; }
 public() { openssl pkey -in "$1" -pubout -outform DER | tail -c 32 | base64; }
 
@@ -24,7 +24,7 @@ ListenPort = 51820
 PublicKey = $(public tunnel/signer.pem)
 AllowedIPs = 10.1.0.$number/32
 END
-    # The signer reaches sekaid and the other replicas, and nothing else.
+    # Allow the signer to reach only sekaid and the other replicas.
     cat >"state/$name/tunnel.conf" <<END
 [Interface]
 PrivateKey = $(private tunnel/signer.pem)

@@ -1,8 +1,8 @@
-# The validator's side, once replicas have machines of their own: laid over dev-compose.yml or compose.yml, as README.md says.
+# A Compose override for the validator host, once the replicas have moved to their own hosts (see README.md).
 #
-# In the place of each replica stands the end of a WireGuard tunnel to its machine, under the same name: so the replica
-# cannot run on here. It answers on kiranet for the address that the replica has kept (proxy ARP). Nothing is translated,
-# sekaid sees a neighbour, and either of them may restart alone.
+# Each replica's service is replaced by a WireGuard tunnel to its host under the same name, which also stops the local
+# replica. The tunnel answers for the replica's address on kiranet by proxy ARP. There is no NAT, so sekaid sees the replica
+# as a neighbor and either side can restart independently.
 
 x-tunnel: &tunnel
   image: cmkms-wireguard

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// A client of `cmkms kms-server` in one file: it proves who asks, joins the application's key from the operators'
-// parts, and starts a program with the application's secrets, or prints them. docs/secrets/PROTOCOL.md has every byte.
+// A Go client for `cmkms kms-server`. It authenticates the application, combines its key from the key servers' partial
+// keys, and either runs a program with the secrets or prints them. docs/secrets/PROTOCOL.md specifies the wire format.
 //
 //	CGO_ENABLED=0 go build
 //	kms-client -app shop -digest sha256:... -pubkey HEX -key app.pem \
@@ -56,13 +56,13 @@ const (
 
 var errPasses = errors.New("no answer yet")
 
-// An operator answers at url, and signs with key.
+// An operator is a key server that listens at url and signs its responses with key.
 type operator struct {
 	url string
 	key ed25519.PublicKey
 }
 
-// What a key server says of the master key.
+// A key server's description of the master key.
 type sharing struct {
 	MasterKey string `json:"master_public_key"`
 	Version   int64
@@ -73,7 +73,7 @@ type sharing struct {
 	}
 }
 
-// What a key server gives to an application (POST /secrets).
+// A key server's response to an application (POST /secrets).
 type part struct {
 	sharing
 	Operator     string
@@ -89,27 +89,27 @@ type answer struct {
 	err  error
 }
 
-// A busy error says after which time the server wants to be asked again.
+// A busy error carries the delay after which the server can be retried.
 type busy struct{ after time.Duration }
 
 func (b busy) Error() string { return fmt.Sprintf("busy for %s", b.after) }
 
 func main() {
 	var operators []operator
-	flag.Func("operator", "URL#PUBLIC_KEY of an operator, for each", func(text string) error {
+	flag.Func("operator", "URL#PUBLIC_KEY of a key server (repeatable)", func(text string) error {
 		url, key, _ := strings.Cut(text, "#")
 		raw, err := base64.StdEncoding.DecodeString(key)
 		if err == nil && len(raw) != ed25519.PublicKeySize {
-			err = errors.New("expected URL#PUBLIC_KEY, the key in base64")
+			err = errors.New("expected URL#PUBLIC_KEY, with the key in base64")
 		}
 		operators = append(operators, operator{strings.TrimRight(url, "/"), raw})
 		return err
 	})
-	app := flag.String("app", "", "the application")
-	digest := flag.String("digest", "", "the digest of its image")
-	pubkey := flag.String("pubkey", "", "the master public key, as `cmkms kms-client get-pubkey` prints it")
-	keyFile := flag.String("key", "", "PEM file with the Ed25519 key that the release names")
-	audience := flag.String("audience", "", "instead of -key: that of the operators' [jwt], in a Confidential Space")
+	app := flag.String("app", "", "application ID")
+	digest := flag.String("digest", "", "digest of the application's image")
+	pubkey := flag.String("pubkey", "", "master public key, as printed by `cmkms kms-client get-pubkey`")
+	keyFile := flag.String("key", "", "PEM file with the Ed25519 key that the release authorizes")
+	audience := flag.String("audience", "", "audience from the key servers' [jwt] table, for Confidential Space instead of -key")
 	flag.Parse()
 	secrets, public, err := retrieve(operators, *app, *digest, *pubkey, *keyFile, *audience)
 	if err == nil && flag.NArg() > 0 {
@@ -160,7 +160,7 @@ func retrieve(operators []operator, app, digest, pubkey, keyFile, audience strin
 	}
 	var parts []part
 	needed := (2*len(operators) + 2) / 3
-	reason := errors.New("no -operator is named")
+	reason := errors.New("no -operator was given")
 	for range operators {
 		next := <-came
 		if next.err != nil {
@@ -189,19 +189,19 @@ func retrieve(operators []operator, app, digest, pubkey, keyFile, audience strin
 			continue
 		}
 		if attested := same[0].ImageDigest; digest != "" && attested != "" && !sameDigest(attested, digest) {
-			return nil, nil, fmt.Errorf("the attestation is of the image %s, and %s was to run here", attested, digest)
+			return nil, nil, fmt.Errorf("the attestation is for the image %s, but %s was expected", attested, digest)
 		}
 		secrets, err := open(app, key, same[0].EncryptedEnv)
 		return secrets, same[0].PublicEnv, err
 	}
-	return nil, nil, fmt.Errorf("fewer than %d key servers say the same: %w", needed, reason)
+	return nil, nil, fmt.Errorf("fewer than %d key servers agree: %w", needed, reason)
 }
 
 func sameDigest(one, other string) bool {
 	return strings.TrimPrefix(strings.ToLower(one), "sha256:") == strings.TrimPrefix(strings.ToLower(other), "sha256:")
 }
 
-// alike returns the largest group of answers in which said is the same. Each is of another server: its key has signed it.
+// alike returns the largest group of responses that agree on said. Their signatures prove they come from different servers.
 func alike(parts []part, said func(part) any) (most []part) {
 	for _, one := range parts {
 		var same []part
@@ -217,15 +217,15 @@ func alike(parts []part, said func(part) any) (most []part) {
 	return most
 }
 
-// ----------------------------------------------------------------------------------------------------- asking
+// ----------------------------------------------------------------------------------------------------- requests
 
-// ask asks again while that may help, until enough others have answered.
+// ask queries one server, retrying transient errors until enough other servers have responded.
 func (o operator) ask(ctx context.Context, body []byte, nonce string) answer {
 	for {
 		found := answer{from: o.url}
 		found.err = o.call(ctx, http.MethodPost, "/secrets", body, nonce, &found.part)
 		if found.err == nil && found.part.MasterKey == "" {
-			// A server of an earlier release says it elsewhere.
+			// Earlier releases report this in a different field.
 			version := found.part.Version
 			found.err = o.call(ctx, http.MethodGet, "/pubkey", nil, "", &found.part.sharing)
 			if found.err == nil && found.part.Version != version {
@@ -235,7 +235,7 @@ func (o operator) ask(ctx context.Context, body []byte, nonce string) answer {
 		pause := time.Second
 		var wanted busy
 		if errors.As(found.err, &wanted) {
-			// Not all at one moment: many applications start together, and are told the same.
+			// Add jitter, because many applications start together and are given the same delay.
 			pause = wanted.after + time.Duration(mathrand.Int64N(int64(wanted.after)))
 		} else if !errors.Is(found.err, errPasses) {
 			return found
@@ -274,12 +274,12 @@ func (o operator) call(ctx context.Context, method, path string, body []byte, no
 	}
 	signature, _ := base64.StdEncoding.DecodeString(response.Header.Get("kms-signature"))
 	if !ed25519.Verify(o.key, append([]byte("cmkms kms reply v1"+nonce+"\n"), data...), signature) {
-		return errors.New("its answer is not signed by its key")
+		return errors.New("its response is not signed by its key")
 	}
 	return json.Unmarshal(data, into)
 }
 
-// -------------------------------------------------------------------------------------------- proving who asks
+// ----------------------------------------------------------------------------------------------- authentication
 
 func sign(keyFile, app, digest string, now int64, nonce string) ([]byte, error) {
 	text, err := os.ReadFile(keyFile)
@@ -288,12 +288,12 @@ func sign(keyFile, app, digest string, now int64, nonce string) ([]byte, error) 
 	}
 	block, _ := pem.Decode(text)
 	if block == nil {
-		return nil, fmt.Errorf("%s: is no PEM", keyFile)
+		return nil, fmt.Errorf("%s is not a PEM file", keyFile)
 	}
 	parsed, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	key, isEd25519 := parsed.(ed25519.PrivateKey)
 	if err != nil || !isEd25519 {
-		return nil, fmt.Errorf("%s: expected what `openssl genpkey -algorithm ed25519` writes", keyFile)
+		return nil, fmt.Errorf("%s: expected an Ed25519 key from `openssl genpkey -algorithm ed25519`", keyFile)
 	}
 	statement := fmt.Sprintf(`["cmkms application", %s, %s, %d, "%s"]`, quoted(app), quoted(digest), now, nonce)
 	return json.Marshal(map[string]any{
@@ -303,7 +303,7 @@ func sign(keyFile, app, digest string, now int64, nonce string) ([]byte, error) 
 	})
 }
 
-// quoted writes a text as JSON in ASCII.
+// quoted encodes a string as ASCII-only JSON.
 func quoted(text string) string {
 	var written bytes.Buffer
 	encoder := json.NewEncoder(&written)
@@ -320,7 +320,7 @@ func quoted(text string) string {
 	return ascii.String()
 }
 
-// attest asks the launcher of a Google Confidential Space for a token that holds the nonce.
+// attest requests a token that includes the nonce from the Google Confidential Space launcher.
 func attest(audience, nonce string) ([]byte, error) {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", launcher)
@@ -340,7 +340,7 @@ func attest(audience, nonce string) ([]byte, error) {
 
 // ----------------------------------------------------------------------------------------- the application's key
 
-// join returns the key, if enough of the parts fit. All of them come with the same sharing of the master key.
+// join combines the partial keys, which all come from one share set, if enough of them are valid.
 func join(answers []part, app string, master bls.G2Affine) *bls.G1Affine {
 	told := answers[0].sharing
 	place, err := bls.HashToG1([]byte(app), []byte(hashToG1))
@@ -378,7 +378,7 @@ func join(answers []part, app string, master bls.G2Affine) *bls.G1Affine {
 	return &key
 }
 
-// fits tells whether a point is what the secret side of public gives for an application.
+// fits reports whether a point is the application's key under the secret that corresponds to public.
 func fits(point, place bls.G1Affine, public bls.G2Affine) bool {
 	_, _, _, generator := bls.Generators()
 	place.Neg(&place)
@@ -397,11 +397,11 @@ func pointOfG2(text string) (point bls.G2Affine, err error) {
 	return point, err
 }
 
-// open decrypts what was encrypted to the application.
+// open decrypts data that was encrypted to the application.
 func open(app string, key *bls.G1Affine, encrypted string) ([]byte, error) {
 	data, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(encrypted), ""))
 	if err != nil || len(data) < len(header)+pointBytes+nonceBytes || !strings.HasPrefix(string(data), header) {
-		return nil, errors.New("encrypted_env is no ciphertext of `cmkms kms-client encrypt`")
+		return nil, errors.New("encrypted_env is not a ciphertext from `cmkms kms-client encrypt`")
 	}
 	point, rest := data[len(header):len(header)+pointBytes], data[len(header)+pointBytes:]
 	var public bls.G2Affine
@@ -427,7 +427,7 @@ func open(app string, key *bls.G1Affine, encrypted string) ([]byte, error) {
 	return gcm.Open(nil, rest[:nonceBytes], rest[nonceBytes:], append([]byte(app+header), point...))
 }
 
-// written returns the twelve coordinates of a pairing's value, each with its least byte first.
+// written serializes the twelve coordinates of a pairing value, each in little-endian order.
 func written(value bls.GT) []byte {
 	var data []byte
 	a, b := value.C0, value.C1

@@ -14,7 +14,7 @@ import (
 	"syscall"
 )
 
-// start lets a program take the place of this one, with the secrets as its environment.
+// start replaces this process with a program that has the secrets in its environment.
 func start(program []string, secrets []byte, public map[string]string) error {
 	path, err := exec.LookPath(program[0])
 	if err != nil {
@@ -50,13 +50,13 @@ var (
 	escapes  = map[byte]string{'a': "\a", 'b': "\b", 'f': "\f", 'n': "\n", 'r': "\r", 't': "\t", 'v': "\v"}
 )
 
-// readEnvironment reads lines NAME=VALUE, as in `.env` files, or a JSON object. Its errors repeat no value.
+// readEnvironment parses .env-style NAME=VALUE lines or a JSON object. Its errors never include a value.
 func readEnvironment(text string) (map[string]string, error) {
 	found := map[string]string{}
 	if text = strings.TrimSpace(text); strings.HasPrefix(text, "{") {
 		var values map[string]json.RawMessage
 		if json.Unmarshal([]byte(text), &values) != nil {
-			return nil, errors.New("the secrets begin with { and are no JSON object")
+			return nil, errors.New("the secrets start with { but are not a JSON object")
 		}
 		for name, raw := range values {
 			var value string

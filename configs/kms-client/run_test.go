@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// The same as in tests/secrets/test_developing.py: both clients give a program the same environment.
+// These cases match the Python client's tests, so that both clients give a program the same environment.
 func TestTheEnvironmentIsReadAsPeopleWriteIt(t *testing.T) {
 	for text, expected := range map[string]map[string]string{
 		"A=1\r\n\r\n# B=2\r\nexport C='x y' # of old\r\n": {"A": "1", "C": "x y"},
@@ -21,7 +21,7 @@ func TestTheEnvironmentIsReadAsPeopleWriteIt(t *testing.T) {
 	}
 	for _, text := range []string{"swordfish", "A=1\nswordfish", `{"A": "swordfish"`} {
 		if _, err := readEnvironment(text); err == nil {
-			t.Errorf("%q is taken", text)
+			t.Errorf("%q was accepted", text)
 		}
 	}
 }

@@ -9,14 +9,14 @@ kind: Service
 metadata: {name: cmkms, labels: {app.kubernetes.io/name: cmkms}}
 spec:
   clusterIP: None
-  # They have to find each other before any is ready.
+  # The replicas must be able to find each other before any of them is ready.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: cmkms}
   ports:
     - {name: peers, port: 9430}
     - {name: http, port: 8080}
 ---
-# A drained node waits until the others are well.
+# Draining a Kubernetes node waits until the other replicas are healthy.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: cmkms}
@@ -41,19 +41,19 @@ kind: StatefulSet
 metadata: {name: cmkms, labels: {app.kubernetes.io/name: cmkms}}
 spec:
   serviceName: cmkms
-  # Never scaled: another number is another cluster (README.md).
+  # Do not scale this, because a different number of replicas is a different cluster (see README.md).
   replicas: 3
-  # No pod is ready before all run. With OrderedReady the second pod would wait for the first to be ready, and never start.
+  # No pod is ready until all are running, so with OrderedReady the second pod would wait forever for the first.
   podManagementPolicy: Parallel
-  # An update restarts no pod by itself: kustomization.yaml has the commands. RollingUpdate would delete an outdated pod even
-  # while another one is lost (updateStatefulSet in Kubernetes' pkg/controller/statefulset/stateful_set_control.go).
+  # Do not restart pods automatically; kustomization.yaml has the commands. RollingUpdate would delete an outdated pod even
+  # while another is down (updateStatefulSet in Kubernetes' pkg/controller/statefulset/stateful_set_control.go).
   updateStrategy: {type: OnDelete}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector: {matchLabels: {app.kubernetes.io/name: cmkms}}
   template:
     metadata:
       labels: {app.kubernetes.io/name: cmkms}
-      # A guard from yesterday does not know what was signed today. This keeps Velero from copying the files of the volume.
+      # Keep Velero from backing up the volume's files, because an old guard does not know what has been signed since.
       annotations: {backup.velero.io/backup-volumes-excludes: home}
     spec:
       automountServiceAccountToken: false
@@ -76,8 +76,8 @@ spec:
         fsGroup: 65532
         seccompProfile: {type: RuntimeDefault}
       initContainers:
-        # Makes a new home, and touches nothing of one that is there. It is a folder in the volume, because the volume itself
-        # may be open to all users of its machine: the local-path provisioner of k3s and kind makes it with mode 0777.
+        # Create the home if it does not exist. It is a subdirectory because the volume itself may be world-writable: the
+        # local-path provisioner in k3s and kind creates it with mode 0777.
         - name: init
           image: cmkms
           args: [init, --home, /volume/home]
@@ -98,14 +98,14 @@ spec:
             - {name: home, mountPath: /var/lib/cmkms, subPath: home}
             - {name: config, mountPath: /var/lib/cmkms/config.toml, subPath: config.toml, readOnly: true}
             - {name: key, mountPath: /run/secrets/cmkms, readOnly: true}
-            # It outlives a restart of the container, so a replica need not ask the chain what it may have forgotten.
+            # This survives container restarts, so that the guard does not have to be verified against the chain.
             - {name: memory, mountPath: /dev/shm}
           ports:
             - {name: peers, containerPort: 9430}
             - {name: http, containerPort: 8080}
           startupProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 1, failureThreshold: 60}
           livenessProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 10, timeoutSeconds: 3}
-          # With one replica away none is ready: no rollout goes on, and no node is drained, before all are well.
+          # While one replica is down, none is ready, which blocks rollouts and node drains until all are healthy.
           readinessProbe: {httpGet: {path: "/readyz?all", port: http}, periodSeconds: 2, timeoutSeconds: 2}
           resources:
             requests: {cpu: 100m, memory: 128Mi}
@@ -117,10 +117,10 @@ spec:
   volumeClaimTemplates:
     - metadata:
         name: home
-        # Keeps Velero from taking a snapshot. The volume needs it, too: kustomization.yaml has the command.
+        # Keep Velero from snapshotting the claim. The volume needs this label too; kustomization.yaml has the command.
         # (backupItemInternal in Velero's pkg/backup/item_backupper.go)
         labels: {velero.io/exclude-from-backup: "true"}
       spec:
-        # The only mode that every local provisioner offers. Two pods never share a home: its guard is locked.
+        # The only mode that every local provisioner supports. The guard's lock prevents two pods from sharing a home.
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: 1Gi}}

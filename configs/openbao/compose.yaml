@@ -1,35 +1,35 @@
-# OpenBao with its page, and three replicas whose key lies in it: to try that out on one engine. For real, each replica has a
-# machine and a role of its own, and OpenBao speaks TLS: docs/KEYS.md.
+# OpenBao with its web UI, and three replicas that keep their key in it, on one Docker host for evaluation. In production,
+# give each replica its own host and role, and enable TLS on OpenBao (see docs/KEYS.md).
 #
 #   docker build -t cmkms .
-#   cd configs/openbao          # write chain and node into config.toml there
+#   cd configs/openbao          # set the chain and node in config.toml
 #   for name in SEAL_KEY TOKEN PASSWORD; do echo "$name=$(openssl rand -hex 32)"; done >.env
 #   docker compose up -d
-#   # a new key; or put an old one at secret/validator, by the page
+#   # generate a new key, or store an existing one at secret/validator in the web UI:
 #   docker compose run --rm --entrypoint cmkms node-0 key generate
-#   # once the old signer is stopped (a new key: --never-signed)
-#   docker compose exec node-0 cmkms cluster begin --above now --yes
+#   # once the old signer is stopped (for a new key, use --never-signed):
+#   docker compose exec node-0 cmkms cluster activate --above now --yes
 #
-# The page is http://127.0.0.1:8200: choose the method Username, log in as `operator` with PASSWORD of .env, and open the engine
-# secret/. Without the file .env nobody opens the store again.
+# The web UI is at http://127.0.0.1:8200. Choose the Username method, log in as `operator` with the PASSWORD from .env, and
+# open the secret/ engine. The store cannot be unsealed without .env.
 #
-# The node has to be on the network `signing` as `validator`, with priv_validator_laddr = "tcp://0.0.0.0:26659".
+# Attach the node to the `signing` network as `validator`, with priv_validator_laddr = "tcp://0.0.0.0:26659".
 
 name: cmkms-openbao
 
 x-replica: &replica
   image: cmkms
   restart: always
-  # Makes what a new home lacks, and touches nothing of one that is there.
+  # Create any missing parts of the home without changing existing ones.
   entrypoint: [sh, -c, "cmkms init && exec cmkms start"]
   depends_on: {openbao: {condition: service_healthy}}
-  # Time to hand the lead over; it takes well below a second.
+  # Allow time to transfer leadership, which takes well under a second.
   stop_grace_period: 5s
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   ulimits: {core: 0}
-  # Memory and swap together, so that the key is never swapped out.
+  # Equal memory and swap limits disable swap, which keeps the key off the disk.
   mem_limit: 256m
   memswap_limit: 256m
   networks: [store, peers, signing]
@@ -60,9 +60,9 @@ services:
 volumes: {store: , node-0: , node-1: , node-2: }
 
 networks:
-  # Between the replicas and the store, and between the replicas.
+  # For peer traffic and access to the store.
   store: {internal: true}
   peers: {internal: true}
-  # For the page: a port of an internal network is not published.
+  # For the web UI, because ports on an internal network cannot be published.
   page: {}
   signing: {}

@@ -1,4 +1,4 @@
-# OpenBao for compose.yaml, beside this file. It sets itself up at its first start, and opens itself at each.
+# OpenBao configuration for compose.yaml. The server initializes itself on first start and unseals itself on every start.
 # https://openbao.org/docs/configuration/self-init and .../seal/static
 
 ui = true
@@ -18,7 +18,7 @@ seal "static" {
   current_key    = "env://SEAL_KEY"
 }
 
-# The token of the replicas does not end: nobody here would renew it.
+# The replicas' token does not expire, because nothing here would renew it.
 default_lease_ttl = "87600h"
 max_lease_ttl     = "87600h"
 
