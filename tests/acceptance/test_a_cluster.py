@@ -1,6 +1,6 @@
-"""What three replicas promise together, whichever of them is killed, stopped, paused or asked. Two nodes ask them.
+"""Acceptance tests of a three-replica cluster with two nodes: consistency, failover and loss of quorum.
 
-One cluster for the whole file; each test goes higher, and leaves three replicas that can sign.
+All tests share one cluster. Each test signs at a new height and leaves all three replicas able to sign.
 """
 
 import asyncio
@@ -20,13 +20,13 @@ from tests.support.timeouts import within
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(300)]
 
-# Seconds. A takeover after kill -9 takes 0.15 by design, a node's own retry 0.1 more.
+# Failover after kill -9 takes 0.15 s by design, and the node's retry adds 0.1 s.
 TAKEOVER_SECONDS = within(1.0)
 
-# Seconds in which a replica must have ended after SIGTERM.
+# Time limit for a replica to exit after SIGTERM.
 EXIT_SECONDS = within(2.0)
 
-# Seconds in which a held request would have been answered if anything were wrong.
+# Long enough that a request that was wrongly not held would have been answered.
 HELD_SECONDS = 1.0
 
 
@@ -57,7 +57,7 @@ async def refuses_another_block(node, height):
 
 
 async def play_until(cluster, done):
-    """Run a chain at the first node until `done`, and a little longer; returns its steps."""
+    """Run a chain on the first node until shortly after `done` completes, and return its steps."""
     steps = []
     after = 0
     async with aclosing(
@@ -73,10 +73,10 @@ async def play_until(cluster, done):
     return steps
 
 
-# ------------------------------------------------------------------------------------------------ three that are one
+# ---------------------------------------------------------------------------------------------------------- consistency
 
 
-async def test_every_replica_knows_what_was_signed_last(cluster, height):
+async def test_last_signature_is_replicated_to_every_replica(cluster, height):
     await cluster.node.sign_vote(prevote(height))
 
     def all_know():
@@ -86,7 +86,7 @@ async def test_every_replica_knows_what_was_signed_last(cluster, height):
     await cluster.eventually(all_know, "all replicas know")
 
 
-async def test_whichever_replica_the_node_is_served_by_signs_and_gives_the_same_answer(cluster, height):
+async def test_every_replica_returns_the_same_signature(cluster, height):
     first = await cluster.node.sign_vote(prevote(height))
     for member in cluster.cluster.members:
         await cluster.serve_by(partial(eq, member))
@@ -96,7 +96,7 @@ async def test_whichever_replica_the_node_is_served_by_signs_and_gives_the_same_
         await refuses_another_block(cluster.node, height)
 
 
-async def test_two_nodes_that_ask_for_one_vote_at_different_times_get_one_signature(cluster):
+async def test_same_vote_with_different_timestamps_from_two_nodes_gets_one_signature(cluster):
     for _ in range(30):
         height = await cluster.next_height()
         asked = [prevote(height, time=SOME_TIME.later(number)) for number in range(len(cluster.nodes))]
@@ -106,7 +106,7 @@ async def test_two_nodes_that_ask_for_one_vote_at_different_times_get_one_signat
         assert len({(answer.reply.vote.signature, answer.reply.vote.time) for answer in answers}) == 1
 
 
-async def test_of_two_nodes_that_ask_for_different_blocks_one_is_served(cluster):
+async def test_only_one_of_two_conflicting_votes_is_signed(cluster):
     for _ in range(30):
         height = await cluster.next_height()
         asked = [prevote(height, block=block_id(height, number)) for number in range(len(cluster.nodes))]
@@ -117,8 +117,8 @@ async def test_of_two_nodes_that_ask_for_different_blocks_one_is_served(cluster)
         assert sum(not isinstance(result, BaseException) for result in results) == 1
 
 
-async def test_nodes_at_different_replicas_are_answered_alike(cluster, height):
-    """One asks the holder of the lease, the other a replica that has to forward."""
+async def test_leader_and_follower_give_the_same_reply(cluster, height):
+    """One node is connected to the leader and the other to a follower, which forwards the request."""
     holder = await cluster.holder()
     second = await cluster.eventually(lambda: cluster.cluster.connected_to(cluster.nodes[1].address), "served")
     await cluster.serve_by(lambda replica: (replica == holder) != (second == holder))
@@ -132,10 +132,10 @@ async def test_nodes_at_different_replicas_are_answered_alike(cluster, height):
             await node.sign_proposal(proposal(height, block=block_id(height, 7)))
 
 
-# --------------------------------------------------------------------------------------------------- killed, kill -9
+# -------------------------------------------------------------------------------------------------------------- crashes
 
 
-async def test_another_replica_takes_over_from_a_killed_holder(cluster, height):
+async def test_failover_after_leader_is_killed(cluster, height):
     holder = await cluster.holder()
     await cluster.serve_by(lambda replica: replica != holder)
     cluster.cluster.kill(holder)
@@ -145,7 +145,7 @@ async def test_another_replica_takes_over_from_a_killed_holder(cluster, height):
     assert await asyncio.to_thread(cluster.cluster.wait_holder, 5.0, other_than=holder) != holder
 
 
-async def test_a_cluster_killed_as_a_whole_remembers_what_it_signed(cluster, height):
+async def test_sign_state_survives_killing_all_replicas(cluster, height):
     signed = await cluster.node.sign_vote(prevote(height))
     for member in cluster.cluster.members:
         cluster.cluster.kill(member)
@@ -158,10 +158,10 @@ async def test_a_cluster_killed_as_a_whole_remembers_what_it_signed(cluster, hei
     assert again.reply == signed.reply
 
 
-# ------------------------------------------------------------------------------------------------ stopped in good order
+# ---------------------------------------------------------------------------------------------------- graceful shutdown
 
 
-async def test_a_holder_that_is_asked_to_stop_hands_over_and_no_request_is_lost(cluster):
+async def test_graceful_shutdown_transfers_leadership_without_losing_requests(cluster):
     holder = await cluster.holder()
     await cluster.serve_by(lambda replica: replica != holder)
 
@@ -175,10 +175,10 @@ async def test_a_holder_that_is_asked_to_stop_hands_over_and_no_request_is_lost(
     assert max(step.waited for step in steps) < TAKEOVER_SECONDS
 
 
-# ------------------------------------------------------------------------------------------------- paused, outnumbered
+# --------------------------------------------------------------------------------------------------- hangs, quorum loss
 
 
-async def test_a_paused_holder_is_replaced_and_disturbs_nobody_when_it_wakes(cluster, height):
+async def test_paused_leader_is_replaced_and_resumes_without_disruption(cluster, height):
     holder = await cluster.holder()
     await cluster.serve_by(lambda replica: replica != holder)
     cluster.cluster.pause(holder)
@@ -190,7 +190,7 @@ async def test_a_paused_holder_is_replaced_and_disturbs_nobody_when_it_wakes(clu
     assert max(step.waited for step in steps) < TAKEOVER_SECONDS
 
 
-async def test_without_a_majority_a_request_waits_and_is_answered_once_there_is_one(cluster, height):
+async def test_request_is_held_until_quorum_is_restored(cluster, height):
     serving = await cluster.served_by()
     one, other = cluster.cluster.others(serving)
     cluster.cluster.kill(one)

@@ -1,4 +1,4 @@
-"""How the real `cmkms start` finds its nodes and stays with them, whoever starts, stops or dies first."""
+"""Acceptance tests of node connections: `cmkms start` reconnects, and one stalled node does not block another."""
 
 import asyncio
 import time
@@ -10,7 +10,7 @@ from judge.chain import ChainPlan, run_chain
 from tests.support.attachment import TRANSPORTS, attached, precommit, prevote
 from tests.support.timeouts import within
 
-# Seconds from the return of a node to the signer's answer: a redial within half a second.
+# Time limit from a node's restart to the signer's first reply. The signer redials within half a second.
 BACK_SECONDS = within(1.0)
 
 
@@ -30,7 +30,7 @@ async def sentries(tmp_path_factory):
         yield attachment
 
 
-async def test_a_node_that_restarts_is_served_again(attachment):
+async def test_signer_reconnects_after_node_restart(attachment):
     height = await attachment.next_height()
     await attachment.node.sign_vote(prevote(height))
     await attachment.node.stop()
@@ -43,8 +43,8 @@ async def test_a_node_that_restarts_is_served_again(attachment):
     await attachment.node.sign_vote(precommit(height))
 
 
-async def test_one_silent_sentry_does_not_hold_up_another(sentries):
-    """One node sends half a request and no more; the other's requests are served meanwhile."""
+async def test_stalled_node_does_not_block_another(sentries):
+    """One node stalls halfway through a request while the other keeps getting signatures."""
     first, second = sentries.nodes
     stuck = asyncio.create_task(first.endpoint.exchange_bytes(b"\x50\x1a"))
     steps = [step async for step in run_chain(second, ChainPlan(await sentries.next_height(), heights=10))]

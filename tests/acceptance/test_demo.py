@@ -1,4 +1,4 @@
-"""`python -m demo` and the benchmark, as a visitor runs them: they end by themselves, and leave nothing behind."""
+"""Smoke tests of `python -m demo` and the benchmarks: they run to completion and clean up after themselves."""
 
 import contextlib
 import os
@@ -13,11 +13,11 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 
-# Seconds. The demo takes five and the chain's own, a benchmark of a few rounds half a minute; the rest is for a busy
-# machine.
+# In seconds. The demo takes five plus the chain's run time, and a short benchmark about 30. The rest is headroom for a
+# busy machine.
 PATIENCE = 110.0
 CLEARED_SECONDS = 15.0
-"""Within which an interrupted demo has ended its replicas."""
+"""Time limit for an interrupted demo to stop its replicas."""
 
 
 def command(*arguments):
@@ -30,7 +30,7 @@ def environment(temporary):
 
 @contextlib.contextmanager
 def started(temporary, *arguments, **streams):
-    """Start it, and interrupt it if the test ends first: killed, it would leave its replicas running."""
+    """Start a program and send it SIGINT if it outlives the test, because SIGKILL would orphan its replicas."""
     with subprocess.Popen(command(*arguments), cwd=ROOT, env=environment(temporary), **streams) as running:
         try:
             yield running
@@ -49,19 +49,19 @@ def run(temporary, *arguments):
 
 
 def processes_in(directory):
-    """Command lines of running processes that name a directory."""
+    """Return the command lines of running processes that mention `directory`."""
     lines = []
     for entry in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             line = entry.read_bytes().replace(b"\0", b" ").decode(errors="replace")
-        except OSError:  # it ended meanwhile
+        except OSError:  # the process has exited
             continue
         if str(directory) in line:
             lines.append(line)
     return lines
 
 
-def test_the_demo_takes_replicas_away_goes_on_and_ends_with_every_promise_kept(tmp_path):
+def test_demo_survives_replica_failures_and_passes_all_checks(tmp_path):
     done = run(tmp_path, "-m", "demo", "--simulated", "--seconds", "4")
 
     assert done.returncode == 0, done.stdout + done.stderr
@@ -73,7 +73,7 @@ def test_the_demo_takes_replicas_away_goes_on_and_ends_with_every_promise_kept(t
 
 
 @pytest.mark.slow
-def test_the_demo_in_a_terminal_draws_a_frame_and_leaves_what_happened(tmp_path):
+def test_demo_draws_live_view_and_summary_in_a_terminal(tmp_path):
     terminal, of_the_demo = pty.openpty()
     arguments = command("-m", "demo", "--simulated", "--seconds", "2", "--replicas", "1")
     surroundings = {**environment(tmp_path), "TERM": "xterm", "COLUMNS": "100", "LINES": "40"}
@@ -92,7 +92,7 @@ def test_the_demo_in_a_terminal_draws_a_frame_and_leaves_what_happened(tmp_path)
     assert "all checks passed" in text
 
 
-def test_an_interrupted_demo_leaves_neither_process_nor_file(tmp_path):
+def test_interrupted_demo_leaves_no_processes_or_files(tmp_path):
     arguments = ("-m", "demo", "--simulated", "--seconds", "30")
     with started(tmp_path, *arguments, stdout=subprocess.DEVNULL) as demo:
         time.sleep(0.4)
@@ -103,7 +103,7 @@ def test_an_interrupted_demo_leaves_neither_process_nor_file(tmp_path):
     assert processes_in(tmp_path) == []
 
 
-def test_a_node_that_cannot_run_is_a_failure_that_says_so(tmp_path):
+def test_demo_reports_failure_if_node_cannot_start(tmp_path):
     done = run(tmp_path, "-m", "demo", "--node", "/bin/false")
 
     assert done.returncode == 1
@@ -113,7 +113,7 @@ def test_a_node_that_cannot_run_is_a_failure_that_says_so(tmp_path):
 
 
 @pytest.mark.slow
-def test_the_benchmark_measures_and_verifies(tmp_path):
+def test_latency_benchmark_reports_every_configuration(tmp_path):
     arguments = ("--without-go", "--transport", "tcp", "--heights", "20", "--rounds", "1")
     done = run(tmp_path, "benchmarks/sign_latency.py", *arguments, "--json", str(tmp_path / "runs.json"))
 
@@ -124,7 +124,7 @@ def test_the_benchmark_measures_and_verifies(tmp_path):
 
 
 @pytest.mark.slow
-def test_the_failover_benchmark_strikes_and_measures(tmp_path):
+def test_failover_benchmark_reports_every_fault(tmp_path):
     arguments = ("--blows", "1", "--case", "holder with the node", "--json", str(tmp_path / "blows.json"))
     done = run(tmp_path, "benchmarks/failover.py", *arguments)
 

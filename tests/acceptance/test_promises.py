@@ -1,6 +1,7 @@
-"""What the real `cmkms start` signs, repeats and refuses, alone and as three replicas, over tcp and unix.
+"""Acceptance tests of the signing rules: which requests `cmkms start` signs, repeats and refuses.
 
-One signer each for the whole file; each test goes higher.
+The tests run against a standalone replica and a three-replica cluster, over TCP and Unix sockets. Each signer is shared
+by the whole module, so every test signs at a new height.
 """
 
 from dataclasses import replace
@@ -18,7 +19,7 @@ from tests.support.attachment import CHAIN, SIGNERS, SOME_TIME, TRANSPORTS, atta
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
-# The longest reply a signer of this kind may give; a node up to v0.39 loses its place in the stream beyond 10 KiB.
+# Upper bound on a reply. Nodes up to v0.39 lose the stream's framing if a reply exceeds 10 KiB.
 MAX_REPLY_BYTES = 300
 
 
@@ -35,11 +36,11 @@ async def height(attachment):
     return await attachment.next_height()
 
 
-# ----------------------------------------------------------------------------------------------------- what it repeats
+# ---------------------------------------------------------------------------------------------------------- repetitions
 
 
 @pytest.mark.parametrize("nanos", [1, -1, 60 * 10**9])
-async def test_a_vote_with_another_time_gets_the_first_signature_and_the_first_time(attachment, height, nanos):
+async def test_vote_with_new_timestamp_gets_original_signature_and_timestamp(attachment, height, nanos):
     first = await attachment.node.sign_vote(prevote(height))
     again = await attachment.node.sign_vote(prevote(height, time=SOME_TIME.later(nanos)))
 
@@ -47,7 +48,7 @@ async def test_a_vote_with_another_time_gets_the_first_signature_and_the_first_t
     assert again.reply.vote.time == SOME_TIME
 
 
-async def test_a_precommit_asked_again_with_another_extension_gets_that_extension_signed(attachment, height):
+async def test_repeated_precommit_gets_its_new_extension_signed(attachment, height):
     first = await attachment.node.sign_vote(precommit(height, extension=b"one"))
     again = await attachment.node.sign_vote(precommit(height, extension=b"two"))
 
@@ -59,11 +60,11 @@ async def test_a_precommit_asked_again_with_another_extension_gets_that_extensio
     )
 
 
-# ----------------------------------------------------------------------------------------------------- what it refuses
+# ----------------------------------------------------------------------------------------------------- refused requests
 
 
 async def refuses(attachment, asked, chain_id=CHAIN):
-    """The vote or proposal is refused, at once, and the connection stays."""
+    """Assert that the vote or proposal is refused immediately and that the connection stays open."""
     node = attachment.node
     before = node.endpoint.accepted
     with pytest.raises(RemoteSignerError):
@@ -73,13 +74,13 @@ async def refuses(attachment, asked, chain_id=CHAIN):
 
 
 @pytest.mark.parametrize("vote", [prevote, precommit], ids=["prevote", "precommit"])
-async def test_a_vote_for_another_block_is_refused(attachment, height, vote):
+async def test_vote_for_conflicting_block_is_refused(attachment, height, vote):
     await attachment.node.sign_vote(vote(height))
 
     await refuses(attachment, vote(height, block=block_id(height, 7)))
 
 
-async def test_nil_instead_of_a_block_is_refused_and_the_other_way_round(attachment, height):
+async def test_nil_vote_and_block_vote_conflict_in_either_order(attachment, height):
     await attachment.node.sign_vote(prevote(height))
     await refuses(attachment, prevote(height, block=NIL_BLOCK))
 
@@ -87,7 +88,7 @@ async def test_nil_instead_of_a_block_is_refused_and_the_other_way_round(attachm
     await refuses(attachment, prevote(height, 1))
 
 
-async def test_another_proposal_is_refused(attachment, height):
+async def test_conflicting_proposal_is_refused(attachment, height):
     asked = proposal(height)
     await attachment.node.sign_proposal(asked)
 
@@ -95,14 +96,14 @@ async def test_another_proposal_is_refused(attachment, height):
     await refuses(attachment, replace(asked, pol_round=0))
 
 
-async def test_a_proposal_with_another_time_is_refused_because_the_node_would_keep_its_own(attachment, height):
+async def test_proposal_with_new_timestamp_is_refused_because_node_would_keep_its_own(attachment, height):
     asked = proposal(height)
     await attachment.node.sign_proposal(asked)
 
     await refuses(attachment, replace(asked, time=SOME_TIME.later(1)))
 
 
-async def test_what_lies_below_is_refused(attachment, height):
+async def test_request_below_watermark_is_refused(attachment, height):
     await attachment.node.sign_vote(prevote(height, 2))
 
     await refuses(attachment, prevote(height - 1, 5))
@@ -113,7 +114,7 @@ async def test_what_lies_below_is_refused(attachment, height):
 
 
 @pytest.mark.parametrize("chain_id", ["", "acceptance-2", "Acceptance-1", "acceptance-1\0"])
-async def test_another_chain_is_refused(attachment, height, chain_id):
+async def test_wrong_chain_id_is_refused(attachment, height, chain_id):
     await refuses(attachment, prevote(height), chain_id)
     await refuses(attachment, proposal(height), chain_id)
     with pytest.raises(RemoteSignerError):
@@ -122,7 +123,7 @@ async def test_another_chain_is_refused(attachment, height, chain_id):
     await attachment.node.sign_vote(prevote(height))
 
 
-# -------------------------------------------------------------------------------------------- what it signs beside that
+# ------------------------------------------------------------------------------------------------------ vote extensions
 
 
 @pytest.mark.parametrize(
@@ -133,14 +134,14 @@ async def test_another_chain_is_refused(attachment, height, chain_id):
         pytest.param(None, True, False, id="not if a node of v1 skips it"),
     ],
 )
-async def test_the_extension_of_a_precommit_is_signed(attachment, height, block, skips, is_signed):
+async def test_extension_is_signed_only_when_required(attachment, height, block, skips, is_signed):
     answer = await attachment.node.sign_vote(precommit(height, block=block), skip_extension_signing=skips)
 
     assert answer.reply.vote.signature
     assert bool(answer.reply.vote.extension_signature) is is_signed
 
 
-async def test_an_extension_of_a_mebibyte_is_signed_and_not_sent_back(attachment, height):
+async def test_one_mebibyte_extension_is_signed_but_not_echoed(attachment, height):
     vote = precommit(height, extension=bytes(range(256)) * (4 * 1024 + 200))
     reply = await attachment.node.raw(encode_request(SignVoteRequest(CHAIN, vote)))
     again = await attachment.node.sign_vote(vote)

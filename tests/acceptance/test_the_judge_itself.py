@@ -1,4 +1,7 @@
-"""The harness against CometBFT's own signer: what a judge says of cmkms counts only if it says the right of FilePV."""
+"""Validate the judge against FilePV, CometBFT's reference signer.
+
+The judge's verdict on cmkms can be trusted only if it also judges FilePV correctly.
+"""
 
 import base64
 import hashlib
@@ -15,14 +18,14 @@ from judge.oracle import Oracle, Rule
 from tests.support.attachment import CHAIN, SOME_TIME, TRANSPORTS, precommit, prevote
 from tests.support.binaries import REFERENCE_SIGNER, Unavailable, binary
 
-# The first run may have to build the signer.
+# The first run may have to build the reference signer.
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(900)]
 
 FRESH_STATE = '{"height": "0", "round": 0, "step": 0}'
 
 
 class Reference:
-    """priv_val_server, served by a node and watched by an oracle."""
+    """A `priv_val_server` process that signs for a simulated node while an oracle checks its replies."""
 
     def __init__(self, executable, directory, node, oracle):
         self.node = node
@@ -77,14 +80,14 @@ async def reference(request, tmp_path):
             reference.kill()
 
 
-async def test_a_chain_signed_by_the_reference_signer_is_found_clean(reference):
+async def test_reference_signer_causes_no_violations(reference):
     steps = [step async for step in run_chain(reference.node, ChainPlan(heights=100, late_round_every=7))]
 
     assert reference.oracle.violations == []
     assert reference.oracle.signed == len(steps)
 
 
-async def test_its_refusals_and_repetitions_are_read_as_what_they_are(reference):
+async def test_refusals_and_repeated_signatures_are_classified_correctly(reference):
     node = reference.node
     first = await node.sign_vote(prevote(5))
     for refused in (prevote(5, block=block_id(5, 7)), prevote(4), precommit(4)):
@@ -97,7 +100,7 @@ async def test_its_refusals_and_repetitions_are_read_as_what_they_are(reference)
     assert (reference.oracle.signed, reference.oracle.refused) == (2, 3)
 
 
-async def test_a_state_file_restored_from_a_copy_is_caught_as_a_double_sign(reference):
+async def test_double_sign_after_state_file_rollback_is_detected(reference):
     await reference.node.sign_vote(prevote(5))
     reference.restart_with(FRESH_STATE)
     await reference.node.sign_vote(prevote(5, block=block_id(5, 7)))

@@ -1,4 +1,8 @@
-"""Three machines with homes of the Go CometKMS, started by the commands of its README: no pins, no loopback."""
+"""Drop-in replacement of the Go CometKMS on three hosts.
+
+The replicas use its home directories and the commands from its README, with no pinned identities and no loopback
+addresses.
+"""
 
 import contextlib
 import subprocess
@@ -18,7 +22,7 @@ REPLICAS = ("10.0.0.10", "10.0.0.11", "10.0.0.12")
 
 CHAIN = "golden-1"
 GOLDEN = Path(__file__).parents[1] / "data" / "signers" / "cometkms"
-"""Homes of three replicas whose key has signed the precommit of height 31."""
+"""Home directories of three replicas whose key last signed the precommit at height 31."""
 
 SIGN = f"""
 import asyncio
@@ -42,7 +46,7 @@ asyncio.run(sign())
 
 
 def taken_over(home, number):
-    """A home that the Go CometKMS has left, after `cmkms init`."""
+    """Create a Go CometKMS home directory and run `cmkms init` on it."""
     (home / "priv").mkdir(parents=True, mode=0o700)
     for name in ("config.toml", "priv/priv_validator_key.json", "priv/priv_validator_state.json"):
         (home / name).write_bytes((GOLDEN / f"node-{number + 1}" / name).read_bytes())
@@ -53,7 +57,7 @@ def taken_over(home, number):
 
 @contextlib.contextmanager
 def started(machine, number, home):
-    """One replica as the README of the Go CometKMS starts it."""
+    """Run one replica with the command line from the Go CometKMS README."""
     command = [
         *(*CMKMS, "--home", str(home), "start", "--id", f"node-{number}", "--allow-unsafe=true"),
         *("--raft-addr", f"{REPLICAS[number]}:9430", "--http-addr", ":8080"),
@@ -68,7 +72,7 @@ def started(machine, number, home):
 
 
 @pytest.mark.slow
-def test_the_ancestors_commands_run_on_three_machines_with_its_homes(tmp_path):
+def test_go_cometkms_commands_and_homes_work_on_three_hosts(tmp_path):
     homes = [taken_over(tmp_path / f"home-{number}", number) for number in range(3)]
     with machines((NODE, *REPLICAS)) as (node, *hosts), contextlib.ExitStack() as running:
         for number, (host, home) in enumerate(zip(hosts, homes, strict=True)):

@@ -1,4 +1,4 @@
-"""Homes that the released version made and signed with go on with this one, one replica after the other, unasked."""
+"""Rolling upgrades from earlier releases: existing homes keep signing without operator intervention."""
 
 import asyncio
 import json
@@ -40,7 +40,7 @@ async def node(oracle):
 
 @pytest.fixture
 def start(tmp_path):
-    """Starts a replica and returns its process, which ends with the test."""
+    """Yield a function that starts a replica and returns its process, which is killed at teardown."""
     processes = []
 
     def start(program, home, *words):
@@ -60,7 +60,7 @@ async def signs(node, height):
 
 
 async def upgrade(process, home, start):
-    """Replace a replica's process with one of this checkout, and wait until the whole cluster is ready."""
+    """Restart a replica with the code in this checkout, and wait until the whole cluster is ready."""
     process.terminate()
     await asyncio.to_thread(process.wait, STOP_SECONDS)
     start(NOW, home)
@@ -68,7 +68,7 @@ async def upgrade(process, home, start):
 
 
 def make_homes(program, folder, node, count, chain=CHAIN):
-    """Make the homes of so many replicas, with a new key, as that version does."""
+    """Create home directories for `count` replicas and a new key, using the release `program`."""
 
     def run(*words):
         subprocess.run([*program, *words], check=True, capture_output=True)
@@ -89,7 +89,7 @@ def make_homes(program, folder, node, count, chain=CHAIN):
     "count",
     [pytest.param(1, id="a replica that is alone"), pytest.param(3, id="three replicas", marks=pytest.mark.slow)],
 )
-async def test_what_the_released_version_signed_with_goes_on(released, node, oracle, start, tmp_path, count):
+async def test_rolling_upgrade_keeps_signing(released, node, oracle, start, tmp_path, count):
     homes = await asyncio.to_thread(make_homes, released, tmp_path, node.address, count)
     running = {home: start(released, home, "--never-signed", CHAIN) for home in homes}
     await node.endpoint.wait_served(within(10.0))
@@ -110,9 +110,7 @@ async def test_what_the_released_version_signed_with_goes_on(released, node, ora
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3])
-async def test_chain_whose_id_ends_like_the_name_of_a_rotated_key_keeps_signing(
-    start, tmp_path_factory, tmp_path, count
-):
+async def test_chain_id_that_looks_like_a_rotated_key_id_keeps_signing(start, tmp_path_factory, tmp_path, count):
     chain, program = "net#2", command_of("b6824f0b", tmp_path_factory.mktemp("earlier"))
     async with SimulatedNode("tcp://127.0.0.1:0", chain, witness=(oracle := Oracle([chain]))) as node:
         homes = await asyncio.to_thread(make_homes, program, tmp_path, node.address, count, chain)
@@ -135,9 +133,7 @@ async def test_chain_whose_id_ends_like_the_name_of_a_rotated_key_keeps_signing(
 
 
 @pytest.mark.slow
-async def test_replicas_of_an_earlier_release_sign_through_a_relay(
-    node, oracle, start, request, tmp_path_factory, tmp_path
-):
+async def test_earlier_release_signs_through_current_relay(node, oracle, start, request, tmp_path_factory, tmp_path):
     program = command_of("5953896", tmp_path_factory.mktemp("earlier"))
     relay = Relay(tmp_path / "relay", node.address)
     homes = {home.name: home for home in await asyncio.to_thread(make_homes, program, tmp_path, relay.address, 3)}
@@ -155,7 +151,7 @@ async def test_replicas_of_an_earlier_release_sign_through_a_relay(
     assert oracle.violations == []
 
 
-async def test_a_new_key_waits_until_all_replicas_are_upgraded(released, node, start, tmp_path):
+async def test_key_rotation_requires_all_replicas_to_be_upgraded(released, node, start, tmp_path):
     homes = await asyncio.to_thread(make_homes, released, tmp_path, node.address, 3)
     config = homes[0] / "config.toml"
     address = json.loads((homes[0] / "priv/priv_validator_key.json").read_text())["address"]
