@@ -29,7 +29,7 @@ Entries = Iterator[tuple[str, Iterable[str]]]
 
 RELEASED = Path(__file__).with_name("released.json")
 COMPUTED_EVENTS = "computed log events"
-"""The subject for events whose text is built at run time. Each member lists the fields of one logging call."""
+"""The subject for events whose text is built at runtime. Each member lists the fields of one logging call."""
 
 _LOG_METHODS = frozenset({"debug", "info", "warning", "error", "critical"})
 _DOCUMENTED_METRIC = re.compile(r"^\| `(cmkms_\w+)` \| (?:counter|gauge|histogram) \|([^|:]*)", re.MULTILINE)
@@ -59,7 +59,7 @@ def extract(root: Path) -> Interface:
 def log_events(source: str) -> Entries:
     """Yield the fields of each log event, under its current text and under any text given as `formerly`.
 
-    A variable stands for the last value assigned to it above the call.
+    A variable resolves to the last value assigned to it above the call.
     """
     if not re.search(rf"\.({'|'.join(_LOG_METHODS)})\b", source):
         return  # Parsing dominates the run time, and most modules log nothing.
@@ -104,7 +104,7 @@ def _strings(nodes: Iterable[ast.AST | None]) -> Iterator[str]:
 
 
 def _routes(path: Path, source: str) -> Entries:
-    """Yield the URL paths named by the modules that define an HTTP application."""
+    """Yield the URL paths of a module that defines an HTTP application."""
     if path.name in {"app.py", "http.py"} and "cli" not in path.parts:
         server = {"secrets": "kms-server", "relay": "relay"}
         name = next((server[part] for part in path.parts if part in server), "replica")
@@ -122,7 +122,7 @@ def _commands(command: Any, name: str) -> Entries:
 
 
 def _settings(root: Path) -> Entries:
-    """Yield the keys and environment variables of each table of settings."""
+    """Yield the keys and environment variables of each settings table."""
     module = import_module("cmkms.settings" if (root / "cmkms/settings.py").exists() else "cmkms.config.settings")
     for table, settings in vars(module).items():
         if table.endswith("_SETTINGS"):
@@ -141,7 +141,7 @@ def _metrics(root: Path, sources: Iterable[str]) -> Entries:
 
 
 def _documented_imports(root: Path) -> Entries:
-    """Yield what the manual and the example application import."""
+    """Yield the imports that appear in the manual and the example application."""
     for path in (root / "README.md", *(root / "docs").rglob("*.md"), *(root / "demo").rglob("*.py")):
         for module, names in _IMPORT.findall(path.read_text()):
             yield f"import {module}", re.findall(r"\w+", names)
@@ -159,7 +159,7 @@ def _client_api() -> Entries:
 
 
 def load_released() -> Interface:
-    """Return everything that any release has offered."""
+    """Return the union of the interfaces of all releases."""
     return {subject: set(members) for subject, members in json.loads(RELEASED.read_text()).items()}
 
 

@@ -1,4 +1,4 @@
-"""Everything that a release offered to programs is still there. See `interface.py` for what is compared."""
+"""Backward compatibility of every released, machine-readable interface. `interface.py` defines what is compared."""
 
 from importlib import import_module
 from pathlib import Path
@@ -49,7 +49,7 @@ REWORDED_EVENTS = {
     "Encrypted for the trial on this machine": "Encrypted for the local development servers",
     "who the operators are is not kept yet": "the list of key servers could not be written",
 }
-"""Old and new text, as prefixes. The fields must survive. A documented event belongs in `FORMER_EVENTS` instead."""
+"""Maps old to new event text, as prefixes. Fields must be kept. Documented events belong in `FORMER_EVENTS`."""
 
 OBSOLETE_EVENTS = (
     "a change of generation",
@@ -59,7 +59,7 @@ OBSOLETE_EVENTS = (
     "this guard left its generation",
     "this guard was left behind",
 )
-"""Prefixes of events from the membership protocol that signed rosters replaced. Their conditions no longer occur."""
+"""Prefixes of events from the membership protocol that signed rosters replaced. They can no longer occur."""
 
 
 @pytest.fixture(scope="module")
@@ -74,7 +74,7 @@ def released(kind):
 
 
 def losses(expected, actual):
-    """Return a description of each subject or member of `expected` that `actual` lacks."""
+    """Describe each subject or member of `expected` that is missing from `actual`."""
     subjects = [subject for subject in expected if subject not in actual]
     members = [
         f"{name}: {member}" for name in expected.keys() & actual.keys() for member in expected[name] - actual[name]
@@ -111,7 +111,8 @@ def test_log_events_keep_their_fields(current):
 
 def test_log_events_with_computed_text_keep_their_fields(current):
     calls = [set(fields.split()) for fields in current[COMPUTED_EVENTS]]
-    calls += [fields for subject, fields in current.items() if subject.startswith("log GUARD DISABLED")]  # Now literal.
+    # These have literal text in the current code.
+    calls += [fields for subject, fields in current.items() if subject.startswith("log GUARD DISABLED")]
     assert [fields for fields in RELEASED[COMPUTED_EVENTS] if not any(set(fields.split()) <= c for c in calls)] == []
 
 
