@@ -1,4 +1,4 @@
-"""Every command that the documents quote is one that cmkms, the Makefile or the tree really has."""
+"""Check that the commands, flags, make targets and files mentioned in the documentation exist."""
 
 import re
 import shlex
@@ -13,9 +13,9 @@ from tests.support.sources import texts
 
 FOLDERS = (".ci", "benchmarks", "cmkms", "configs", "demo", "docs", "proto", "release", "requirements", "tests")
 OWN_FOLDERS = tuple(f"{name}/" for name in FOLDERS)
-# CometBFT keeps its .proto files there: provenance names them.
+# Paths in the CometBFT repository, which the docs cite as the source of our .proto files.
 UPSTREAM = ("proto/cometbft/", "proto/tendermint/")
-# What was decided or changed at some time keeps the words of its time.
+# Historical records, which may mention commands and files that no longer exist.
 RECORDS = re.compile(r"docs/adr/|CHANGELOG\.md")
 
 every_document = pytest.mark.parametrize(
@@ -33,7 +33,7 @@ def options(words):
 
 
 @every_document
-def test_commands_in_blocks_are_accepted_by_cmkms(document):
+def test_commands_in_code_blocks_are_valid(document):
     for fence in fences(document.read_text()):
         for words in command_lines(fence):
             if Path(words[0]).name == "cmkms":
@@ -41,7 +41,7 @@ def test_commands_in_blocks_are_accepted_by_cmkms(document):
 
 
 @every_document
-def test_commands_in_sentences_exist_with_their_flags(document):
+def test_inline_commands_and_flags_exist(document):
     if RECORDS.search(str(document.relative_to(repository()))):
         pytest.skip("a record of its time")
     for code in inline_code(document.read_text()):
@@ -57,14 +57,14 @@ def assert_exists(code):
             assert flags <= options(quoted), code
 
 
-def test_commands_in_help_and_messages_exist_with_their_flags():
+def test_commands_and_flags_in_help_and_messages_exist():
     for text in texts():
         for code in inline_code(text):
             assert_exists(code)
 
 
 @every_document
-def test_targets_of_make_exist(document):
+def test_make_targets_exist(document):
     text = document.read_text()
     quoted = [words for fence in fences(text) for words in command_lines(fence)]
     quoted += [code.split() for code in inline_code(text)]
@@ -75,26 +75,26 @@ def test_targets_of_make_exist(document):
 
 
 @every_document
-def test_what_python_runs_runs_in_the_environment_that_make_venv_makes(document):
-    # A bare `python` is not there on Debian, or knows nothing of what cmkms needs.
+def test_python_commands_use_the_virtual_environment(document):
+    # Debian has no bare `python`, and elsewhere it would not have our dependencies.
     assert re.findall(r"(?m)(?:^ *(?:\$ )?|`)python .*", document.read_text()) == []
 
 
 @every_document
-def test_every_install_is_by_hash_or_fetches_nothing(document):
+def test_pip_installs_are_hash_checked_or_offline(document):
     quoted = [words for fence in fences(document.read_text()) for words in command_lines(fence)]
     installs = [words for words in quoted if Path(words[0]).name.startswith("pip") and "install" in words]
     for words in installs:
         if words[-2:] == ["install", "."]:
-            continue  # the short way of the README; the archive is the careful one
+            continue  # the README's quick install; the release archive is the verified one
         fetches_nothing = {"--no-deps", "--no-build-isolation"} <= set(words)
         by_hash = {"--require-hashes", "--only-binary"} <= set(words)
-        # What has no wheel must not be built by what a build environment would fetch.
+        # Build isolation would download unverified build dependencies for a package without a wheel.
         assert fetches_nothing or (by_hash and ("--no-binary" not in words or "--no-build-isolation" in words)), words
 
 
 @every_document
-def test_own_files_in_commands_exist(document):
+def test_repository_paths_in_code_blocks_exist(document):
     for fence in fences(document.read_text()):
         for words in command_lines(fence):
             own = [word.removeprefix("./") for word in words if word.removeprefix("./").startswith(OWN_FOLDERS)]
@@ -103,18 +103,18 @@ def test_own_files_in_commands_exist(document):
 
 
 @every_document
-def test_own_files_in_sentences_exist(document):
+def test_inline_repository_paths_exist(document):
     if RECORDS.search(str(document.relative_to(repository()))):
         pytest.skip("a record of its time")
     own = [code for code in inline_code(document.read_text()) if re.fullmatch(r"[\w./-]+", code)]
     own = [code for code in own if code.startswith(OWN_FOLDERS) and not code.startswith(UPSTREAM)]
-    # A README in a folder may also speak from where it stands.
+    # A README in a subdirectory may also use paths relative to itself.
     missing = [code for code in own if not (repository() / code).exists() and not (document.parent / code).exists()]
     assert missing == []
 
 
-def test_files_that_comments_name_exist():
-    """Each is named from where the comment stands, or from the folder of the product."""
+def test_files_mentioned_in_comments_exist():
+    """A path may be relative to the file that mentions it, the package or the repository."""
     missing = [
         f"{file}: {named}"
         for file in (repository() / "cmkms").rglob("*.py")
@@ -125,7 +125,7 @@ def test_files_that_comments_name_exist():
 
 
 @every_document
-def test_toml_in_blocks_is_toml(document):
+def test_toml_code_blocks_parse(document):
     for fence in fences(document.read_text()):
         if fence.language == "toml":
             tomllib.loads(fence.text)
@@ -141,9 +141,9 @@ def test_toml_in_blocks_is_toml(document):
         ("version surplus", "too many arguments"),
     ],
 )
-def test_a_command_that_does_not_exist_is_noticed(line, why):
+def test_checker_rejects_invalid_command(line, why):
     assert why in complaint(shlex.split(line))
 
 
-def test_a_command_that_exists_is_accepted():
+def test_checker_accepts_valid_command():
     assert complaint(["version"]) == ""

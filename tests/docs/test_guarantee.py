@@ -1,4 +1,4 @@
-"""Wherever the double-sign guarantee is advertised, it is no stronger than the one in SAFETY."""
+"""Check that no page overstates the double-sign guarantee in docs/SAFETY.md."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""Every link of the documents that stays in this repository leads somewhere."""
+"""Check that every internal link and anchor in the documentation resolves."""
 
 import re
 
@@ -10,7 +10,7 @@ ELSEWHERE = re.compile(r"[a-z][a-z0-9+.-]*:", re.IGNORECASE)
 
 
 def broken(document):
-    """Return the links of a document that lead nowhere."""
+    """Return the document's broken links."""
     return [
         link for link in links(document.read_text()) if not (ELSEWHERE.match(link) or leads_somewhere(document, link))
     ]
@@ -29,13 +29,13 @@ def test_no_link_is_broken(document):
     assert broken(document) == []
 
 
-def test_a_link_to_a_missing_file_is_noticed(tmp_path):
+def test_checker_detects_missing_file(tmp_path):
     document = tmp_path / "a.md"
     document.write_text("[x](missing.md) [y](a.md) [z](https://example.org/missing)")
     assert broken(document) == ["missing.md"]
 
 
-def test_a_link_to_a_missing_heading_is_noticed(tmp_path):
+def test_checker_detects_missing_heading(tmp_path):
     document = tmp_path / "a.md"
     document.write_text("# Here\n[x](#there) [y](#here) [z](a.md#nowhere)")
     assert broken(document) == ["#there", "a.md#nowhere"]

@@ -1,4 +1,4 @@
-"""What the documents say that campaigns have come to is what the files of those campaigns say, and how to repeat it."""
+"""Check that the figures and commands quoted in the documentation match the result files in docs/proof."""
 
 import json
 import re
@@ -24,28 +24,28 @@ QUOTED = {
     "core": ("lives", "signatures", "changes", "signed_twice"),
     "relay": ("simulated_hours", "faults", "signatures", "violations", "late"),
 }
-"""The fields of each file whose number, or how many they hold, stands in its row."""
+"""For each result file, the fields that its table row must quote. A collection is quoted by its length."""
 
 
 def shown(value):
-    """A number as the tables write it: 16,064,254."""
+    """Format a number, or the length of a collection, as the tables do: 16,064,254."""
     count = value if isinstance(value, int | float) else len(value)
     return f"{count:,}"
 
 
 def missing(row, fields, quoted):
-    """The quoted fields whose number the row does not have."""
+    """Return the fields in `quoted` whose value does not appear in the row."""
     words = f" {row} ".replace(", ", " , ")
     return [name for name in quoted if f" {shown(fields[name])} " not in words]
 
 
 def runs(fields):
-    """Command, but for where its result went, and commit of each run whose sum a file holds."""
+    """Return the command (without `--json`) and commit of each run that a result file aggregates."""
     return [(run["command"].partition(" --json ")[0], run["commit"]) for run in fields.get("runs", [fields])]
 
 
 @pytest.mark.parametrize("name", QUOTED)
-def test_the_row_of_a_campaign_quotes_its_file(name):
+def test_campaign_row_matches_result_file(name):
     rows = [line for line in (PROOF.parent / "SAFETY.md").read_text().splitlines() if f"(proof/{name}.json)" in line]
     assert len(rows) == 1, f"one row of docs/SAFETY.md links to proof/{name}.json"
     fields = json.loads((PROOF / f"{name}.json").read_text())
@@ -54,23 +54,23 @@ def test_the_row_of_a_campaign_quotes_its_file(name):
 
 
 @pytest.mark.parametrize("file", sorted(PROOF.glob("*.json")), ids=lambda file: file.stem)
-def test_every_result_names_the_commit_of_its_code(file):
+def test_every_result_records_its_commit(file):
     for _, commit in runs(json.loads(file.read_text())):
         assert re.fullmatch(r"[0-9a-f]{12}( or earlier)?", commit), "a result of code that nobody can check out"
 
 
-def test_so_does_the_table_of_seeded_bugs():
+def test_mutation_table_records_its_commit():
     assert re.search(r"from commit [0-9a-f]{12}( or earlier)?;", (PROOF / "mutations.md").read_text())
 
 
-def test_a_campaign_writes_a_commit_that_can_be_checked_out():
+def test_recorded_commit_exists_in_git():
     if __version__ == COMMIT:
         pytest.skip("no git, or a tree that git does not read")
     commit = COMMIT.removesuffix(" and changes")
     subprocess.run(["git", "cat-file", "-e", f"{commit}^{{commit}}"], cwd=repository(), check=True)
 
 
-def test_each_silence_is_that_of_its_file():
+def test_downtime_table_matches_result_file():
     measured = json.loads((PROOF / "liveness.json").read_text())
     page = (repository() / "benchmarks" / "README.md").read_text()
     assert runs(measured)[0][0] in page
@@ -82,7 +82,7 @@ def test_each_silence_is_that_of_its_file():
         assert f"| `{name}` | {silence} | {afterwards} |" in page
 
 
-def test_what_a_fault_costs_is_that_of_its_file():
+def test_outage_table_matches_result_file():
     measured = json.loads((PROOF / "outages.json").read_text())
     page = (PROOF.parent / "OPERATING.md").read_text()
     assert runs(measured)[0][0] in page
@@ -96,13 +96,13 @@ def test_what_a_fault_costs_is_that_of_its_file():
     ("document", "name", "field", "noun"),
     [("README.md", "kills", "kills", "process kills"), ("README.md", "power", "cuts", "simulated power")],
 )
-def test_a_number_said_elsewhere_is_that_of_its_file(document, name, field, noun):
+def test_readme_figure_matches_result_file(document, name, field, noun):
     text = " ".join((repository() / document).read_text().split())
     count = json.loads((PROOF / f"{name}.json").read_text())[field]
     assert f" {count:,} {noun} " in text
 
 
-def test_the_row_of_the_model_counts_its_results():
+def test_model_checking_totals_match_results():
     page = (PROOF.parent / "spec" / "results.md").read_text()
     rows = [line.strip("| ").split(" | ") for line in page.splitlines() if line.startswith("| ")]
     states = [int(row[2].replace(",", "")) for row in rows if row[-1] == "holds"]
@@ -112,7 +112,7 @@ def test_the_row_of_the_model_counts_its_results():
     assert f"{len(broken)} variants" in text
 
 
-def test_a_row_with_another_number_is_noticed():
+def test_checker_detects_wrong_number():
     assert missing("5,000 kills, 0 violations", {"kills": 5000, "condemned": []}, ("kills", "condemned")) == []
     assert missing("15,000 kills, 10 violations", {"kills": 5000, "condemned": []}, ("kills", "condemned")) == [
         "kills",

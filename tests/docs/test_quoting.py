@@ -1,4 +1,7 @@
-"""Operators paste the commands that cmkms prints, and a chain id or a path may contain spaces and shell characters."""
+"""Check shell quoting in the commands that cmkms prints.
+
+Operators paste these commands, and a chain ID or path may contain spaces or shell metacharacters.
+"""
 
 import ast
 import re
@@ -11,11 +14,11 @@ _OPEN_COMMAND = re.compile(
 )
 _QUOTING = re.compile(r"\b(?:quote|shlex\.join)\(")
 _USER_TEXT = re.compile(r"^(?!quoted_|TRIAL).*(?:chain|key_id|path|source|home|stem|exported|other$)")
-"""The names of values that the shell may split or expand. Replica ids, addresses and numbers are restricted."""
+"""Matches the names of values that a shell could split or expand. Replica IDs, addresses and numbers are safe."""
 
 
 def unquoted(message):
-    """Yield the expressions that an f-string puts into a command without quoting them."""
+    """Yield the expressions that an f-string interpolates into a command without quoting."""
     before = ""
     for part in message.values:
         if isinstance(part, ast.Constant):
@@ -38,6 +41,6 @@ def test_chain_ids_and_paths_are_quoted_in_every_printed_command():
     assert found == []
 
 
-def test_the_check_finds_an_unquoted_chain_id():
+def test_checker_detects_unquoted_chain_id():
     message = ast.parse('f"run `cmkms chain allow-height {height} {chain_id}` for {chain_id}"', mode="eval").body
     assert [*unquoted(message)] == ["chain_id"]

@@ -1,4 +1,4 @@
-"""The manual has an entry for every problem, alert and warning of the product, and none that is stale."""
+"""Check that the troubleshooting guide covers every problem, alert and warning, and has no stale entries."""
 
 import ast
 import re
@@ -25,7 +25,7 @@ ALERTS = [
 
 
 def warnings(nodes):
-    """Return the events that are logged as a warning or worse, where their text stands in the call."""
+    """Yield the literal text of each event that is logged at warning level or above."""
     for node in nodes:
         match node:
             case ast.Call(func=ast.Attribute(attr="warning" | "error" | "critical"), args=[first, *_]):
@@ -33,7 +33,7 @@ def warnings(nodes):
                     yield text
 
 
-def test_each_verdict_and_each_alert_has_a_row():
+def test_every_health_code_and_alert_has_an_entry():
     assert {code.value for code in Code} | {rule["alert"] for rule in ALERTS if "alert" in rule} <= NAMES
 
 
@@ -42,19 +42,19 @@ def test_each_problem_has_an_entry_and_codes_are_unique():
     assert len(NAMES) == sum(len(row.names) for row in ROWS)
 
 
-def test_pages_are_generated_from_the_catalogue():
+def test_pages_are_generated_from_the_catalog():
     pages = runpy.run_path(str(repository() / "docs/troubleshooting.py"))["pages"]()
     assert len(pages) == 2
     assert [path.name for path, text in pages.items() if path.read_text() != text] == [], "run `make docs`"
 
 
-def test_each_trouble_with_a_connection_has_a_row():
+def test_every_connection_error_has_an_entry():
     troubles = {kind.value for kind in TroubleKind}
     troubles |= {f"peer {state}" for state in LinkState if state not in {LinkState.CONNECTED, LinkState.LEFT}}
     assert troubles <= QUOTES
 
 
-def test_each_warning_in_the_log_has_a_row():
+def test_every_logged_warning_has_an_entry():
     missing = [
         f"{path}: {text}"
         for path, nodes in sources()
@@ -64,13 +64,13 @@ def test_each_warning_in_the_log_has_a_row():
     assert missing == [], "cmkms/problems/manual.toml has no entry for these"
 
 
-def test_no_message_uses_a_word_that_only_developers_know():
+def test_messages_use_no_internal_jargon():
     private = re.compile(r"(?i)\b(rosters?|ballots?|bound|unborn|(un)?armed|epochs?|hrs|generations?|fused?|blown)\b")
     assert [text for text in messages() if private.search(text)] == []
 
 
-def test_each_message_on_the_page_is_one_of_the_product():
-    """A message that was reworded takes its row along."""
+def test_every_quoted_message_exists_in_the_code():
+    """Rewording a message requires updating its entry."""
     alerts = [f"{ANY}{rule['alert']}" for rule in ALERTS if "alert" in rule]
     said = "\n".join(
         [*texts(), *map(outline, problem_types()), *alerts, *(f"peer {state}" for state in LinkState)]
@@ -95,5 +95,5 @@ def test_each_message_on_the_page_is_one_of_the_product():
         ("status=226/NAMESPACE", "226/NAMESPACE"),
     ],
 )
-def test_a_row_is_found_by_name_by_a_whole_message_and_by_a_word(typed, row):
+def test_search_finds_entry_by_code_message_or_keyword(typed, row):
     assert row in search(typed)[0].quotes
