@@ -1,4 +1,4 @@
-"""Three real processes of cmkms on loopback, one simulated node, and a judge of its answers."""
+"""Fixtures for a cluster of three real cmkms processes on loopback, a simulated node and a double-sign oracle."""
 
 import asyncio
 
@@ -13,13 +13,13 @@ from tests.support.replica_processes import CHAIN, READY, make_cluster
 
 @pytest.fixture
 def oracle():
-    """Judges every answer that the node gets."""
+    """An oracle that checks every reply the node receives."""
     return Oracle([CHAIN])
 
 
 @pytest.fixture
 def seen():
-    """All requests of the node, and their results."""
+    """A record of the node's requests and their results."""
     return []
 
 
@@ -31,7 +31,7 @@ async def node(oracle, seen):
 
 @pytest.fixture
 async def unborn(tmp_path, node, seen):
-    """Three homes without processes. At the end a majority of their guards has all released signatures."""
+    """Three initialized but stopped replicas. Teardown checks that a majority of guards cover every signature."""
     with await asyncio.to_thread(make_cluster, tmp_path, node.address) as cluster:
         node.knows(cluster.replica("node-0").pub_key())
         yield cluster
@@ -40,7 +40,7 @@ async def unborn(tmp_path, node, seen):
 
 @pytest.fixture
 async def cluster(unborn):
-    """Three replicas that sign."""
+    """Three running replicas that are ready to sign."""
     unborn.start_all()
     await asyncio.to_thread(unborn.wait_ready, READY)
     return unborn

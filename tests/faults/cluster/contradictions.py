@@ -1,6 +1,6 @@
-"""Two nodes of one validator that send conflicting requests at each height, round and step, from a seed.
+"""Seeded generator of conflicting requests, sent by two nodes of one validator at every HRS.
 
-The simulated nodes retry as real ones do. The answers are counted here, and judged elsewhere.
+The simulated nodes retry like real ones. This module only records outcomes; the oracle checks them.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from judge.errors import NodeSideError, RemoteSignerError
 from judge.values import NIL_BLOCK, MessageType, Proposal, Time, Vote
 
 _GIVE_UP = 3.0
-"""Seconds until both nodes continue, because other validators would decide the height."""
+"""Seconds after which a node moves on, as it would once the other validators had decided the height."""
 
 _LAGGING = 0.1
-"""How often a node repeats a request that both had before."""
+"""Probability that a node repeats a request from the previous step."""
 
 _WEIGHTS = {"same": 2, "time": 5, "block": 3, "nil": 2}
 
 
 class Outcome(Enum):
-    """The answers that a node got."""
+    """The result of one node's request."""
 
     SIGNED = "signed"
     REFUSED = "refused"
@@ -32,7 +32,7 @@ class Outcome(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """One step: the answers of the nodes, in their order."""
+    """The outcomes of one step, in node order."""
 
     height: int
     outcomes: tuple[Outcome, ...]
@@ -43,7 +43,7 @@ class Asked:
 
 
 async def play(nodes, rng, first_height):
-    """Request one height after the other at every node, each with its own block. Never ends."""
+    """Send conflicting requests from all nodes at successive heights, yielding each step, forever."""
     height, before = first_height, ()
     while True:
         for round_ in range(rng.choice([1, 1, 1, 2])):
@@ -57,7 +57,7 @@ async def play(nodes, rng, first_height):
 
 
 async def ask(node, message):
-    """Send a request like a node, with retries, for one round."""
+    """Send a request with a node's retries, giving up after one round."""
     try:
         async with asyncio.timeout(_GIVE_UP):
             if isinstance(message, Vote):
@@ -72,7 +72,7 @@ async def ask(node, message):
 
 
 def contradict(rng, kind, height, round_, count):
-    """The requests of so many nodes at one place, in random order, so that no node always differs."""
+    """Return `count` requests for one HRS, shuffled so that it is not always the same node that deviates."""
     first = _message(kind, height, round_, Time.now())
     others = [_other(rng, first) for _ in range(count - 1)]
     messages = [first, *others]

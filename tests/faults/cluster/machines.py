@@ -1,6 +1,6 @@
-"""Machines as in docs/OPERATING.md: each with its own `config.toml`, and commands on its home.
+"""Simulated hosts, set up as in docs/OPERATING.md, each with its own home directory and `config.toml`.
 
-No flag names the other replicas. They are in the `peer` setting.
+The other replicas are configured through the `peer` setting, never through flags.
 """
 
 import json
@@ -11,19 +11,19 @@ from functools import cached_property
 from judge.signer_process import CmkmsProcess, free_port
 
 _LEASE = "1s"
-"""The page advises it if a lease expires without a reason, and here all machines are one busy machine."""
+"""The manual recommends this if leases expire spuriously, which they do when all hosts share one busy machine."""
 
 _PEER = re.compile(r"^(# )?peer = .*$", re.MULTILINE)
 
 
 class Machine(CmkmsProcess):
-    """One machine, and the replica on it."""
+    """A host and the replica that runs on it."""
 
     home_flags = ()
     listed = frozenset()
 
     def make_home(self):
-        """Run `cmkms init`, without the other replicas."""
+        """Run `cmkms init` without configuring any peers."""
         self._directory.mkdir(parents=True, exist_ok=True)
         addresses = [part for address in self._validator_addrs for part in ("--validator-addr", address)]
         self.run(
@@ -33,18 +33,18 @@ class Machine(CmkmsProcess):
 
     @cached_property
     def line(self):
-        """The output of `cmkms identity show`."""
+        """The peer line that `cmkms identity show` prints."""
         return next(line for line in self.run("identity", "show").splitlines() if line.startswith(f"{self.id}="))
 
     def move(self):
-        """Change its address, and its own line."""
+        """Give the replica a new Raft address in its own `config.toml`."""
         old, self.raft_addr = self.raft_addr, f"127.0.0.1:{free_port()}"
         file = self.home / "config.toml"
         file.write_text(file.read_text().replace(old, self.raft_addr))
         del self.line
 
     def write_peer(self, lines):
-        """Edit `peer` in its `config.toml`. It counts from the next start."""
+        """Set `peer` in `config.toml`, effective from the next start."""
         file = self.home / "config.toml"
         text, found = _PEER.subn(f"peer = {json.dumps(list(lines))}", file.read_text())
         assert found == 1
@@ -53,18 +53,18 @@ class Machine(CmkmsProcess):
 
     @property
     def sees_all(self):
-        """Whether it is connected to all in its `peer`. Other members may be offline."""
+        """Whether the replica is connected to everyone in its `peer` setting. Other members may be offline."""
         status = self.status()
         connected = set() if status is None else {peer.id for peer in status.peers if peer.connected}
         return status is not None and self.listed - {self.id} <= connected
 
     def run(self, *arguments):
-        """Run a command of `cmkms` on its home. Returns its output."""
+        """Run a `cmkms` command against this home and return its output."""
         return self.command(*arguments, "--home", str(self.home))
 
 
 class Machines:
-    """All machines of an operator, by name. As a context manager it ends every replica."""
+    """An operator's hosts, indexed by name. Leaving the context manager kills every replica."""
 
     def __init__(self, directory, chain_id, validator_addr, machine_type=Machine):
         self._machine_type = machine_type
@@ -84,8 +84,9 @@ class Machines:
         return self._by_name[name]
 
     def make(self, *names, replica_id=""):
-        """Make homes with the validator's key on new machines; the first one makes a new key. By name, or
-        `replica_id`.
+        """Initialize new hosts with the validator's key, generating one if these are the first hosts.
+
+        A replica's ID is the host's name unless `replica_id` is given.
         """
         key_file = next((machine.key_file for machine in self._by_name.values()), None)
         for name in names:
@@ -94,27 +95,27 @@ class Machines:
         self._on_each(names, lambda machine: machine.initialise(key_file))
 
     def write_peer(self, members, *, on):
-        """Write the lines of these members into `peer` on each of those machines."""
+        """Set `peer` to the lines of `members` on each of the hosts in `on`."""
         lines = self._on_each(members, lambda machine: machine.line)
         for name in on:
             self._by_name[name].write_peer(lines)
 
     def start(self, *names, never_signed=False):
-        """`systemctl start` on each."""
+        """Start the replicas, like `systemctl start`."""
         for name in names:
             self._by_name[name].start(never_signed=never_signed)
 
     def stop(self, *names):
-        """`systemctl stop` on all at once."""
+        """Stop the replicas concurrently, like `systemctl stop`."""
         self._on_each(names, Machine.terminate)
 
     def restart(self, *names):
-        """`systemctl restart` on all at once."""
+        """Restart the replicas together, like `systemctl restart`."""
         self.stop(*names)
         self.start(*names)
 
     def logs(self):
-        """The end of every log."""
+        """Return the tail of every replica's log."""
         parts = [f"--- {name} ({replica.exit_code}):\n{replica.log_tail()}" for name, replica in self._by_name.items()]
         return "\n".join(parts)
 

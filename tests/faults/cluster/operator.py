@@ -1,4 +1,4 @@
-"""An operator who follows the manual."""
+"""A scripted operator that performs the membership procedures in the manual."""
 
 import asyncio
 from itertools import count
@@ -9,7 +9,7 @@ _BLOCK_SECONDS = 0.04
 
 
 class Operator:
-    """Follows the page while a node without another validator sends requests: one refusal would halt its chain."""
+    """Runs the manual's procedures while a sole validator keeps signing, so that one refusal would halt its chain."""
 
     def __init__(self, machines, node):
         self.machines = machines
@@ -18,7 +18,7 @@ class Operator:
         self._chain = None
 
     async def found(self, *names):
-        """Start the first replicas of this key, and the chain."""
+        """Bootstrap a cluster of the named replicas and start the chain."""
         await asyncio.to_thread(self.machines.make, *names[:1])
         await asyncio.to_thread(self.machines.make, *names[1:])
         await asyncio.to_thread(self.machines.write_peer, names, on=names)
@@ -27,7 +27,7 @@ class Operator:
         await self.the_chain_goes_on()
 
     def begin(self, pub_key):
-        """The node requests the first height."""
+        """Start requesting signatures from height 1."""
         self._node.knows(pub_key)
         self._chain = asyncio.create_task(self._ask())
 
@@ -38,7 +38,7 @@ class Operator:
             await asyncio.sleep(_BLOCK_SECONDS)
 
     async def add(self, at, *names):
-        """Run `cmkms init` and `start` on new machines that know one replica, and type their lines at that one."""
+        """Initialize and start new hosts that have `at` as their only peer, then run `cluster add` on `at`."""
         machines = self.machines
         await asyncio.to_thread(machines.make, *names)
         for name in names:
@@ -47,7 +47,7 @@ class Operator:
         return await self.run(at, "add", *(machines[name].line for name in names))
 
     async def run(self, at, command, *arguments):
-        """Run a command of `cmkms cluster` while all run. Returns its output."""
+        """Run a `cmkms cluster` command, check that the chain keeps advancing, and return the output."""
         said = await asyncio.to_thread(self.machines[at].run, "cluster", command, "--yes", *arguments)
         await self.the_chain_goes_on()
         return said
@@ -65,14 +65,14 @@ class Operator:
             await asyncio.wait([self._chain])
 
     async def change(self, on, *arguments):
-        """Run `cmkms cluster change` while all run. Returns its output."""
+        """Run `cmkms cluster change`, check that the chain keeps advancing, and return the output."""
         await eventually(lambda: self.machines[on].sees_all, self.machines.logs, READY)
         said = await asyncio.to_thread(self.machines[on].run, "cluster", "change", "--yes", CHAIN, *arguments)
         await self.the_chain_goes_on()
         return said
 
     async def grow(self, present, new):
-        """Follow the section "From one to three, or three to five"."""
+        """Add replicas by editing the peer lists, restarting and running `cluster change`."""
         machines, everybody = self.machines, present + new
         await asyncio.to_thread(machines.make, *new)
         await asyncio.to_thread(machines.write_peer, everybody, on=new)
@@ -85,7 +85,7 @@ class Operator:
         assert f"are {', '.join(everybody)} (membership version" in await self.change(present[0])
 
     async def shrink(self, stay, go):
-        """Follow the section "Fewer"."""
+        """Remove replicas by running `cluster change`, editing the peer lists and restarting."""
         said = await self.change(stay[0], *(word for name in stay for word in ("--member", name)))
         assert f"are {', '.join(stay)} (membership version" in said
         await asyncio.to_thread(self.machines.write_peer, stay, on=stay)

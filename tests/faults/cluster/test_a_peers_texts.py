@@ -1,4 +1,7 @@
-"""A hostile replica puts an order to the operators into every text that it may send. None reads as that of cmkms."""
+"""Text injection by a malicious peer: its strings must never look like advice from cmkms.
+
+The peer puts an instruction for the operator into every free-text field that it can send.
+"""
 
 import asyncio
 import re
@@ -30,7 +33,7 @@ def printed(home):
     return "".join(one.stdout + one.stderr for one in done)
 
 
-async def test_its_texts_are_quoted_and_never_advised(cluster):
+async def test_peer_text_is_quoted_and_never_shown_as_advice(cluster):
     honest, taken = cluster.replica("node-0"), cluster.replica("node-2")
     await asyncio.to_thread(cluster.terminate, "node-1")
     await asyncio.to_thread(taken.terminate)

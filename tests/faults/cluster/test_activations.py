@@ -1,4 +1,4 @@
-"""What three processes wait for before their activation, as `/status` shows it."""
+"""Activation of a three-replica cluster, and what `/status` reports while it is pending."""
 
 import asyncio
 import json
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 
 async def waits_for(cluster, member, *words):
-    """Wait until this replica shows this text at `/status`."""
+    """Wait until the replica's `waiting_for` status contains all of `words`."""
 
     def says():
         status = cluster.replica(member).status()
@@ -22,15 +22,15 @@ async def waits_for(cluster, member, *words):
     await eventually(says, cluster.logs)
 
 
-async def test_a_replica_for_another_chain_is_named(unborn):
+async def test_status_names_replica_configured_for_another_chain(unborn):
     config = unborn.replica("node-2").home / "config.toml"
     config.write_text(config.read_text().replace(CHAIN, "testnet-2"))
     unborn.start_all(never_signed=[])
     await waits_for(unborn, "node-0", f"node-2 (connected, but does not serve chain {CHAIN})")
 
 
-async def test_a_new_cluster_prints_the_command_that_activates_it(unborn, node):
-    """One of them has the state file of a signer whose last height was 100."""
+async def test_new_cluster_shows_activation_command_and_starts_above_state_file(unborn, node):
+    """One replica has the state file of a previous signer that stopped at height 100."""
     state = unborn.replica("node-1").key_file.with_name("priv_validator_state.json")
     state.write_text(json.dumps({"height": "100", "round": 0, "step": 3}))
     state.chmod(0o600)

@@ -1,4 +1,4 @@
-"""A home was copied, and both replicas run: two guards with the same past."""
+"""Recovery from a duplicate process: a home directory was copied, and both copies run with the same guard."""
 
 import asyncio
 import re
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def copy(cluster, node, tmp_path):
-    """A second process with the home of node-0, on a machine with another address."""
+    """A second replica with a copy of node-0's home and a different address."""
     original = cluster.replica("node-0")
     copy = CmkmsProcess(tmp_path / "copy", CHAIN, (node.address,), replica_id=original.id)
     shutil.copytree(original.home, copy.home, ignore=shutil.ignore_patterns("@control"))
@@ -29,7 +29,7 @@ def is_fused(replica):
     return replica.guard_file.with_name("fuse.json").exists()
 
 
-async def test_after_a_copied_home_is_deleted_the_original_gets_a_new_guard(cluster, copy):
+async def test_original_gets_new_guard_after_duplicate_is_removed(cluster, copy):
     original = cluster.replica("node-0")
     await eventually(lambda: all_connected(cluster), cluster.logs, READY)
     copy.start(never_signed=False)

@@ -1,4 +1,4 @@
-"""Three replicas with keys in a store that has faults."""
+"""Key store outages (Vault, PKCS#11) in a three-replica cluster."""
 
 import asyncio
 from contextlib import closing
@@ -12,7 +12,7 @@ from tests.support.timeouts import within
 SECRET = "a-s3cret-of-the-store"
 
 
-async def test_a_replica_without_its_key_still_guards_and_does_not_lead(cluster, node):
+async def test_replica_without_its_key_counts_toward_quorum_but_does_not_lead(cluster, node):
     with closing(OpenBao()) as vault:
         without, gone, leads = cluster.members
         vault.allow({"secret/data/validator": ["create", "read"]})
@@ -31,7 +31,7 @@ async def test_a_replica_without_its_key_still_guards_and_does_not_lead(cluster,
 
 
 @pytest.mark.slow
-async def test_after_a_power_cut_of_all_machines_votes_wait_until_vault_is_unsealed(cluster, node):
+async def test_votes_are_held_after_full_restart_until_vault_is_unsealed(cluster, node):
     with closing(OpenBao()) as vault:
         vault.allow({"secret/data/validator": ["create", "read"]})
         await signed(node, vote(1))
@@ -52,7 +52,7 @@ async def test_after_a_power_cut_of_all_machines_votes_wait_until_vault_is_unsea
 
 
 @pytest.mark.slow
-async def test_every_replica_reports_a_dead_device_and_none_with_one_leads(cluster, node, tmp_path, monkeypatch):
+async def test_status_on_leader_reports_failed_hsm_of_a_follower(cluster, node, tmp_path, monkeypatch):
     for name, value in make_token(tmp_path, SECRET).items():
         monkeypatch.setenv(name, value)
     await signed(node, vote(1))
@@ -78,13 +78,13 @@ async def test_every_replica_reports_a_dead_device_and_none_with_one_leads(clust
 
 
 def move(cluster, member, vault, to):
-    """Move the key of one replica."""
+    """Move one replica's key to Vault."""
     configure(cluster, member, vault, [vault.url])
     bring(cluster, member, to)
 
 
 def configure(cluster, member, vault, addresses):
-    """Give a replica a role of its own there."""
+    """Create a Vault role for the replica and add it to the replica's configuration."""
     vault.add_role(member, SECRET)
     config = cluster.replica(member).home / "config.toml"
     table = f'[vault]\naddr = {addresses}\nrole_id = "{member}"\nsecret_id = "{SECRET}"\n'

@@ -1,4 +1,4 @@
-"""A test network is reset with its old chain id, and the operator of every replica confirms it."""
+"""Watermark reset with `cmkms cluster lower`, for a testnet that restarts under the same chain ID."""
 
 import asyncio
 from subprocess import PIPE
@@ -16,19 +16,19 @@ OLD_HEIGHT = 5
 
 
 async def signed_up_to(node, height):
-    """Sign a chain from its first height, because a skipped height would not be signed."""
+    """Sign every height from 1, because a new guard would skip the first height if it were any higher."""
     for below in range(1, height + 1):
         await signed(node, vote(below))
 
 
 async def lower(replica):
-    """Run `cmkms cluster lower`. Returns its output."""
+    """Run `cmkms cluster lower` and return its output."""
     words = ("cluster", "lower", "--home", str(replica.home), "--to", "0", "--confirm", CHAIN, CHAIN)
     return await asyncio.to_thread(replica.command, *words)
 
 
 @pytest.mark.slow
-async def test_a_reset_chain_is_signed_from_its_first_height(cluster, node, seen):
+async def test_restarted_chain_is_signed_from_height_one_after_reset(cluster, node, seen):
     await eventually(lambda: all_connected(cluster), cluster.logs, READY)
     await signed_up_to(node, OLD_HEIGHT)
     with pytest.raises(RemoteSignerError):
@@ -36,12 +36,12 @@ async def test_a_reset_chain_is_signed_from_its_first_height(cluster, node, seen
     for said in await asyncio.gather(*(lower(cluster.replica(member)) for member in cluster.members)):
         assert f"signed up to {OLD_HEIGHT}/0/2" in said
         assert "member list 2" in said
-    # The old chain does not count any more.
+    # Signatures for the old chain are no longer relevant.
     seen.clear()
     oracle = Oracle([CHAIN])
     node.witness = witnesses(oracle, seen.append)
     await signed(node, vote(1, block=1))
-    # It survives restarts of all processes, and no replica objects because of its memory.
+    # The reset survives a restart of every replica, and none of them mistakes it for a rollback.
     for height, member in enumerate(cluster.members, 2):
         await asyncio.to_thread(cluster.kill, member)
         cluster.start(member)
@@ -57,8 +57,8 @@ async def test_a_reset_chain_is_signed_from_its_first_height(cluster, node, seen
 
 
 @pytest.mark.slow
-async def test_guards_are_not_lowered_while_the_chain_continues(cluster, node):
-    """Perhaps this is the wrong machine, and its key signs while the operator types the id."""
+async def test_reset_is_refused_if_key_signs_during_confirmation(cluster, node):
+    """If the key signs while the operator types the chain ID, this may be the wrong host."""
     await eventually(lambda: all_connected(cluster), cluster.logs, READY)
     await signed_up_to(node, OLD_HEIGHT)
     words = ("cluster", "lower", "--home", str(cluster.replica("node-0").home), "--to", "0", CHAIN)

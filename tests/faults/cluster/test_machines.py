@@ -1,6 +1,7 @@
-"""Machines are added, removed and replaced exactly as in docs/OPERATING.md, and a sole validator's chain continues.
+"""Membership changes as described in docs/OPERATING.md, while a sole validator's chain keeps advancing.
 
-By one command while all run, and by `peer`, which programs write for all before a restart.
+Hosts are added, removed and replaced in two ways: with a single command on a running cluster, and by rewriting `peer`
+everywhere and restarting, as configuration management tools do.
 """
 
 import asyncio
@@ -22,7 +23,7 @@ from tests.support.replica_processes import CHAIN, READY, eventually, warnings
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
-async def test_one_replica_grows_to_three_then_five_then_three_others_without_a_restart(operator):
+async def test_cluster_grows_from_one_to_five_and_shrinks_to_three_without_restart(operator):
     machines, three = operator.machines, ("node-0", "node-1", "node-2")
     await operator.found("node-0")
     await operator.add("node-0", "node-1", "node-2")
@@ -31,7 +32,7 @@ async def test_one_replica_grows_to_three_then_five_then_three_others_without_a_
     assert "signed for by node-1, node-3, node-4" in await operator.run("node-3", "remove", "node-0", "node-2")
     assert {name: machines[name].pid for name in three} == pids
     gone = [machines["node-0"], machines["node-2"]]
-    # After all others stopped connecting to it, a node there would wait in vain.
+    # A removed replica has no peers left, so it must drop its node instead of holding requests forever.
     await eventually(lambda: all(warnings(replica, "serves no node") for replica in gone), machines.logs, READY)
     with pytest.raises(SignerProcessError, match=r"node-0 is not a member; .*the members are node-1, node-3, node-4"):
         await operator.run("node-0", "remove", "node-1")
@@ -42,7 +43,7 @@ async def test_one_replica_grows_to_three_then_five_then_three_others_without_a_
     await operator.the_chain_goes_on()
 
 
-async def test_two_operators_can_add_machines_at_the_same_time(operator):
+async def test_two_hosts_can_be_added_concurrently(operator):
     await operator.found("node-0", "node-1", "node-2")
     await asyncio.gather(operator.add("node-0", "node-3"), operator.add("node-1", "node-4"))
     operator.machines["node-0"].kill()
@@ -51,7 +52,7 @@ async def test_two_operators_can_add_machines_at_the_same_time(operator):
 
 
 def close_guard(home):
-    """Leave a guard as it is after its first promise in a membership change."""
+    """Put a guard in the state that follows its first promise in a membership change."""
     config = config_of(home)
     files = load_key(config, config.chains[0]).files
     with closing(open_offline(files, Disk())) as guard:
@@ -59,7 +60,7 @@ def close_guard(home):
         guard._keep(PromiseRecord(roster))
 
 
-async def test_a_bare_majority_that_restarts_during_a_change_signs_again(operator):
+async def test_bare_majority_signs_again_after_restart_during_membership_change(operator):
     machines = operator.machines
     await operator.found("node-0", "node-1", "node-2")
     await operator.stop()
@@ -72,7 +73,7 @@ async def test_a_bare_majority_that_restarts_during_a_change_signs_again(operato
     assert "can sign" in (await asyncio.to_thread(machines["node-0"].run, "cluster", "wait", "--timeout", "40")).lower()
 
 
-async def test_a_lost_guard_is_replaced_while_its_replica_runs(operator):
+async def test_lost_guard_is_replaced_while_its_replica_runs(operator):
     machines = operator.machines
     await operator.found("node-0", "node-1", "node-2")
     assert "nothing to replace" in await operator.run("node-0", "replace", "node-2")
@@ -90,7 +91,7 @@ async def test_a_lost_guard_is_replaced_while_its_replica_runs(operator):
     await operator.the_chain_goes_on()
 
 
-async def test_a_mistyped_fingerprint_can_be_corrected_at_any_replica(operator):
+async def test_mistyped_fingerprint_can_be_corrected_on_any_replica(operator):
     machines = operator.machines
     await operator.found("node-0", "node-1", "node-2")
     await asyncio.to_thread(machines.make, "node-3")
@@ -105,8 +106,8 @@ async def test_a_mistyped_fingerprint_can_be_corrected_at_any_replica(operator):
     await operator.the_chain_goes_on()
 
 
-async def test_a_lost_machine_is_replaced_by_one_command(operator):
-    """With its old id and a new identity. It is typed at one replica, and all accept it when it signs."""
+async def test_lost_host_is_replaced_with_one_command(operator):
+    """The new host reuses the ID with a new identity. It is added on one replica, and the others accept it."""
     machines = operator.machines
     await operator.found("node-0", "node-1", "node-2")
     await asyncio.to_thread(machines.make, "new", replica_id="node-2")
@@ -118,14 +119,14 @@ async def test_a_lost_machine_is_replaced_by_one_command(operator):
     assert "replaces the current member" in await operator.run("node-0", "add", machines["new"].line)
     machines["node-0"].kill()
     await operator.the_chain_goes_on()
-    # The old one starts again, and changes nothing.
+    # The old host comes back, which has no effect.
     machines.start("node-2")
     machines.start("node-0")
     await operator.the_chain_goes_on()
 
 
-async def test_all_replicas_find_a_machine_with_a_new_address(operator):
-    """Its own line is corrected on it, and typed at one other replica."""
+async def test_address_change_propagates_to_all_replicas(operator):
+    """The address is updated on the host itself and entered on just one other replica."""
     machines = operator.machines
     await operator.found("node-0", "node-1", "node-2")
     machines["node-2"].kill()
@@ -138,7 +139,7 @@ async def test_all_replicas_find_a_machine_with_a_new_address(operator):
     await operator.the_chain_goes_on()
 
 
-async def test_one_replica_grows_to_five_and_shrinks_to_one_by_commands(operator):
+async def test_cluster_grows_to_five_and_shrinks_to_one_through_peer_lists(operator):
     await operator.found("node-0")
     await operator.grow(("node-0",), ("node-1", "node-2"))
     await operator.grow(("node-0", "node-1", "node-2"), ("node-3", "node-4"))

@@ -1,4 +1,4 @@
-"""Three replicas sign through a stand-in for Vault's transit engine that limits the size of a message."""
+"""Messages that a key store rejects, tested with three replicas and a fake Vault Transit with a size limit."""
 
 import asyncio
 import json
@@ -16,7 +16,7 @@ from tests.support.replica_processes import READY, eventually, signed, vote
 from tests.support.web_server import web
 
 LIMIT = 2019
-"""The largest message that a YubiHSM 2 signs."""
+"""The largest message that a YubiHSM 2 can sign, in bytes."""
 
 
 def transit(key):
@@ -37,9 +37,9 @@ async def reject_then_sign(node, height):
     await signed(node, vote(height + 1))
 
 
-async def test_oversized_extension_gets_an_error_from_leader_and_follower_and_the_next_vote_is_signed(unborn, node):
+async def test_oversized_extension_fails_on_leader_and_follower_but_next_vote_is_signed(unborn, node):
     cluster = unborn
-    # Without a whole key, replicas recognize each other only by fingerprint.
+    # Without the private key in memory, replicas can authenticate each other only by fingerprint.
     pins = {member: load_identity(Home(home).identity_file).public_key.hex() for member, home in cluster.homes.items()}
     with web(transit(load_key_file(cluster.replica("node-0").key_file))) as url:
         for replica in map(cluster.replica, cluster.members):

@@ -1,4 +1,7 @@
-"""Each trouble in docs/TROUBLESHOOTING.md is caused, reported as written there, and ended by the command in its row."""
+"""Check the remedies in docs/TROUBLESHOOTING.md against a real cluster.
+
+Each test causes a problem, checks that it is reported as documented, and fixes it with the documented command.
+"""
 
 import asyncio
 import re
@@ -41,7 +44,7 @@ def give_up(machines):
 def put_back(machines):
     guard = machines["node-2"].home / "data" / CHAIN / "guard"
     before, seen = guard.read_bytes(), set()
-    while len(seen) < 5:  # The chain continues.
+    while len(seen) < 5:  # Wait for the chain to advance.
         seen.add(guard.read_bytes())
     machines.stop("node-2")
     guard.write_bytes(before)
@@ -67,7 +70,7 @@ def arrive(machines):
 
 
 def come_back(machines):
-    """A machine that was replaced with its old id."""
+    """Replace a host under the same ID, then start the old one again."""
     machines["node-2"].kill()
     machines.make("other", replica_id="node-2")
     machines["other"].write_peer([machines["other"].line, machines["node-0"].line.partition("#")[0]])
@@ -92,18 +95,18 @@ TROUBLES = {
     "was removed from … and no longer signs for it": (remove, "node-2", ("node-2",)),
     "this host has been replaced or removed": (come_back, "node-2", ("node-2",)),
 }
-"""By message: how the trouble is caused, where it is seen, and where the remedy is typed."""
+"""For each message: the function that causes it, the host that reports it and the hosts that run the remedy."""
 
 
 def named(quote):
-    """The first ones run every day, and the others with the campaigns."""
+    """Return the test parameter for a message. All but the first three are marked slow."""
     is_daily = quote in [*TROUBLES][:3]
     name = re.sub(r"\W+", "-", quote).strip("-")[:40]
     return pytest.param(quote, id=name, marks=[] if is_daily else pytest.mark.slow)
 
 
 @pytest.mark.parametrize("quote", [named(quote) for quote in TROUBLES])
-async def test_a_trouble_is_reported_and_its_remedy_ends_it(operator, quote):
+async def test_problem_is_reported_and_fixed_by_its_remedy(operator, quote):
     bring_about, where, there = TROUBLES[quote]
     machines = operator.machines
     await operator.found(*THREE)
@@ -113,7 +116,7 @@ async def test_a_trouble_is_reported_and_its_remedy_ends_it(operator, quote):
         try:
             return re.search(pattern(quote.strip("… ")), machines[where].run("status")) is not None
         except SignerProcessError:
-            return False  # The replica there is stopped.
+            return False  # That replica is not running.
 
     await eventually(reported, machines.logs, READY)
     row = next(row for row in entries() if quote in row.quotes)
@@ -129,11 +132,11 @@ FOLLOWED = {
     "two are": (stop_two, "systemctl start"),
     "a guard": (disable, "cmkms cluster"),
 }
-"""Troubles, and the beginning of the advice after they are known."""
+"""For each problem: the function that causes it and the start of the command that `status` should advise."""
 
 
 @pytest.mark.parametrize("trouble", FOLLOWED)
-async def test_the_command_in_status_ends_the_trouble(operator, trouble):
+async def test_command_advised_by_status_fixes_the_problem(operator, trouble):
     machines = operator.machines
     await operator.found(*THREE)
     bring_about, begins = FOLLOWED[trouble]
@@ -150,10 +153,10 @@ async def test_the_command_in_status_ends_the_trouble(operator, trouble):
     await operator.the_chain_goes_on()
 
 
-async def test_a_wrong_port_in_the_line_of_a_new_machine_is_named(operator):
+async def test_wrong_port_in_peer_line_of_new_host_is_reported(operator):
     machines = operator.machines
     await operator.found("node-0")
-    await asyncio.to_thread(machines.make, "p")  # of two replicas the one with the smaller id connects
+    await asyncio.to_thread(machines.make, "p")  # the replica with the lower ID dials
     port, new = free_port(), machines["p"]
     new.write_peer([new.line, machines["node-0"].line.partition("#")[0]])
     machines.start("p")
@@ -185,7 +188,7 @@ def type_it(machines, name, command):
         machines[name].run(*words[1:], "--yes")
 
 
-def test_each_command_that_changes_something_is_run_by_a_test():
+def test_every_state_changing_remedy_is_covered_by_a_test():
     changes = re.compile(
         r"cmkms (cluster (add|renew-guard|remove|lower|change)|identity forget|state import|guard replace)"
     )
@@ -210,11 +213,11 @@ ELSEWHERE = {
         "tests/unit/cluster/peers/test_trust_on_first_use.py::test_an_operator_has_to_confirm_a_new_identity_under_an_old_id"
     ),
 }
-"""Troubles that other tests cause, by the first message of the row."""
+"""The tests that cover the remaining remedies, keyed by the entry's first message."""
 
 
 @pytest.mark.slow
-async def test_new_machines_continue_after_a_majority_of_the_guards_was_lost(operator):
+async def test_new_cluster_resumes_signing_after_majority_of_guards_is_lost(operator):
     machines, new = operator.machines, ("new-0", "new-1", "new-2")
     await operator.found(*THREE)
     for name in THREE:
@@ -222,7 +225,7 @@ async def test_new_machines_continue_after_a_majority_of_the_guards_was_lost(ope
     await asyncio.to_thread(machines.make, *new)
     await asyncio.to_thread(machines.write_peer, new, on=new)
     machines.start(*new)
-    # This validator is alone, so its chain waits at the height after the last one.
+    # This is the only validator, so the chain is halted at the next height.
     words = ("--above", str(operator.height), "--chain-waits", "--yes", "--confirm", CHAIN)
     await asyncio.to_thread(machines["new-0"].run, "cluster", "begin", *words)
     await operator.the_chain_goes_on()

@@ -1,4 +1,4 @@
-"""Replicas make a key that no machine has, sign with it, and move it to other machines while its chain continues."""
+"""Threshold signing with real processes: DKG, splitting an existing key, and resharing on a live chain."""
 
 import asyncio
 
@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 
 class SharingMachine(Machine):
-    """A machine without a key: the replicas make one, or give it a share."""
+    """A host that holds a key share, obtained through DKG or resharing, instead of the whole key."""
 
     home_flags = ("--shares",)
 
@@ -24,18 +24,18 @@ class SharingMachine(Machine):
         return b""
 
     def type_key(self, key):
-        """The line that `cmkms cluster add` on the others needs."""
+        """Enter the validator's public key with the command that `cmkms cluster add` prints."""
         self.run("init", "--shares", "--chain-id", self.chain_id, "--public-key", key.hex())
 
     @property
     def shown_key(self):
-        """The output of `cmkms key show`, after the key was made."""
+        """The public key that `cmkms key show` prints once DKG has finished."""
         lines = self.run("key", "show").splitlines()
         return bytes.fromhex(next(line.split()[1] for line in lines if line.startswith("public_key")))
 
     @property
     def shares(self):
-        """The files of its shares."""
+        """The names of the replica's share files."""
         return [path.name for path in self.home.glob("data/*/share-*")]
 
 
@@ -51,7 +51,7 @@ class SharingOperator(Operator):
         await self.the_chain_goes_on()
 
     async def add(self, present, new):
-        """Start machines beside the others, and write all of them into every peer list."""
+        """Start new hosts and add them to every peer list."""
         await asyncio.to_thread(self.machines.make, *new)
         for name in new:
             self.machines[name].type_key(self.machines[present[0]].shown_key)
@@ -61,7 +61,7 @@ class SharingOperator(Operator):
         await self.the_chain_goes_on()
 
     async def change_at(self, several, *members):
-        """Run `cmkms cluster change` with the same arguments at several replicas. Returns the output of each."""
+        """Run the same `cmkms cluster change` on several replicas and return their outputs."""
         words = [word for name in members for word in ("--member", name)]
         return await asyncio.gather(*(self.change(replica, *words) for replica in several))
 
@@ -75,7 +75,7 @@ async def operator(tmp_path, node, oracle):
     assert oracle.violations == []
 
 
-async def test_key_shares_move_to_other_machines_while_the_chain_continues(operator):
+async def test_resharing_moves_key_to_new_hosts_while_chain_advances(operator):
     first, last, machines = ("a", "b", "c"), ("d", "e", "f"), operator.machines
     await operator.found(*first)
     key = machines["a"].shown_key
@@ -91,8 +91,8 @@ async def test_key_shares_move_to_other_machines_while_the_chain_continues(opera
     assert [machines[name].shares for name in first] == [[], [], []]
 
 
-async def test_a_lost_machine_is_replaced_by_one_command_on_two_replicas(operator):
-    """Without a restart. One approval is not enough, and the output names what is missing."""
+async def test_lost_host_is_replaced_with_one_command_on_two_replicas(operator):
+    """No restart is needed. One approval is not enough, and the output explains what is missing."""
     machines = operator.machines
     await operator.found("a", "b", "c")
     machines["c"].kill()
@@ -109,7 +109,7 @@ async def test_a_lost_machine_is_replaced_by_one_command_on_two_replicas(operato
     await operator.the_chain_goes_on()
 
 
-def test_a_new_machine_accepts_a_threshold_before_it_is_added(operator):
+def test_new_host_accepts_threshold_before_it_is_added(operator):
     machines, names = operator.machines, ("a", "b", "new")
     machines.make(*names)
     machines["new"].type_key(KEY.pub_key)
@@ -120,7 +120,7 @@ def test_a_new_machine_accepts_a_threshold_before_it_is_added(operator):
 
 
 @pytest.mark.parametrize("has_consumer", [False, True], ids=["one chain", "another chain has the same key"])
-async def test_a_running_cluster_splits_its_key(tmp_path, node, oracle, has_consumer):
+async def test_running_cluster_splits_its_key(tmp_path, node, oracle, has_consumer):
     with CmkmsCluster(tmp_path, CHAIN, [node.address], homes_by=HomesBy.CLUSTER_INIT) as cluster:
         node.knows(await asyncio.to_thread(cluster.initialise))
         cluster.start_all()

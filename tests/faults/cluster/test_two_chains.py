@@ -1,4 +1,4 @@
-"""Three replicas that sign for two chains, with one leader for both, and separate guards and majorities."""
+"""Fault isolation between two chains on one cluster, which share a leader but have separate guards and quorums."""
 
 from __future__ import annotations
 
@@ -26,26 +26,26 @@ KEYS = {chain: Ed25519Key(bytes([number]) * 32) for number, chain in enumerate(C
 
 @dataclass
 class Pair:
-    """The cluster, and a node of each chain."""
+    """A cluster and one node for each chain."""
 
     cluster: CmkmsCluster
     nodes: dict[str, SimulatedNode]
     heights: dict[str, count[int]] = field(default_factory=lambda: {chain: count(1) for chain in CHAINS})
 
     async def sign(self, *chains):
-        """Let the node of every chain, or of these, request the next height, all at once."""
+        """Request the next height concurrently on the given chains, or on all of them by default."""
         asked = [self.nodes[chain].sign_vote(vote(next(self.heights[chain]))) for chain in chains or CHAINS]
         await asyncio.gather(*asked)
 
     async def restart(self, member):
-        """Start a killed replica, and wait until the others know its guards."""
+        """Start a killed replica and wait until it is healthy."""
         self.cluster.start(member)
         replica = self.cluster.replica(member)
         await eventually(replica.healthy, self.cluster.logs)
 
 
 def configure(cluster, nodes):
-    """Write both chains into every home, each with its own key."""
+    """Configure both chains in every home, each with its own key."""
     for member in cluster.members:
         home = cluster.replica(member).home
         text = (home / "config.toml").read_text()
@@ -81,7 +81,7 @@ async def pair(tmp_path):
     assert oracle.signed
 
 
-async def test_each_chain_has_its_own_key_and_continues_after_the_leader_is_killed(pair):
+async def test_both_chains_keep_signing_with_their_own_keys_after_failover(pair):
     await pair.sign()
     for _ in range(3):
         holder = await asyncio.to_thread(pair.cluster.wait_holder, READY)
@@ -92,10 +92,8 @@ async def test_each_chain_has_its_own_key_and_continues_after_the_leader_is_kill
     await pair.sign()
 
 
-async def test_a_lost_guard_of_one_chain_does_not_affect_another(pair):
-    """Each chain has lost the guard of another replica, so no replica has all guards, but each chain has its
-    majority.
-    """
+async def test_lost_guard_of_one_chain_does_not_affect_another(pair):
+    """Each chain loses its guard on a different replica, and each still has a quorum."""
     await pair.sign()
     lost = dict(zip(CHAINS, pair.cluster.members, strict=False))
     for chain, member in lost.items():
@@ -104,7 +102,7 @@ async def test_a_lost_guard_of_one_chain_does_not_affect_another(pair):
         await pair.restart(member)
     await pair.sign()
     for chain, member in lost.items():
-        # Without it, its chain has two guards, and the other chain one.
+        # With this replica down, the chain has two guards left and the other chain only one.
         await asyncio.to_thread(pair.cluster.terminate, member)
         assert pair.cluster.replica(member).exit_code == 0
         await pair.sign(chain)

@@ -1,4 +1,4 @@
-"""Guards on a real disk, opened as a starting replica opens them."""
+"""Helpers that open guards on a real disk the way a replica does at startup."""
 
 from contextlib import closing
 
@@ -13,7 +13,7 @@ STORED, OTHER = precommit(50), precommit(50, number=2)
 
 
 def started(files, *, never_signed=False):
-    """Open an activated guard. The guard of a single replica is activated first, if necessary."""
+    """Open an active guard, first activating it if it belongs to a standalone replica."""
     guard = open_alone(files, DISK, never_signed=never_signed, clocks=CLOCKS)
     assert kind_of(guard) == ACTIVATED
     return guard
@@ -24,7 +24,7 @@ def ask(guard, sign_bytes):
 
 
 def accept(files, *requests, never_signed=False):
-    """Run the signer for a moment, and return its answers to these requests."""
+    """Open the guard, submit the requests, close it and return its verdicts."""
     with closing(started(files, never_signed=never_signed)) as guard:
         return [ask(guard, sign_bytes) for sign_bytes in requests]
 

@@ -1,4 +1,4 @@
-"""Every combination at a start: state file, the operator's statement, marker and guard."""
+"""Guard activation at startup, for every combination of state file, activation marker and guard file."""
 
 from contextlib import closing
 from enum import Enum
@@ -80,7 +80,7 @@ STATES = {
 
 
 KNOW_MORE = {State.ABOVE, State.NO_BYTES, State.OTHER_BYTES}
-"""State files with a signature that the guard may not know."""
+"""State files with a signature that the guard may not have recorded."""
 
 
 def member(nonce=NONCE):
@@ -123,26 +123,26 @@ def lay_out(files, state, marker, guard):
 
 
 def expected(state, *, marker, guard):
-    """The table, written from the design, in the order of an operator's questions."""
+    """Return the outcome that the design specifies, derived independently of the implementation."""
     if marker is MarkerFile.ROTTEN:
-        return Outcome.REFUSED  # the activated guard is unknown
+        return Outcome.REFUSED  # cannot tell which guard was activated
     if guard is GuardState.ROTTEN:
         return Outcome.FUSED
     if guard is GuardState.ABSENT and marker is not MarkerFile.ABSENT:
-        return Outcome.REFUSED  # lost
+        return Outcome.REFUSED  # the guard was lost
     if marker is MarkerFile.ANOTHERS:
-        return Outcome.REFUSED  # copied or restored
+        return Outcome.REFUSED  # the guard was copied or restored
     if guard is not GuardState.ARMED and marker is MarkerFile.ABSENT:
-        return Outcome.UNBORN  # it starts only after the operator's statement
+        return Outcome.UNBORN  # activation is up to the operator
     if state is State.EMPTY:
         return Outcome.REFUSED
     if guard is GuardState.ARMED and state in {State.NO_BYTES, State.OTHER_BYTES}:
-        return Outcome.REFUSED  # nobody knows what was signed where this guard has accepted something
+        return Outcome.REFUSED  # unclear what was signed at the guard's HRS
     return Outcome.ARMED
 
 
 def start(files):
-    """Return the outcome of a start, and the answer to another vote at 50/0/3."""
+    """Return the outcome of starting up, and the verdict on a conflicting vote at 50/0/3."""
     try:
         opened = open_offline(files, DISK, clocks=CLOCKS)
     except (GuardRefusedError, StateFileError, ExpectedGuardError):
@@ -156,7 +156,7 @@ def start(files):
 
 
 @pytest.mark.parametrize(("state", "marker", "guard"), [*product(State, MarkerFile, GuardState)])
-def test_each_state_of_a_home_has_its_result_at_the_start(tmp_path, state, marker, guard):
+def test_startup_outcome_for_every_home_state(tmp_path, state, marker, guard):
     files = make_guard_files(tmp_path)
     lay_out(files, state, marker, guard)
     outcome, answer = start(files)
@@ -181,11 +181,11 @@ class TestActivationFromAStateFile:
         put_state(files, signed(STORED))
         assert accept(files, OTHER, STORED) == [Conflict(STORED), Accepted(advances=False)]
 
-    def test_a_height_without_bytes_is_blocked(self, files):
+    def test_hrs_without_sign_bytes_is_blocked(self, files):
         put_state(files, SignState(hrs(50, 0, 3)))
         assert accept(files, STORED) == [Sealed(hrs(50, 0, 3))]
 
-    def test_a_state_file_at_height_zero_has_no_effect(self, files):
+    def test_state_file_at_height_zero_has_no_effect(self, files):
         put_state(files, SignState(NEVER))
         with pytest.raises(AssertionError, match="NotActivated"):
             started(files)
@@ -193,13 +193,13 @@ class TestActivationFromAStateFile:
 
 
 class TestAfterActivation:
-    def test_a_missing_marker_of_an_activated_guard_is_written_again(self, files):
+    def test_missing_activation_marker_is_recreated(self, files):
         started(files, never_signed=True).close()
         files.home.activation_marker(CHAIN).unlink()
         started(files).close()
         assert read_expected_guard(files.home.activation_marker(CHAIN)) is not None
 
-    def test_a_state_file_with_a_later_signature_raises_the_guard(self, files):
+    def test_newer_state_file_raises_the_watermark(self, files):
         started(files, never_signed=True).close()
         put_state(files, signed(STORED))
         notes = []
@@ -208,7 +208,7 @@ class TestAfterActivation:
         assert ask(opened, OTHER) == Conflict(STORED)
         assert load_released(files) == signed(STORED, roster_number=1)
 
-    def test_a_restored_guard_is_refused_if_a_later_signature_was_released(self, files):
+    def test_restored_guard_is_refused_if_a_later_signature_was_issued(self, files):
         opened = started(files, never_signed=True)
         copy = files.path.read_bytes()
         ask(opened, STORED)

@@ -1,4 +1,7 @@
-"""The real file, cut at every length and damaged at every byte: it starts correctly, or not at all."""
+"""Corruption of a real guard file, truncated to every length and damaged at every byte.
+
+The guard must either recover the correct watermark or refuse to sign.
+"""
 
 import random
 from collections import Counter
@@ -22,7 +25,7 @@ STORED = precommit(52)
 
 @pytest.fixture(scope="module")
 def home(tmp_path_factory):
-    """A guard that has signed heights 50, 51 and 52."""
+    """A guard that has accepted heights 50, 51 and 52."""
     files = make_guard_files(tmp_path_factory.mktemp("home"))
     accept(files, precommit(50), precommit(51), STORED, never_signed=True)
     return files
@@ -42,7 +45,7 @@ def newest(sound):
 
 
 def judge(data, newest):
-    """Survey a damaged file: it is damaged beyond repair, or its newest record is the right one."""
+    """Classify a damaged file, asserting that it is either unrecoverable or yields the correct newest record."""
     found = survey(data)
     if found.rot or found.highest is None:
         assert found.rot
@@ -51,14 +54,14 @@ def judge(data, newest):
     return "damaged" if found.damage else "sound"
 
 
-def test_a_file_of_another_length_is_refused(sound, newest):
+def test_file_of_wrong_length_is_refused(sound, newest):
     for length in range(FILE_BYTES):
         assert judge(sound[:length], newest) == "rotten"
     for longer in (1, 512, FILE_BYTES):
         assert judge(sound + bytes(longer), newest) == "rotten"
 
 
-def test_one_damaged_byte_damages_one_copy_at_most(sound, newest):
+def test_bit_flip_damages_at_most_one_copy(sound, newest):
     generator = random.Random(1)
     for offset in range(FILE_BYTES):
         data = bytearray(sound)
@@ -75,14 +78,14 @@ def test_two_damaged_copies_of_one_slot_disable_the_guard(sound, newest, slot):
     assert judge(bytes(data), newest) == "rotten"
 
 
-def test_blocks_in_another_order_are_never_read_as_an_older_state(sound, newest):
+def test_reordered_blocks_are_never_read_as_an_older_state(sound, newest):
     blocks = [sound[start : start + BLOCK_BYTES] for start in range(0, FILE_BYTES, BLOCK_BYTES)]
     for order in product(range(4), repeat=4):
         judge(b"".join(blocks[index] for index in order), newest)
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_a_start_with_a_damaged_file_keeps_the_watermark_or_disables_the_guard(home, sound, seed, tmp_path):
+def test_startup_with_damaged_file_keeps_watermark_or_disables_guard(home, sound, seed, tmp_path):
     generator = random.Random(seed)
     data = bytearray(sound)
     for _ in range(generator.randrange(1, 4)):
@@ -106,7 +109,7 @@ def test_a_start_with_a_damaged_file_keeps_the_watermark_or_disables_the_guard(h
 
 
 @pytest.mark.parametrize("step", [11, pytest.param(1, marks=pytest.mark.slow)], ids=["now and then", "every byte"])
-def test_a_home_with_a_damaged_file_is_refused_or_keeps_its_watermark(home, sound, step):
+def test_home_with_any_damaged_file_is_refused_or_keeps_watermark(home, sound, step):
     home.path.write_bytes(sound)
     whole = {path: path.read_bytes() for path in home.home.path.rglob("*") if path.is_file()}
     outcomes = Counter()

@@ -1,6 +1,6 @@
-"""Real kernels and file systems: full, failing, read-only and unsuitable ones, links, modes, and two processes.
+"""Guards on real file systems: locking, replaced files, symlinks, tmpfs, full disks and I/O errors.
 
-Tests with a mount are skipped without root.
+Tests that mount a file system are skipped unless they run as root.
 """
 
 import errno
@@ -35,7 +35,7 @@ needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="mounting needs root")
 
 
 def new_guard(path):
-    """A guard at `path` that has signed 50/0/3."""
+    """Create a guard at `path` that has accepted 50/0/3."""
     files = make_guard_files(path)
     assert accept(files, STORED, never_signed=True) == [Accepted(advances=True)]
     return files
@@ -55,24 +55,24 @@ def mounted(at, *arguments):
 
 @contextmanager
 def small_ext4(work, backing):
-    """A file system of 4 MiB in a file in `backing`."""
+    """Mount a 4 MiB ext4 file system whose image is stored in `backing`."""
     image = backing / "image"
     with image.open("wb") as file:
         file.truncate(4 << 20)
-    # Without a journal, so that the error comes from the write of the data.
+    # Disable the journal so that the error comes from the data write itself.
     subprocess.run(["mkfs.ext4", "-q", "-O", "^has_journal", "-b", "4096", image], check=True)
     with mounted(work / "ext4", "-o", "loop", str(image)) as at:
         yield at
 
 
 def fill(path):
-    """Fill the file system."""
+    """Write to `path` until the file system is full."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT, 0o600)
     try:
         while os.write(descriptor, bytes(4096)):
             pass
     except OSError as error:
-        assert error.errno == errno.ENOSPC  # noqa: PT017 - there is no other way to know that it is full
+        assert error.errno == errno.ENOSPC  # noqa: PT017 - the only way to detect a full disk
     finally:
         os.close(descriptor)
 
@@ -83,7 +83,7 @@ def files(tmp_path):
 
 
 class TestTwoProcesses:
-    def test_the_second_on_one_guard_is_refused_with_the_pid_of_the_first(self, files):
+    def test_guard_lock_error_names_the_owning_pid(self, files):
         command = [sys.executable, "-c", HOLDS_A_GUARD, str(files.path)]
         holder = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         try:
@@ -95,7 +95,7 @@ class TestTwoProcesses:
             holder.communicate(b"")
         assert accept(files, OTHER) == [Conflict(STORED)]
 
-    def test_the_second_on_one_home_is_refused_by_name(self, tmp_path):
+    def test_home_lock_error_names_the_owning_command(self, tmp_path):
         home = make_guard_files(tmp_path).home
         first = HomeLock(home, "cmkms start --id node-0")
         with pytest.raises(HomeLockedError, match=rf"cmkms start --id node-0 \(process {os.getpid()}\)"):
@@ -103,7 +103,7 @@ class TestTwoProcesses:
         first.close()
         HomeLock(home, "another").close()
 
-    def test_a_killed_process_leaves_no_lock_behind(self, tmp_path):
+    def test_killed_process_leaves_no_stale_lock(self, tmp_path):
         files = make_guard_files(tmp_path)
 
         if (child := os.fork()) == 0:
@@ -142,9 +142,9 @@ class TestTheFileUnderTheRunningGuard:
 
 
 class TestWhatCannotBeOpened:
-    """After the repair it continues, because the file itself is not damaged."""
+    """The guard works again once the cause is fixed, because the file itself is intact."""
 
-    def test_a_link_is_not_followed(self, files):
+    def test_symlink_is_not_followed(self, files):
         elsewhere = files.home.path / "elsewhere"
         files.path.rename(elsewhere)
         files.path.symlink_to(elsewhere)
@@ -156,8 +156,8 @@ class TestWhatCannotBeOpened:
 
 
 class TestUnsuitableFileSystems:
-    def test_a_file_system_in_memory_is_refused_by_name(self):
-        shared_memory = Path("/dev/shm")  # noqa: S108 - looked at, not written to
+    def test_tmpfs_is_reported_as_untrusted(self):
+        shared_memory = Path("/dev/shm")  # noqa: S108 - only inspected, never written to
         if not shared_memory.exists():
             pytest.skip("no /dev/shm here")
         assert untrusted_file_system(shared_memory).startswith("tmpfs: an in-memory")
@@ -165,8 +165,8 @@ class TestUnsuitableFileSystems:
 
 @needs_root
 class TestAFullDisk:
-    def test_an_active_guard_signs_and_restarts_on_a_full_disk(self, tmp_path):
-        """It needs only its own file, which has its space."""
+    def test_active_guard_signs_and_restarts_on_full_disk(self, tmp_path):
+        """The guard writes only to its own file, which is preallocated."""
         with small_ext4(tmp_path, tmp_path) as at:
             files = new_guard(at)
             fill(at / "filler")
@@ -178,8 +178,8 @@ class TestAFullDisk:
 
 @needs_root
 class TestAFailingDisk:
-    def test_an_error_of_the_device_disables_the_guard_and_is_not_retried(self, tmp_path):
-        """The file system is in a file whose blocks are removed while the disk is full."""
+    def test_io_error_disables_guard_and_is_not_retried(self, tmp_path):
+        """The guard's blocks are punched out of the image file, and the disk that holds the image is then filled."""
         with (
             mounted(tmp_path / "backing", "-t", "tmpfs", "-o", "size=6m", "tmpfs") as backing,
             small_ext4(tmp_path, backing) as at,
@@ -198,7 +198,7 @@ class TestAFailingDisk:
 
 
 def take_blocks_away(guard, image):
-    """Remove the guard's blocks from the image, so that the next write needs new space."""
+    """Punch the guard's blocks out of the image, so that the next write has to allocate space."""
     fibmap = 1
     with guard.open("rb") as file:
         blocks = [

@@ -1,4 +1,4 @@
-"""Commands on the guard of a stopped signer: import, export, allow, inspect, replace; and what each refuses."""
+"""Offline guard operations on a standalone replica: import, export, allow-height, inspect and replace."""
 
 import json
 from contextlib import closing
@@ -45,14 +45,14 @@ def rot(path, slot):
 
 @pytest.fixture
 def files(tmp_path):
-    """A guard that has signed 50/0/3."""
+    """A guard that has accepted 50/0/3."""
     files = make_guard_files(tmp_path)
     assert accept(files, STORED, never_signed=True) == [Accepted(advances=True)]
     return files
 
 
 class TestImport:
-    def test_a_state_file_raises_the_guard(self, files):
+    def test_state_file_raises_the_watermark(self, files):
         done = import_state(files, DISK, state_file(files, signed(precommit(60))))
         assert (done.before, done.after, done.sealed, done.moved) == (hrs(50, 0, 3), hrs(60, 0, 3), False, True)
         assert accept(files, precommit(60), precommit(60, number=2)) == [
@@ -61,7 +61,7 @@ class TestImport:
         ]
 
     @pytest.mark.parametrize("lower", [precommit(49, 9), prevote(50), proposal(50)])
-    def test_a_state_file_never_lowers_the_guard(self, files, lower):
+    def test_state_file_never_lowers_the_watermark(self, files, lower):
         with pytest.raises(LowersWatermarkError, match="cannot be lowered"):
             import_state(files, DISK, state_file(files, signed(lower)))
         assert accept(files, STORED) == [Accepted(advances=False)]
@@ -71,12 +71,12 @@ class TestImport:
         [signed(OTHER), signed(precommit(50, at=7)), SignState(hrs(50, 0, 3))],
         ids=["another block", "another time", "no bytes"],
     )
-    def test_other_bytes_at_the_same_height_block_it(self, files, given):
+    def test_different_sign_bytes_at_same_hrs_block_it(self, files, given):
         done = import_state(files, DISK, state_file(files, given))
         assert (done.sealed, done.moved) == (True, True)
         assert accept(files, STORED, OTHER) == [Sealed(hrs(50, 0, 3))] * 2
 
-    def test_it_accepts_the_file_that_prevented_the_start(self, files):
+    def test_state_file_that_prevented_startup_can_be_imported(self, files):
         path = put_state(files, SignState(hrs(60, 0, 3)))
         with pytest.raises(GuardRefusedError, match="state import"):
             started(files)
@@ -104,39 +104,39 @@ class TestBesideARunningSigner:
 
 
 class TestExport:
-    def test_a_node_can_continue_from_the_exported_state(self, files):
+    def test_exported_state_matches_last_signature(self, files):
         assert exported(files) == signed(STORED)
 
-    def test_a_blocked_height_is_exported_without_bytes(self, files):
+    def test_blocked_hrs_is_exported_without_sign_bytes(self, files):
         import_state(files, DISK, state_file(files, SignState(hrs(60, 0, 3))))
         assert exported(files) == SignState(hrs(60, 0, 3))
 
-    def test_a_lost_guard_exports_nothing(self, files):
+    def test_lost_guard_cannot_be_exported(self, files):
         files.path.unlink()
         with pytest.raises(GuardRefusedError, match="lost"):
             export_state(files, KEY)
 
-    def test_a_damaged_guard_exports_nothing_because_its_newest_record_may_be_lost(self, files):
-        """The older slot is still readable. A node that continued from it would sign the newest height again."""
+    def test_corrupt_guard_cannot_be_exported(self, files):
+        """The older slot is still readable, but a node that resumed from it would sign the newest height again."""
         accept(files, precommit(51))
         rot(files.path, inspect_guard(files).record.sequence % 2)
         assert inspect_guard(files).record is not None
         with pytest.raises(GuardRefusedError, match="corrupt"):
             export_state(files, KEY)
 
-    def test_a_guard_below_the_last_released_signature_exports_nothing(self, files):
+    def test_guard_below_last_signature_cannot_be_exported(self, files):
         store_released(files, DISK, signed(precommit(60)))
         with pytest.raises(GuardRefusedError, match="60/0/3"):
             export_state(files, KEY)
 
-    def test_a_disabled_guard_exports_nothing(self, files):
+    def test_disabled_guard_cannot_be_exported(self, files):
         files.home.fuse_file(CHAIN).write_text(json.dumps({"reason": "EIO", "since": 1}))
         with pytest.raises(GuardRefusedError, match=r"the guard is disabled: EIO.*guard replace .* --above HEIGHT"):
             exported(files)
 
 
 class TestAllowHeight:
-    def test_it_raises_the_ceiling_and_keeps_the_watermark(self, files):
+    def test_raises_ceiling_and_keeps_watermark(self, files):
         far = precommit(50_000_000)
         assert accept(files, far) == [Refused(RefusedBecause.CEILING, "height 50000000 is too far ahead of 50")]
         assert allow_height(files, DISK, 50_000_000) == 50_000_000
@@ -145,7 +145,7 @@ class TestAllowHeight:
 
 class TestInspect:
     @pytest.mark.parametrize("what", ["corrupt", "lost", "fuse", "born", "identity"])
-    def test_every_obstacle_to_a_start_is_a_problem(self, files, what):
+    def test_reports_every_problem_that_prevents_startup(self, files, what):
         looked_at = files
         match what:
             case "corrupt":
@@ -165,17 +165,17 @@ class TestReplace:
     def replaced(self, files, source):
         replace_guard(files, DISK, plan_replacement(files, source), SIGN)
 
-    def test_above_a_height_blocks_the_whole_height(self, files):
+    def test_replacing_above_a_height_blocks_that_whole_height(self, files):
         self.replaced(files, 60)
         seal = hrs(60, MAX_ROUND, 3)
         assert accept(files, STORED, precommit(60, MAX_ROUND)) == [Regression(seal), Sealed(seal)]
 
-    def test_the_new_guard_is_in_doubt_because_more_may_have_been_signed(self, files):
+    def test_new_guard_is_unverified(self, files):
         self.replaced(files, 60)
         with closing(started(files)) as guard:
             assert guard.record.custody is Custody.UNPROVEN
 
-    def test_the_new_guard_has_a_new_roster_and_the_old_one_is_void(self, files):
+    def test_new_guard_has_new_roster_and_refuses_the_old_one(self, files):
         before = started(files)
         before.close()
         self.replaced(files, 60)
@@ -186,13 +186,13 @@ class TestReplace:
             assert verdict.because is RefusedBecause.ROSTER
 
     @pytest.mark.parametrize("source", [49, 1, "prevote of 50"])
-    def test_a_height_below_a_readable_record_is_refused(self, files, source):
+    def test_height_below_readable_record_is_refused(self, files, source):
         given = source if isinstance(source, int) else state_file(files, signed(prevote(50)))
         with pytest.raises(GuardRefusedError, match="too low"):
             plan_replacement(files, given)
 
-    def test_after_a_reset_that_an_operator_confirms_it_starts_below(self, files):
-        """A test network was reset with its old chain id, so released signatures of the old one do not count."""
+    def test_confirmed_watermark_reset_starts_lower(self, files):
+        """The testnet restarted under the same chain ID, so signatures issued for the old chain are irrelevant."""
         store_released(files, DISK, replace(signed(STORED), roster_number=1))
         replace_guard(files, DISK, plan_replacement(files, 0, lowers=True), SIGN)
         for height in (1, 2):
@@ -201,7 +201,7 @@ class TestReplace:
         assert exported(files).hrs == hrs(2, 0, 3)
 
     @pytest.mark.parametrize("how", ["lost", "corrupt"])
-    def test_a_height_below_a_released_signature_is_refused_without_any_readable_record(self, files, how):
+    def test_height_below_last_signature_is_refused_without_readable_record(self, files, how):
         store_released(files, DISK, signed(STORED))
         if how == "lost":
             files.path.unlink()
@@ -212,7 +212,7 @@ class TestReplace:
         self.replaced(files, 50)
 
     @pytest.mark.parametrize("how", ["lost", "corrupt", "empty", "link"])
-    def test_a_guard_with_any_fault_can_be_replaced(self, files, how):
+    def test_guard_with_any_fault_can_be_replaced(self, files, how):
         match how:
             case "lost":
                 files.path.unlink()

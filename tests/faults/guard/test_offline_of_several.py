@@ -1,4 +1,4 @@
-"""Commands on the guard of one of several stopped replicas, and what each refuses."""
+"""Offline guard operations on a cluster member: restarting activation, import, export, inspect and replace."""
 
 from contextlib import closing
 
@@ -44,7 +44,7 @@ def files(tmp_path):
 
 
 def opened_as(kind, files):
-    """Open the guard for a `with` block, and check how it starts."""
+    """Open the guard as a context manager, asserting that it is of the expected kind."""
     guard = open_offline(files, DISK, clocks=CLOCKS)
     assert kind_of(guard) == kind
     return closing(guard)
@@ -70,7 +70,7 @@ def be_activated(files, at=NEVER, sign_bytes=None):
 
 
 def begin(files, *, bound=False):
-    """Start an activation. Returns the nonce of its file."""
+    """Start an activation and return the guard's file ID."""
     with opened_as(UNBORN, files) as opened:
         if bound:
             bind(opened)
@@ -79,7 +79,7 @@ def begin(files, *, bound=False):
 
 class TestRestartingAnActivation:
     @pytest.mark.parametrize("bound", [False, True])
-    def test_the_next_start_has_a_new_nonce_and_the_old_file_is_kept(self, files, bound):
+    def test_next_start_gets_new_file_id_and_old_file_is_kept(self, files, bound):
         old = begin(files, bound=bound)
         content = files.path.read_bytes()
         aside = restart_activation(files, DISK)
@@ -88,7 +88,7 @@ class TestRestartingAnActivation:
         with opened_as(UNBORN, files) as opened:
             assert opened.record.roster_id == NO_ROSTER
 
-    def test_an_armed_guard_is_never_made_again(self, files):
+    def test_active_guard_is_never_recreated(self, files):
         be_activated(files)
         with pytest.raises(
             GuardRefusedError, match=r"already been activated.*never start over.*cmkms cluster renew-guard"
@@ -99,8 +99,8 @@ class TestRestartingAnActivation:
             restart_activation(files, DISK)
         assert files.path.exists()
 
-    def test_a_guard_that_joined_and_was_killed_before_it_was_armed_is_kept(self, files):
-        """The others have signed. After an activation with new homes it would start below that."""
+    def test_guard_killed_while_joining_is_kept(self, files):
+        """The other members have already signed, so a fresh activation would start below their watermark."""
         with opened_as(UNBORN, files) as opened:
             mine = Member(files.member_id, files.identity, opened.record.nonce)
             others = tuple(Member(name, name.encode() * 5, bytes(16)) for name in ("node-7", "node-8"))
@@ -112,7 +112,7 @@ class TestRestartingAnActivation:
 
 
 class TestThePeerListIsNoWayToChangeWhoTheGuardsAre:
-    def test_activated_alone_and_now_one_of_several(self, files):
+    def test_standalone_guard_stays_standalone_when_peers_are_added(self, files):
         open_alone(replace(files, members=("node-0",)), DISK, never_signed=True, clocks=CLOCKS).close()
         for _ in ("with its marker", "without"):
             assert self.members_of(files) == ("node-0",)
@@ -123,8 +123,8 @@ class TestThePeerListIsNoWayToChangeWhoTheGuardsAre:
         [("node-0", "node-1"), ("node-0", "node-1", "node-3"), (*MEMBERS, "node-3", "node-4"), MEMBERS[::-1]],
         ids=["fewer", "others", "more", "another order"],
     )
-    def test_activated_with_others_than_now(self, files, now):
-        """Its roster defines which replicas it asks, whatever the peer list contains."""
+    def test_members_are_unchanged_by_a_different_peer_list(self, files, now):
+        """The roster determines the members, regardless of the peer list."""
         be_activated(files)
         assert self.members_of(replace(files, members=now)) == MEMBERS
 
@@ -132,7 +132,7 @@ class TestThePeerListIsNoWayToChangeWhoTheGuardsAre:
         with opened_as(ACTIVATED, files) as opened:
             return tuple(member.id for member in opened.members)
 
-    def test_activated_with_others_and_now_alone(self, files):
+    def test_cluster_guard_is_refused_when_configured_as_standalone(self, files):
         be_activated(files)
         alone, why = replace(files, members=("node-0",)), r"contains only node-0, but node-1, node-2 may also sign"
         with pytest.raises(GuardRefusedError, match=f"{why}.*cmkms cluster change"):
@@ -142,7 +142,7 @@ class TestThePeerListIsNoWayToChangeWhoTheGuardsAre:
 
 
 class TestLost:
-    def test_the_others_sign_without_a_lost_guard_and_a_start_does_not_replace_it(self, files):
+    def test_lost_guard_is_not_replaced_at_startup_or_offline(self, files):
         be_activated(files)
         files.path.unlink()
         with pytest.raises(
@@ -152,8 +152,8 @@ class TestLost:
         with pytest.raises(GuardRefusedError, match="only for a standalone replica"):
             plan_replacement(files, 100)
 
-    def test_a_replaced_guard_joins_again_after_its_first_members_have_left(self, files):
-        """The old members stay in its files. A new guard is never activated with them, but joins."""
+    def test_replaced_guard_rejoins_after_founding_members_have_left(self, files):
+        """The files still list the founding members, but the new guard must join instead of activating with them."""
         be_activated(files)
         files = replace(files, members=("node-0", "node-1", "node-3"))
         give_up_guard(files, DISK)
@@ -162,7 +162,7 @@ class TestLost:
 
 
 class TestRaisingOneGuardOfSeveral:
-    def test_it_raises_the_guard_and_warns_that_others_decide_too(self, files):
+    def test_import_raises_watermark_and_warns_that_a_quorum_decides(self, files):
         members = be_activated(files)
         done = import_state(files, DISK, state_file(files, signed(STORED)))
         assert done.after == hrs(50, 0, 3)
@@ -172,21 +172,21 @@ class TestRaisingOneGuardOfSeveral:
 
 
 class TestExportingOneGuardOfSeveral:
-    def test_an_export_signs_nothing(self, files):
-        """This guard has accepted the bytes. A majority may have accepted others, and signed them."""
+    def test_export_does_not_sign_accepted_bytes(self, files):
+        """This guard accepted the sign-bytes, but a majority may have accepted and signed different ones."""
         be_activated(files)
         with opened_as(ACTIVATED, files) as opened:
             assert ask(opened, STORED) == Accepted(advances=True)
         assert exported(files) == SignState(hrs(50, 0, 3))
 
-    def test_a_signature_that_was_released_here_is_exported(self, files):
+    def test_locally_issued_signature_is_exported(self, files):
         put_state(files, signed(STORED))
         be_activated(files, hrs(50, 0, 3), STORED)
         assert exported(files) == signed(STORED)
 
 
 class TestLooking:
-    def test_the_phase_of_a_guard_is_reported(self, files):
+    def test_reports_each_activation_phase(self, files):
         assert (inspect_guard(files).state, inspect_guard(files).problems) == ("missing", (Inactive(),))
         begin(files)
         report = inspect_guard(files)

@@ -1,6 +1,6 @@
-"""`python -m tests.faults.kills --kills 5000`: campaigns with an activation each, until so many processes were killed.
+"""Run crash campaigns, each on a new cluster, until the requested number of processes have been killed.
 
-The sums are written to docs/proof/kills.json.
+Usage: `python -m tests.faults.kills --kills 5000`. The totals are written to docs/proof/kills.json.
 """
 
 import argparse

@@ -1,8 +1,8 @@
-"""Three replicas that are killed all the time, while two nodes of one validator send conflicting requests.
+"""Crash campaign: kill three replicas repeatedly while two nodes of one validator send conflicting requests.
 
-A replica dies at any disk operation from its first start on, or at any moment by a signal; some are stopped for seconds
-before. After each storm all run again. Then the chain must continue, and a majority of the guard files must have all
-released signatures. The judge sees every answer.
+A replica is killed either at a random disk operation, counted from its start, or at a random moment. Some are first
+paused for several seconds. After each storm of kills, all replicas are restarted; the chain must then advance, and a
+majority of the guard files must cover every issued signature. The judge checks every reply.
 """
 
 import asyncio
@@ -23,19 +23,19 @@ from tests.support.membership_changes import all_armed, change, lose
 from tests.support.replica_processes import CHAIN
 
 PATIENCE = 180.0
-"""Seconds for the chain to continue after everything runs again, with a reserve for a busy machine."""
+"""Seconds allowed for the chain to advance once all replicas are back, with headroom for a busy machine."""
 LOOK_SECONDS = 10.0
 STORM_SECONDS = (3.0, 15.0)
 LONGEST_LIFE = 4.0
-"""The life of a process that is killed from outside (s)."""
+"""Maximum lifetime of a process that is killed at a random moment, in seconds."""
 ASLEEP = 0.2
-"""How often a process is stopped (SIGSTOP) and continues before it dies, with outdated knowledge."""
+"""Probability that a process is paused with SIGSTOP and resumed with stale state before it is killed."""
 MOST_OPERATIONS = 3.3
-"""As a power of ten: half of the processes die within the first 45 disk operations, some at the 2000th."""
+"""Base-10 exponent of the maximum disk operations before a crash (about 2,000; the median is 45)."""
 
 
 class CondemnedError(AssertionError):
-    """The replicas have broken a promise."""
+    """The cluster violated a safety or liveness property."""
 
 
 @dataclass
@@ -52,7 +52,7 @@ class Stage:
             raise CondemnedError(f"nothing new is signed above {self.released.highest}\n{self.cluster.logs()}")
 
     def check(self):
-        """Check the answers, the disks, and whether a guard is disabled. Raises CondemnedError."""
+        """Raise `CondemnedError` if the replies, guard files or logs show a violation, or a guard is disabled."""
         reasons = [*map(str, self.oracle.violations), *self.cluster.check_guards(list(self.seen))]
         for member in self.cluster.members:
             replica = self.cluster.replica(member)
@@ -67,7 +67,7 @@ class Stage:
 
 @asynccontextmanager
 async def stage(directory, *, forgets_after=0):
-    """Two nodes, and three homes with one key. Nothing runs yet."""
+    """Set up two nodes and three replicas that share a key, without starting the replicas."""
     oracle, seen = Oracle([CHAIN]), []
     released = Released(witnesses(oracle, seen.append))
     async with AsyncExitStack() as stack:
@@ -88,7 +88,7 @@ async def stage(directory, *, forgets_after=0):
 
 @asynccontextmanager
 async def signing(on, rng):
-    """All replicas run, and both nodes send requests. At the end everything is judged, even after an error."""
+    """Start all replicas and send requests from both nodes, then check for violations on exit."""
     await ready(on)
     load = Load(on.nodes, rng, on.released)
     load.start(10)
@@ -101,7 +101,11 @@ async def signing(on, rng):
 
 
 async def campaign(directory, seed, kills, seconds, **broken):
-    """One activation, and storms until so many processes were killed, or the time is over. Raises CondemnedError."""
+    """Activate a cluster and run storms until `kills` or `seconds` is reached.
+
+    Raises:
+        CondemnedError: If the cluster violates a safety or liveness property.
+    """
     rng, until = random.Random(seed), time.monotonic() + seconds
     async with stage(directory, **broken) as on:
         await storm(on, rng, rng.uniform(*STORM_SECONDS), unborn=True)
@@ -120,7 +124,7 @@ async def campaign(directory, seed, kills, seconds, **broken):
 
 
 async def storm(on, rng, seconds, *, unborn=False):
-    """All replicas die repeatedly."""
+    """Kill and restart one to three random replicas repeatedly for `seconds`."""
 
     async def live(member):
         replica = on.cluster.replica(member)
@@ -129,7 +133,7 @@ async def storm(on, rng, seconds, *, unborn=False):
                 replica.dies_at = int(10 ** rng.uniform(0, MOST_OPERATIONS)) if rng.random() < 0.7 else 0
                 replica.start(never_signed=unborn)
             deadline = time.monotonic() + rng.uniform(0.0, LONGEST_LIFE) * (5 if replica.dies_at else 1)
-            while replica.alive and time.monotonic() < deadline:  # noqa: ASYNC110 - a process sets no event
+            while replica.alive and time.monotonic() < deadline:  # noqa: ASYNC110 - a process has no event to await
                 await asyncio.sleep(0.005)
             if replica.alive and rng.random() < ASLEEP:
                 with suppress(ProcessLookupError):
@@ -155,7 +159,7 @@ async def storm(on, rng, seconds, *, unborn=False):
 
 
 def wake(on):
-    """All replicas run again, and none will be killed."""
+    """Resume or restart every replica, with no crash scheduled."""
     for member in on.cluster.members:
         replica = on.cluster.replica(member)
         replica.resume()
@@ -166,7 +170,7 @@ def wake(on):
 
 
 async def ready(on):
-    """All replicas run again, and can sign. Raises CondemnedError, immediately if a guard is disabled."""
+    """Restart all replicas and wait until they can sign. Raise `CondemnedError` on a timeout or a violation."""
     wake(on)
     until = time.monotonic() + PATIENCE
     while True:
@@ -179,7 +183,7 @@ async def ready(on):
 
 
 async def lose_a_guard(on, rng):
-    """A disk is lost, and the operator replaces the guard, repeatedly while replicas die."""
+    """Destroy one replica's guard, then retry its replacement during storms until it succeeds."""
     victim = rng.choice(on.cluster.members)
     on.cluster.kill(victim)
     lose(on.cluster, victim)
@@ -192,6 +196,6 @@ async def lose_a_guard(on, rng):
         storming = asyncio.create_task(storm(on, rng, rng.uniform(0.0, 2.0)))
         with suppress(SignerProcessError):
             await asyncio.to_thread(change, on.cluster, asked, "--timeout", "4")
-        await storming  # Even if the command has failed: a storm that outlived `wake` could leave a replica stopped.
+        await storming  # Wait even if the command failed: a storm that outlived `wake` could leave a replica paused.
         wake(on)
     on.tally["changes"] += 1

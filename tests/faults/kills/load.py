@@ -1,6 +1,6 @@
-"""The conflicting requests of two nodes of one validator while replicas die.
+"""Load generator for the crash campaign: two nodes of one validator send conflicting requests.
 
-It records the answers, and how far they are. They are judged elsewhere.
+This module records outcomes and progress; the oracle checks the replies.
 """
 
 import asyncio
@@ -13,14 +13,14 @@ from judge.wire import ProposalReply, VoteReply, decode_reply
 from tests.faults.cluster.contradictions import play
 
 TIMINGS = NodeTimings(accept=1.0, read_write=1.0, ping=1.0, retry_pause=0.05)
-"""Shorter than a real node's, so that a minute has more lost connections and late answers."""
+"""Shorter than a real node's timeouts, to provoke more dropped connections and late replies."""
 
 _PAUSE_SECONDS = 0.015
-"""The longest pause between two steps. No chain is faster, and starting replicas need the processors, too."""
+"""Maximum pause between steps. No real chain is faster, and restarting replicas need CPU time too."""
 
 
 class Released:
-    """A witness that passes on its observations, and knows the highest released signature."""
+    """An observer that forwards every exchange and tracks the highest issued signature."""
 
     def __init__(self, record):
         self._record = record
@@ -44,7 +44,7 @@ class Released:
 
 
 class Load:
-    """Sends requests at all nodes in parallel, each with its own block, until it is stopped."""
+    """Sends conflicting requests from all nodes concurrently until it is stopped."""
 
     def __init__(self, nodes, rng, released):
         self._nodes = nodes
@@ -57,7 +57,7 @@ class Load:
         self._task = asyncio.create_task(self._ask(first_height))
 
     async def stop(self):
-        """Stop. Raises the error that ended it, if there was one."""
+        """Stop sending, and re-raise the error if the load had already failed."""
         if self._task is not None:
             task, self._task = self._task, None
             task.cancel()
@@ -71,7 +71,7 @@ class Load:
             await asyncio.sleep(self._rng.uniform(0.0, _PAUSE_SECONDS))
 
     async def until(self, holds, seconds):
-        """Wait for a condition while requests continue. Returns False if it is not true within `seconds`."""
+        """Wait for a condition while the load runs. Return False if it is not met within `seconds`."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds
         while not holds():
@@ -83,7 +83,7 @@ class Load:
         return True
 
     async def signatures(self, count, seconds):
-        """Wait for so many more signatures above all earlier ones, so that the chain continues."""
+        """Wait for the highest signature to advance `count` times. Return False on a timeout."""
         for _ in range(count):
             before = self._released.highest
             if not await self.until(lambda before=before: self._released.highest > before, seconds):

@@ -1,4 +1,4 @@
-"""kill -9 at any disk operation and at any moment, also during activations and changes: it never signs twice."""
+"""Crash safety: kill -9 never causes a double-sign, even during activation or a membership change."""
 
 import pytest
 
@@ -7,11 +7,11 @@ from tests.faults.kills.campaign import CondemnedError, campaign
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
-async def test_killed_replicas_sign_nothing_twice_and_continue(tmp_path):
+async def test_killed_replicas_never_double_sign_and_keep_signing(tmp_path):
     tally = await campaign(tmp_path, 1, kills=100, seconds=300)
     assert tally["signatures"] > tally["kills"] > 10
 
 
-async def test_the_judge_finds_replicas_whose_disks_forget(tmp_path):
+async def test_judge_detects_disks_that_lose_writes(tmp_path):
     with pytest.raises(CondemnedError):
         await campaign(tmp_path, 1, kills=500, seconds=300, forgets_after=60)

@@ -1,4 +1,4 @@
-"""A replica with its own home, killed at the end of the test."""
+"""Fixtures for a standalone replica process, which is killed at teardown, and its simulated nodes."""
 
 from base64 import b64encode
 from binascii import hexlify
@@ -20,7 +20,7 @@ ENCODINGS = (
 
 @pytest.fixture
 def oracle():
-    """Judges every answer that the node gets."""
+    """An oracle that checks every reply the node receives."""
     return Oracle([CHAIN])
 
 
@@ -39,13 +39,13 @@ def replica(tmp_path, node):
     yield replica
     replica.close()
     reported = replica.log_file.read_bytes() if replica.log_file.exists() else b""
-    # After every test, even at debug level.
+    # No test may leak a secret into the log, even at debug level.
     assert not [form for form in (SECRET.encode(), SEED, *(encode(SEED) for encode in ENCODINGS)) if form in reported]
 
 
 @pytest.fixture
 def listener(replica):
-    """The replica dials this listener instead of the node."""
+    """A listener that the replica dials instead of the node."""
     with Listener() as listener:
         replica.chains = {CHAIN: [str(listener.where)]}
         replica.configure()
@@ -54,7 +54,7 @@ def listener(replica):
 
 @pytest.fixture
 async def other(oracle):
-    """A node of another chain, with the same key."""
+    """A node of a second chain that uses the same key."""
     async with SimulatedNode("tcp://127.0.0.1:0", OTHER, witness=oracle) as other:
         other.knows(KEY.pub_key)
         yield other

@@ -1,4 +1,4 @@
-"""The starting height by an operator's answer, with files that could cause a double signature."""
+"""Choosing the initial watermark in `cmkms cluster activate`, including inputs that could cause a double-sign."""
 
 import asyncio
 import json
@@ -18,14 +18,14 @@ from tests.support.standalone_replica import CHAIN, KEY, PATIENCE, precommit, si
 from tests.support.web_server import web
 
 NEVER_LED = {"height": "0", "round": 0, "step": 0}
-"""The state that a node with a remote signer writes for itself, as does every Go CometKMS replica that never led."""
+"""The state file written by a node with a remote signer, and by a Go CometKMS replica that was never leader."""
 TMKMS = {
     "height": "100",
     "round": "0",
     "step": 2,
     "block_id": {"hash": "AB" * 32, "parts": {"total": 1, "hash": "CD" * 32}},
 }
-"""Step 2 of tmkms is a precommit, and that of CometBFT is a prevote."""
+"""A tmkms state file. Step 2 is a precommit in tmkms but a prevote in CometBFT."""
 
 
 async def begin(replica, *words):
@@ -50,13 +50,13 @@ def configure_rpc(replica, rpc):
 
 
 async def on_chain(replica):
-    """Wait for a request to the RPC."""
+    """Wait until the replica has queried the RPC endpoint."""
     async with asyncio.timeout(PATIENCE):
-        while (await replica.chain_status())["on_chain"] is None:  # noqa: ASYNC110 - a process sets no event
+        while (await replica.chain_status())["on_chain"] is None:  # noqa: ASYNC110 - a process has no event to await
             await asyncio.sleep(0.05)
 
 
-async def test_a_state_at_height_zero_has_no_effect(replica, node):
+async def test_state_at_height_zero_has_no_effect(replica, node):
     state = write_state(replica.key_file(CHAIN).with_name("priv_validator_state.json"), NEVER_LED)
     await replica.start()
     with pytest.raises(SignerProcessError, match="cannot look up what the key"):
@@ -70,8 +70,8 @@ async def test_a_state_at_height_zero_has_no_effect(replica, node):
 
 
 @pytest.mark.slow
-async def test_no_key_starts_while_its_state_file_is_missing(replica, tmp_path):
-    """With a mistyped path, the operator's answer could start the key below its signatures."""
+async def test_activation_is_refused_while_configured_state_file_is_missing(replica, tmp_path):
+    """If the path were mistyped, the operator could otherwise activate the key below its last signature."""
     state, config = tmp_path / "old-state.json", replica.home / "config.toml"
     config.write_text(f'{config.read_text()}state = "{state}"\n')
     await replica.start()
@@ -83,8 +83,8 @@ async def test_no_key_starts_while_its_state_file_is_missing(replica, tmp_path):
     assert "precommit at 1000/0" in await begin(replica, "--confirm", CHAIN)
 
 
-async def test_signatures_of_the_old_signer_during_the_prompt_count(replica, tmp_path):
-    """The old signer is often stopped only then."""
+async def test_votes_signed_by_old_signer_during_prompt_are_included(replica, tmp_path):
+    """Operators often stop the old signer only when they see the prompt."""
     state = write_state(tmp_path / "state.json", {"height": "100", "round": 0, "step": 3})
     await replica.start()
     async with replica.begin_at_its_prompt("--from", state, "--confirm", CHAIN) as command:
@@ -95,8 +95,8 @@ async def test_signatures_of_the_old_signer_during_the_prompt_count(replica, tmp
 
 
 @pytest.mark.parametrize("sync", [{}, {"catching_up": True}])
-async def test_no_rpc_answer_starts_a_key(replica, node, sync):
-    """The node and the clock here may both be late. A node that requests signatures starts it."""
+async def test_rpc_height_alone_does_not_activate_a_key(replica, node, sync):
+    """Both the node and the local clock may be behind, so only a node's signing request is trusted."""
     with rpc_of_a_node(chain=CHAIN, address=KEY.address, signed=(100,), sync=sync) as rpc:
         configure_rpc(replica, rpc)
         await replica.start()
@@ -106,18 +106,18 @@ async def test_no_rpc_answer_starts_a_key(replica, node, sync):
         assert await replica.guard_state() == "unborn"
 
 
-async def test_a_state_of_tmkms_is_used_exactly(replica, node, tmp_path):
+async def test_tmkms_state_is_imported_exactly(replica, node, tmp_path):
     await replica.start()
     asking = asyncio.create_task(signs(node, precommit(100)))
     assert "precommit at 100/0" in await begin(
         replica, "--from", write_state(tmp_path / "testnet-1-consensus.json", TMKMS)
     )
     assert not await asking
-    # It is the newest state, because the node waits for that very height.
+    # The node is asking for the very height in the state file, which proves that the file is current.
     assert await signs(node, vote(101))
 
 
-async def test_a_chain_that_needs_this_validator_continues_at_its_present_height(replica, node, tmp_path):
+async def test_chain_waits_flag_resumes_signing_at_current_height(replica, node, tmp_path):
     await replica.start()
     asking = asyncio.create_task(signs(node, precommit(101)))
     state = write_state(tmp_path / "testnet-1-consensus.json", TMKMS)
@@ -129,7 +129,7 @@ async def test_a_chain_that_needs_this_validator_continues_at_its_present_height
 
 @pytest.fixture
 def node_rpc(replica, node):
-    """Serve the RPC at the port of a node, on an address of its own."""
+    """Return a factory for an RPC server on the default port of a node with its own loopback address."""
     host = f"127.{os.getpid() >> 16 & 255 | 128}.{os.getpid() >> 8 & 255}.{os.getpid() & 255 or 1}"
     replica.chains = {CHAIN: [node.address, f"tcp://{host}:{free_port()}"]}
     replica.configure()
@@ -137,8 +137,8 @@ def node_rpc(replica, node):
 
 
 @pytest.mark.parametrize("others", [0, 2])
-async def test_a_chain_that_needs_this_validator_is_not_left_waiting(replica, node, tmp_path, node_rpc, others):
-    """Otherwise the height that a new signer skips would never be decided."""
+async def test_activation_never_halts_a_chain_that_needs_this_validator(replica, node, tmp_path, node_rpc, others):
+    """Such a chain could never decide the height that a new signer normally skips."""
     state = write_state(tmp_path / "testnet-1-consensus.json", TMKMS)
     with node_rpc(validators=(KEY.address, *(f"{number}A" * 20 for number in range(others)))):
         await replica.start()
@@ -154,7 +154,7 @@ async def test_a_chain_that_needs_this_validator_is_not_left_waiting(replica, no
         assert await asking
 
 
-async def test_a_vote_that_only_the_old_signer_can_repeat_is_refused(replica, node, tmp_path, node_rpc):
+async def test_activation_is_refused_if_only_old_signer_can_repeat_pending_vote(replica, node, tmp_path, node_rpc):
     state = write_state(tmp_path / "testnet-1-consensus.json", TMKMS)
     with node_rpc(validators=(KEY.address,)):
         await replica.start()
@@ -167,7 +167,7 @@ async def test_a_vote_that_only_the_old_signer_can_repeat_is_refused(replica, no
         assert await asking
 
 
-async def test_a_chain_with_enough_other_validators_misses_only_the_first_height(replica, node, tmp_path, node_rpc):
+async def test_chain_with_enough_other_validators_misses_only_first_height(replica, node, tmp_path, node_rpc):
     with node_rpc(validators=(KEY.address, *(f"{number}A" * 20 for number in range(3)))):
         await replica.start()
         asking = asyncio.create_task(signs(node, precommit(101)))
@@ -175,8 +175,8 @@ async def test_a_chain_with_enough_other_validators_misses_only_the_first_height
         assert not await asking
 
 
-async def test_a_key_continues_from_the_state_of_another_signer(replica, node, tmp_path):
-    """With the same steps as the first time, the guards would not know those heights, and sign them again."""
+async def test_active_key_is_raised_to_state_of_another_signer(replica, node, tmp_path):
+    """If activating again did nothing, the guards would sign the other signer's heights a second time."""
     await replica.start(never_signed=True)
     assert await signs(node, precommit(1))
     assert "continue from there" in await begin(replica, "--from", signed_state(tmp_path, 50))
@@ -193,8 +193,8 @@ async def test_a_key_continues_from_the_state_of_another_signer(replica, node, t
     assert await signs(node, precommit(102))
 
 
-async def test_a_state_older_than_the_keys_signatures_is_refused(replica, tmp_path):
-    """It was copied before the other signer was stopped."""
+async def test_state_older_than_on_chain_signatures_is_refused(replica, tmp_path):
+    """The state file was copied before the other signer was stopped."""
     with rpc_of_a_node(chain=CHAIN, address=KEY.address, signed=(100,)) as rpc:
         configure_rpc(replica, rpc)
         await replica.start(never_signed=True)
@@ -203,7 +203,7 @@ async def test_a_state_older_than_the_keys_signatures_is_refused(replica, tmp_pa
             await begin(replica, "--from", signed_state(tmp_path, 50))
 
 
-async def test_homes_that_were_made_again_do_not_start_at_the_old_state(replica, node, oracle):
+async def test_recreated_home_is_not_activated_from_stale_state(replica, node, oracle):
     write_state(
         replica.key_file(CHAIN).with_name("priv_validator_state.json"), {"height": "100", "round": 0, "step": 3}
     )
@@ -213,7 +213,7 @@ async def test_homes_that_were_made_again_do_not_start_at_the_old_state(replica,
         await begin(replica)
     with pytest.raises(SignerProcessError, match="would miss 2701 blocks"):
         await begin(replica, "--above", "3000")
-    # The node has waited for a while, on a busy machine for a long time.
+    # The margin grows with the time the node has been waiting, which can be long on a busy machine.
     assert "height 320" in await begin(replica, "--above", "now", "--confirm", CHAIN)
     assert not await asking
     assert not await signs(node, precommit(320))
@@ -222,7 +222,7 @@ async def test_homes_that_were_made_again_do_not_start_at_the_old_state(replica,
     assert oracle.violations == []
 
 
-async def test_rpc_that_refuses_is_named_by_status_doctor_and_begin(replica):
+async def test_rpc_access_denied_is_reported_by_status_doctor_and_activate(replica):
     with web(lambda *_: (403, b"<html>")) as url:
         configure_rpc(replica, NodeRpc(url))
         await replica.start()

@@ -1,4 +1,4 @@
-"""Several chains start after one question, and the trouble of one of them does not affect another."""
+"""Activating several chains with one confirmation, where a problem with one chain does not block the others."""
 
 import asyncio
 import re
@@ -29,7 +29,7 @@ async def nodes(oracle):
 
 @pytest.fixture
 async def asking(nodes):
-    """Let the node of a chain wait for a vote at exactly this height."""
+    """Yield a function that makes a chain's node request a vote at the given height."""
     tasks = {}
 
     def ask(chain, height):
@@ -64,7 +64,7 @@ async def states(replica):
     return {chain["chain_id"]: chain["guard"]["state"] for chain in (await replica.status())["chains"]}
 
 
-async def test_doubtful_or_mistyped_chains_are_skipped_and_the_others_start(replica, asking):
+async def test_suspicious_or_misconfigured_chains_are_skipped_and_others_are_activated(replica, asking):
     config = replica.home / "config.toml"
     good = config.read_text()
     config.write_text(f'{good}\n[[chain]]\nid = "delta-1"\nvalidatr_addr = "tcp://127.0.0.1:1"\n')
@@ -83,12 +83,12 @@ async def test_doubtful_or_mistyped_chains_are_skipped_and_the_others_start(repl
     assert re.search(r"gamma-1: the chain is ahead of .*`cmkms cluster activate gamma-1", ran.stderr)
 
 
-async def test_what_a_chain_shows_during_the_prompt_counts_for_that_chain(replica, asking):
+async def test_change_during_prompt_aborts_only_the_affected_chain(replica, asking):
     await replica.start()
     served = [asking(chain, 1) for chain in CHAINS]
     async with replica.begin_at_its_prompt("--never-signed") as command:
         asking("gamma-1", 400)
-        while (await known(replica, "gamma-1")).requested_height != 400:  # noqa: ASYNC110 - a process sets no event
+        while (await known(replica, "gamma-1")).requested_height != 400:  # noqa: ASYNC110 - a process has no event to await
             await asyncio.sleep(0.05)
         output, why = await command.communicate(b"y\n")
     assert command.returncode == 1
@@ -98,7 +98,7 @@ async def test_what_a_chain_shows_during_the_prompt_counts_for_that_chain(replic
     assert (await states(replica))["gamma-1"] == "unborn"
 
 
-async def test_options_for_one_chain_are_refused_for_several(replica, asking, tmp_path):
+async def test_single_chain_options_are_refused_for_several_chains(replica, asking, tmp_path):
     state = tmp_path / "state.json"
     state.write_text('{"height": "100", "round": 0, "step": 3}')
     await replica.start()
@@ -110,7 +110,7 @@ async def test_options_for_one_chain_are_refused_for_several(replica, asking, tm
     assert set((await states(replica)).values()) == {"unborn"}
     for chain in CHAINS[:2]:
         assert (await begin(replica, chain, "--from", str(state), "--yes")).exit_code == 0
-    # The last chain needs no name.
+    # The last inactive chain does not have to be named.
     last = await begin(replica, "--from", str(state), "--yes")
     assert (last.exit_code, "starts     after precommit at 100/0" in last.stdout) == (0, True)
     nothing_left = await begin(replica)

@@ -1,4 +1,4 @@
-"""A bug in a callback of a running replica is logged, and ends the process. The next process signs."""
+"""Unhandled exceptions in event loop callbacks: our own are fatal, while a library's are only logged."""
 
 import os
 
@@ -19,18 +19,18 @@ async def remind(self):
 
 process._Daemon._remind = remind
 """
-"""Python first runs a `sitecustomize` in its path."""
+"""Source of a `sitecustomize` module, which Python imports at startup."""
 
 
 def plant(replica, folder, call):
-    """The event loop of this replica's next process calls a function that fails."""
+    """Make the replica's next process schedule a failing call on its event loop."""
     (folder / "sitecustomize.py").write_text(PLANTED.format(call=call))
     path = os.pathsep.join([str(folder), *filter(None, [os.environ.get("PYTHONPATH")])])
     replica.environment["PYTHONPATH"] = path
 
 
 @pytest.mark.parametrize("level", ["debug", "error"])
-async def test_an_error_of_ours_in_a_callback_ends_the_process(replica, node, tmp_path, level):
+async def test_exception_in_our_callback_terminates_the_process(replica, node, tmp_path, level):
     replica.log_level = level
     replica.configure()
     plant(replica, tmp_path, "with_length, None")
@@ -45,7 +45,7 @@ async def test_an_error_of_ours_in_a_callback_ends_the_process(replica, node, tm
 
 
 @pytest.mark.slow
-async def test_an_error_of_a_library_in_a_callback_is_logged_and_signing_continues(replica, node, tmp_path):
+async def test_exception_in_library_callback_is_logged_and_signing_continues(replica, node, tmp_path):
     plant(replica, tmp_path, "json.loads, ''")
     await replica.start(never_signed=True)
     await replica.logged("an error in a library")

@@ -1,4 +1,4 @@
-"""Chains are added and removed while a replica runs, and the others are signed."""
+"""Config reload: adding and removing chains on a running replica does not interrupt the other chains."""
 
 import asyncio
 import json
@@ -19,19 +19,19 @@ from tests.support.standalone_replica import CHAIN, OTHER, PATIENCE, signs, vote
 
 
 def notes(replica):
-    """The notes in memory that its process has open, one for each guard."""
+    """Return the liveness markers that the process has open, one per guard."""
     opened = (path.resolve() for path in Path(f"/proc/{replica.process.pid}/fd").iterdir())
     return sorted(path.name for path in opened if path.parent == Path("/dev/shm"))  # noqa: S108
 
 
 async def begin_and_sign(replica, other, height):
-    """The node asks first, because the command would wait ten seconds for a request."""
+    """Activate the second chain and sign. The node asks first, or the command would wait 10 s for a request."""
     asking = asyncio.create_task(signs(other, vote(height)))
     await replica.cmkms("cluster", "begin", OTHER, "--never-signed", "--yes", "--confirm", OTHER)
     assert await asking
 
 
-async def test_a_chain_that_is_removed_and_added_continues_at_its_height(replica, node, other):
+async def test_removed_and_readded_chain_resumes_at_its_watermark(replica, node, other):
     await replica.start(never_signed=True)
     key = str(replica.key_file(CHAIN))
     await replica.cmkms("chain", "add", OTHER, "--validator-addr", other.address, "--key", key)
@@ -48,7 +48,7 @@ async def test_a_chain_that_is_removed_and_added_continues_at_its_height(replica
     assert await signs(node, vote(1, MessageType.PRECOMMIT))
 
 
-async def test_a_mistake_in_one_chain_stops_no_other(replica, node):
+async def test_config_error_in_one_chain_does_not_stop_others(replica, node):
     config = replica.home / "config.toml"
     good = config.read_text()
     config.write_text(f'{good}\n[[chain]]\nid = "{OTHER}"\nvalidatr_addr = "tcp://127.0.0.1:1"\n')
@@ -66,7 +66,7 @@ async def test_a_mistake_in_one_chain_stops_no_other(replica, node):
     assert (config.read_text(), (replica.home / "priv/fourth-1").exists()) == (before, False)
     config.write_text(good)
     async with asyncio.timeout(30):
-        while OTHER in await replica.cmkms("chain", "list"):  # noqa: ASYNC110 - a process sets no event
+        while OTHER in await replica.cmkms("chain", "list"):  # noqa: ASYNC110 - a process has no event to await
             await asyncio.sleep(0.2)
 
 
@@ -84,12 +84,12 @@ REFUSED = {
     "a key of another validator": lambda text, _: text.replace(KEY_LINE, '"priv/another.json"'),
     "a node that is not there": lambda text, address: text.replace(address, "tcp://127.0.0.1:1"),
 }
-"""Changes of config.toml after which a chain could not be signed."""
+"""Edits to `config.toml` that would stop a chain from signing if they were applied."""
 
 
-async def test_no_change_of_config_toml_stops_a_chain_that_is_signed(replica, node, other):
+async def test_bad_config_edit_never_stops_a_signing_chain(replica, node, other):
     replica.add_chain(OTHER, other.address)
-    # An editor or a configuration tool may have made a link.
+    # An editor or a configuration management tool may have replaced the file with a symlink.
     config, written = replica.home / "config.toml", replica.folder / "written.toml"
     config.rename(written)
     config.symlink_to(written)
@@ -125,7 +125,7 @@ async def test_no_change_of_config_toml_stops_a_chain_that_is_signed(replica, no
     assert config.is_symlink()
 
 
-async def test_a_refused_chain_is_tried_again_automatically(replica, node, other):
+async def test_chain_that_failed_to_load_is_retried_automatically(replica, node, other):
     replica.add_chain(OTHER, other.address)
     key, away = replica.key_file(OTHER), replica.folder / "away"
     key.rename(away)
@@ -136,7 +136,7 @@ async def test_a_refused_chain_is_tried_again_automatically(replica, node, other
     await begin_and_sign(replica, other, 1)
 
 
-async def test_a_new_peer_list_loses_no_key_whose_store_is_offline(replica, node):
+async def test_peer_list_change_keeps_key_whose_store_is_offline(replica, node):
     await replica.start(never_signed=True)
     assert await signs(node, vote(1))
     replica.key_file(CHAIN).unlink()

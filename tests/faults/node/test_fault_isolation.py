@@ -1,4 +1,4 @@
-"""An error in one chain, command or background job shows up in the status, while the other chains keep signing."""
+"""Fault isolation: an error in one chain, command or background job is reported while other chains keep signing."""
 
 import asyncio
 import json
@@ -44,7 +44,7 @@ def inject(trigger, target, condition, error):
 
     setattr(owner, name, failing)
 """
-"""A `sitecustomize` that makes functions fail for as long as their trigger files exist."""
+"""Source of a `sitecustomize` module that makes functions fail while their trigger files exist."""
 
 LOADING = {
     "shares": ("cmkms.replica.home.key_loading:read_key_marker", f"key_id == {OTHER!r}"),
@@ -64,7 +64,7 @@ RUNNING = {
 
 
 def inject(replica, faults, error="KeyError"):
-    """Prepare faults in the replica's next process. Returns the trigger file of each."""
+    """Inject faults into the replica's next process, and return the trigger file for each."""
     triggers = {name: replica.folder / f"fail-{name}" for name in faults}
     calls = [f"inject({str(triggers[name])!r}, *{fault!r}, {error})" for name, fault in faults.items()]
     (replica.folder / "sitecustomize.py").write_text("\n".join([INJECTED, *calls]))
@@ -113,7 +113,7 @@ async def test_chain_that_fails_to_load_at_startup_is_reported_and_recovers(repl
     await activate(replica, other)
 
 
-async def test_errors_in_a_running_replica_are_reported_and_do_not_stop_another_chain(replica, node, other):
+async def test_runtime_errors_are_reported_and_do_not_stop_another_chain(replica, node, other):
     triggers = inject(replica, LOADING | RUNNING)
     await replica.start(never_signed=True)
     heights = iter(range(1, 100))
@@ -138,14 +138,14 @@ async def test_errors_in_a_running_replica_are_reported_and_do_not_stop_another_
     assert f"{OTHER}: internal error" in " ".join((await replica.status())["troubles"])
     for name in ("reload", "history", "status"):
         triggers[name].touch()
-    await ask(replica, AnnounceMaintenance(seconds=1))  # The history records this at once.
+    await ask(replica, AnnounceMaintenance(seconds=1))  # Forces an immediate history update.
     status = await reload_until(replica, lambda status: len(status["troubles"]) == 3)
     assert ("internal error" in problem_of(status), problem_of(status, CHAIN)) == (True, "")
     assert await signs(node, vote(next(heights)))
 
 
 @pytest.mark.slow
-async def test_error_in_a_nodes_request_closes_only_that_connection(replica, node, other):
+async def test_error_in_node_request_closes_only_that_connection(replica, node, other):
     replica.add_chain(OTHER, other.address)
     trigger = inject(replica, RUNNING)["request"]
     await replica.start(never_signed=True)
@@ -157,14 +157,14 @@ async def test_error_in_a_nodes_request_closes_only_that_connection(replica, nod
     assert await asking
 
 
-async def test_broken_invariant_in_a_command_ends_the_process(replica):
+async def test_broken_invariant_in_a_command_terminates_the_process(replica):
     inject(replica, RUNNING, "BrokenInvariantError")["command"].touch()
     await replica.start(never_signed=True)
     await asyncio.gather(ask(replica, GetProgress()), return_exceptions=True)
     assert await replica.ended() == 1
 
 
-async def test_malformed_requests_and_damaged_files_do_not_end_the_process(replica, node):
+async def test_malformed_requests_and_corrupt_files_do_not_terminate_the_process(replica, node):
     await replica.start(never_signed=True)
     for chain in ([], {}, 7):
         with pytest.raises(OperatorError, match="must be strings"):
@@ -188,7 +188,7 @@ async def test_chain_whose_shares_cannot_be_opened_does_not_prevent_startup(repl
 
 @pytest.fixture
 def store(request, replica):
-    """The settings of a key store, and the prefix of the references to keys in it."""
+    """The configuration table of a key store, and the prefix of its key references."""
     match request.param:
         case "encrypted-file":
             (passphrase := replica.home / "priv/passphrase").touch(0o600)

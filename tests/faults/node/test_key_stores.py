@@ -1,4 +1,4 @@
-"""A replica whose key is in a store: offline at the start, or while it signs."""
+"""Key store outages (Vault, Vault Transit, PKCS#11) on a standalone replica, at startup and while signing."""
 
 import asyncio
 import json
@@ -33,14 +33,14 @@ def table(vault):
 
 
 @pytest.mark.parametrize("named", [True, False])
-async def test_while_a_store_is_offline_at_the_start_only_votes_wait(replica, node, vault, named):
-    """Whether config.toml has the public key, or the replica has read it before."""
+async def test_store_outage_at_startup_only_holds_votes(replica, node, vault, named):
+    """The public key comes either from `config.toml` or from an earlier run."""
     move(replica, "vault:secret/validator", table(vault))
     if not named:
         config = replica.home / "config.toml"
         config.write_text(re.sub("#[0-9a-f]{64}", "", config.read_text()))
     await replica.start(never_signed=True)
-    # After it has its key, it needs no store.
+    # Once the key is loaded, the store is no longer needed.
     vault.seal()
     assert await signs(node, vote(1))
     await replica.stop()
@@ -54,7 +54,7 @@ async def test_while_a_store_is_offline_at_the_start_only_votes_wait(replica, no
     assert not (await replica.chain_status())["key_notice"]
 
 
-async def test_a_fallback_key_signs_and_is_reported(replica, node, vault):
+async def test_fallback_key_signs_and_is_reported(replica, node, vault):
     passphrase = replica.home / "priv" / "passphrase"
     passphrase.write_text(SECRET)
     passphrase.chmod(0o600)
@@ -62,10 +62,10 @@ async def test_a_fallback_key_signs_and_is_reported(replica, node, vault):
     move(replica, "vault:secret/validator", f'{table(vault)}fallback = "encrypted-file"\n{sealed}')
     await replica.start(never_signed=True)
     await replica.stop()
-    # The copy is used now.
+    # Exercise the fallback copy.
     run_cmkms("key", "check", "--home", str(replica.home))
 
-    # If the store refuses, somebody may have revoked the key.
+    # An explicit refusal must not trigger the fallback, because access may have been revoked.
     vault.lock("cmkms")
     await replica.start()
     assert "the role is temporarily locked out" in (await replica.chain_status(CHAIN))["key_notice"]
@@ -77,7 +77,7 @@ async def test_a_fallback_key_signs_and_is_reported(replica, node, vault):
     assert "FALL-BACK" in (await replica.chain_status(CHAIN))["key_notice"]
 
 
-async def test_while_a_device_fails_votes_wait(replica, node):
+async def test_votes_are_held_while_hsm_is_unavailable(replica, node):
     replica.environment = make_token(replica.folder, SECRET)
     table = f'[pkcs11]\nmodule = "{SOFTHSM}"\ntoken = "cmkms"\npin = "{SECRET}"\n'
     move(replica, "pkcs11:validator", table, **replica.environment)
@@ -94,7 +94,7 @@ async def test_while_a_device_fails_votes_wait(replica, node):
 
 
 @pytest.mark.slow
-async def test_export_repeats_a_lost_signature_with_a_key_that_stays_in_its_store(replica, node, vault):
+async def test_export_recreates_lost_signature_with_non_exportable_key(replica, node, vault):
     vault.allow(vault.mount_transit())
     move(replica, "vault-transit:validator", table(vault))
     await replica.start(never_signed=True)

@@ -1,4 +1,4 @@
-"""Rotated keys: what their first vote is checked against, and which chain their `#2` names sign for."""
+"""Key rotation on a running replica: checking a new key's first vote, `#2` key IDs and aborted rotations."""
 
 import io
 import json
@@ -20,8 +20,8 @@ from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, KEY, signs, vote
 
 
-async def test_first_vote_of_a_new_key_is_refused_if_the_sentry_shows_that_it_has_voted(replica, node):
-    """This is what the process sees after a restore from a snapshot that included its memory."""
+async def test_first_vote_of_new_key_is_refused_if_sentry_shows_it_has_voted(replica, node):
+    """This is what the process sees after being restored from a snapshot that included its memory."""
     voters = []
     with sentry(voters) as url:
         config = replica.home / "config.toml"
@@ -34,7 +34,7 @@ async def test_first_vote_of_a_new_key_is_refused_if_the_sentry_shows_that_it_ha
             await node.sign_vote(replace(vote(1), validator_address=bytes.fromhex(voters[0])), chain_id=f"{CHAIN}#2")
 
 
-async def test_new_key_follows_a_key_that_was_moved_a_moment_ago(replica):
+async def test_new_key_uses_the_store_that_current_key_was_just_moved_to(replica):
     with sentry([]) as url:
         config = replica.home / "config.toml"
         (replica.home / "priv/passphrase").touch(0o600)
@@ -47,7 +47,7 @@ async def test_new_key_follows_a_key_that_was_moved_a_moment_ago(replica):
 
 
 @pytest.mark.parametrize(("chain", "other"), [("net#2", "net"), ("net", "net#2")])
-async def test_configured_name_with_a_key_number_signs_for_the_chain_that_its_node_runs(replica, chain, other):
+async def test_configured_id_with_key_number_signs_for_the_chain_its_node_runs(replica, chain, other):
     async with SimulatedNode("tcp://127.0.0.1:0", chain) as node:
         replica.chains = {}
         replica.add_chain("net#2", node.address)
@@ -58,7 +58,7 @@ async def test_configured_name_with_a_key_number_signs_for_the_chain_that_its_no
             await node.sign_vote(vote(2), chain_id=other)
 
 
-async def test_chain_that_collides_with_a_key_name_is_reported_and_can_be_removed(replica, node):
+async def test_chain_that_collides_with_a_key_id_is_reported_and_can_be_removed(replica, node):
     replica.add_chain(f"{CHAIN}#2", "tcp://127.0.0.1:1")
     await replica.start()
     assert "look like two keys" in replica.log
@@ -107,7 +107,7 @@ async def test_aborted_key_is_kept_until_it_is_deleted_and_never_offered_again(r
 @pytest.mark.parametrize(
     ("old", "is_asked"), [(KeyState.RETIRED, True), (KeyState.SIGNING, True), (KeyState.DELETED, False)]
 )
-def test_script_needs_yes_for_a_further_key_until_the_last_rotation_is_finished(monkeypatch, old, is_asked):
+def test_further_rotation_needs_yes_flag_until_previous_one_is_finished(monkeypatch, old, is_asked):
     monkeypatch.setattr("sys.stdin", io.StringIO())
     plan = RotationPlan("a#3", False, "a#2", KEY.address, 9, (), {"a": old, "a#2": KeyState.SIGNING})  # noqa: FBT003
     confirm_further_key(plan, yes=True)

@@ -1,4 +1,4 @@
-"""No log line at any level contains a private key in any encoding."""
+"""Check that private keys never appear in the log, at any level or in any encoding."""
 
 import base64
 import json
@@ -9,7 +9,7 @@ from tests.support.standalone_replica import CHAIN, KEY, SEED
 
 
 def spellings(secret):
-    """The encodings of a secret, without the padding of base64, which depends on the following bytes."""
+    """Return the encodings of a secret, without base64 padding, which depends on the bytes that follow."""
     return {
         secret.hex(),
         secret.hex().upper(),
@@ -25,11 +25,11 @@ def identity_seed(replica):
 
 
 def first_chars(secret):
-    """Long enough to be no accident. The last character of a base64 text depends on the following bytes."""
+    """Return prefixes that are too long to match by chance but omit the variable last base64 character."""
     return {spelling[:40] for spelling in spellings(secret)}
 
 
-async def test_a_log_at_debug_level_contains_no_key(replica, node):
+async def test_debug_log_contains_no_key(replica, node):
     replica.spawn("--log-format", "json", "--log-level", "debug", never_signed=True)
     async for _ in run_chain(node, ChainPlan(heights=3)):
         pass
@@ -40,7 +40,7 @@ async def test_a_log_at_debug_level_contains_no_key(replica, node):
     assert CHAIN in replica.log
 
 
-async def test_an_error_about_a_key_file_contains_nothing_of_it(replica):
+async def test_key_file_error_does_not_leak_the_key(replica):
     broken = replica.key_file(CHAIN)
     text = broken.read_text(encoding="utf-8")
     broken.write_text(text.replace(base64.b64encode(KEY.pub_key).decode(), base64.b64encode(bytes(32)).decode()))

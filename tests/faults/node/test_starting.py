@@ -1,4 +1,4 @@
-"""What a replica needs to start, what it reports if that is missing, and what it does meanwhile."""
+"""Replica startup: behavior before activation, startup errors and exit codes, and systemd integration."""
 
 import asyncio
 import re
@@ -16,16 +16,16 @@ from tests.support.timeouts import within
 OPERATOR_ERROR = 2
 """The exit code for errors that the operator must fix."""
 MAY_PASS = 1
-"""The exit code for errors that may pass."""
-MEMORY = Path("/dev/shm")  # noqa: S108 - what a test here is about
+"""The exit code for errors that may be transient."""
+MEMORY = Path("/dev/shm")  # noqa: S108 - tmpfs is the subject of a test
 NEEDLESS = ("judge", "demo", "httpx", "tests")
-"""Modules that no replica loads: the judge, the demo, the tests, and their libraries."""
+"""Modules that a replica must never import: the judge, the demo, the tests and their dependencies."""
 
 
 class TestUnborn:
-    """Without a state file or a statement, votes wait, and the reason is reported."""
+    """Until the key is activated, votes are held and the reason is reported."""
 
-    async def test_the_public_key_and_pings_are_answered_and_a_vote_waits(self, replica, listener):
+    async def test_pings_and_public_key_requests_are_answered_but_votes_are_held(self, replica, listener):
         await replica.start()
         peer = await listener.meet()
         await peer.ask(PingRequest())
@@ -36,7 +36,7 @@ class TestUnborn:
         await peer.ask(SignVoteRequest(CHAIN, vote(1)))
         assert not await peer.has_answer(3.5)
 
-    async def test_log_and_status_name_what_is_missing(self, replica):
+    async def test_log_and_status_show_the_activation_command(self, replica):
         await replica.start()
         await replica.logged("nothing is signed yet")
         (line,) = replica.events("nothing is signed yet")
@@ -49,7 +49,7 @@ class TestUnborn:
 class TestSeveralChains:
     """A broken chain does not stop another one."""
 
-    async def test_the_others_are_served(self, replica, node, other):
+    async def test_other_chains_are_served(self, replica, node, other):
         replica.add_chain(OTHER, other.address)
         replica.key_file(OTHER).unlink()
         await replica.start(never_signed=True)
@@ -59,7 +59,7 @@ class TestSeveralChains:
         assert str(replica.key_file(OTHER).parent) in line["reason"]
 
     @pytest.mark.slow
-    async def test_if_all_chains_are_refused_the_start_fails(self, replica):
+    async def test_startup_fails_if_no_chain_can_be_loaded(self, replica):
         replica.key_file(CHAIN).unlink()
         replica.spawn()
         assert await replica.ended() == OPERATOR_ERROR
@@ -67,9 +67,9 @@ class TestSeveralChains:
 
 
 class TestRefusedToStart:
-    """An exit code for the supervisor, and a sentence with the remedy."""
+    """Each error gives the service manager an exit code and the operator a remedy."""
 
-    async def test_a_second_process_on_the_same_home(self, replica, node):
+    async def test_second_process_on_the_same_home_is_refused(self, replica, node):
         await replica.start(never_signed=True)
         second = Replica(replica.folder, replica.chains)
         first_pid = replica.process.pid
@@ -80,7 +80,7 @@ class TestRefusedToStart:
         assert await signs(node, vote(1))
 
     @pytest.mark.slow
-    async def test_a_file_system_that_forgets(self, replica):
+    async def test_home_on_tmpfs_requires_allow_unsafe(self, replica):
         if not untrusted_file_system(MEMORY):
             pytest.skip(f"{MEMORY} is no memory file system here")
         with tempfile.TemporaryDirectory(dir=MEMORY) as folder:
@@ -94,7 +94,7 @@ class TestRefusedToStart:
             assert on_memory.log.count("Never use this for a real validator") == 1
             assert await on_memory.stop() == 0
 
-    async def test_a_guard_that_was_lost(self, replica):
+    async def test_lost_guard_prevents_startup(self, replica):
         await replica.start(never_signed=True)
         await replica.stop()
         (replica.home / "data" / CHAIN / "guard").unlink()
@@ -104,9 +104,9 @@ class TestRefusedToStart:
 
 
 class TestService:
-    """What a service manager and an operator see of a starting process."""
+    """The process as seen by a service manager and an operator."""
 
-    async def test_an_http_port_in_use_does_not_prevent_signing(self, replica, node):
+    async def test_http_port_in_use_does_not_prevent_signing(self, replica, node):
         with socket.create_server(("127.0.0.1", 0)) as taken:
             address = f"127.0.0.1:{taken.getsockname()[1]}"
             await replica.start("--http-addr", address, never_signed=True)
@@ -129,14 +129,14 @@ class TestService:
             assert await _datagram(manager) == b"STOPPING=1"
 
     @pytest.mark.slow
-    async def test_it_leaves_no_core_dump(self, replica):
+    async def test_core_dumps_are_disabled(self, replica):
         await replica.start(never_signed=True)
         limits = Path(f"/proc/{replica.process.pid}/limits").read_text(encoding="ascii")  # noqa: ASYNC240
         (core,) = [line.split() for line in limits.splitlines() if line.startswith("Max core file size")]
         assert core[4:6] == ["0", "0"]
 
     @pytest.mark.slow
-    async def test_everything_it_makes_is_for_its_owner_only(self, replica, node):
+    async def test_created_files_are_accessible_only_to_the_owner(self, replica, node):
         await replica.start(never_signed=True)
         await node.sign_vote(vote(1))
         await replica.stop()
@@ -145,17 +145,17 @@ class TestService:
         assert [path for path in made if path.stat().st_mode & 0o077] == []
 
     @pytest.mark.slow
-    async def test_it_loads_nothing_that_signing_does_not_need(self, replica):
-        """The import of libraries takes most of the start. benchmarks/starting.py has the figures."""
+    async def test_unneeded_modules_are_not_imported(self, replica):
+        """Imports dominate startup time. benchmarks/starting.py measures them."""
         replica.environment["PYTHONPROFILEIMPORTTIME"] = "1"
         await replica.start(never_signed=True)
         loaded = set(re.findall(r"^import time: .*\| *([\w.]+)$", replica.log, re.MULTILINE))
         assert {"cmkms.replica.daemon.process", "cmkms.monitoring.http", "pysyncobj"} <= loaded
         assert {name for name in loaded if name.startswith(NEEDLESS)} == set()
 
-    async def test_a_node_that_starts_first_finds_its_signer_in_time(self, replica, node):
+    async def test_signer_connects_before_a_waiting_node_times_out(self, replica, node):
         replica.spawn(never_signed=True)
-        # The time that a real node waits for its signer.
+        # A real node waits this long for its signer.
         await node.endpoint.wait_served(within(3.0))
         assert await node.boot() == KEY.pub_key
 

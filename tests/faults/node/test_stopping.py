@@ -1,4 +1,4 @@
-"""The end of a replica: it is quick, resets every connection, and loses no signature."""
+"""Graceful shutdown: a replica exits quickly, resets every connection and keeps its sign state."""
 
 import signal
 import time
@@ -14,13 +14,13 @@ from tests.support.standalone_replica import CHAIN, UP, signs, vote
 from tests.support.timeouts import within
 
 STOP_SIGNALS = [signal.SIGTERM, signal.SIGINT, signal.SIGHUP]
-"""The last one is sent when the terminal of the process closes."""
+"""SIGHUP is included because a process receives it when its terminal closes."""
 SOON = within(1.0)
-"""The time limit for a stop (s)."""
+"""Time limit for a shutdown, in seconds."""
 
 
 @pytest.mark.parametrize("number", STOP_SIGNALS)
-async def test_sigterm_ends_it_within_a_second_with_exit_code_0(replica, node, number):
+async def test_stop_signal_exits_with_code_0_within_a_second(replica, node, number):
     await replica.start(never_signed=True)
     await node.sign_vote(vote(1))
     before = time.monotonic()
@@ -30,8 +30,8 @@ async def test_sigterm_ends_it_within_a_second_with_exit_code_0(replica, node, n
 
 
 @pytest.mark.slow
-async def test_started_by_nohup_it_outlives_its_terminal(replica, node):
-    # So it is no child of the fork server, and ignores the same signals as the tests.
+async def test_sighup_is_ignored_under_nohup(replica, node):
+    # Bypass the fork server, so that the process inherits the test's ignored signals.
     replica.environment["PYTHONPATH"] = ""
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
@@ -44,7 +44,7 @@ async def test_started_by_nohup_it_outlives_its_terminal(replica, node):
     assert await replica.stop() == 0
 
 
-async def test_every_connection_is_reset_also_one_with_a_held_request(replica, listener):
+async def test_shutdown_resets_connection_with_held_request(replica, listener):
     await replica.start()
     peer = await listener.meet()
     await peer.ask(SignVoteRequest(CHAIN, vote(1)))
@@ -57,7 +57,7 @@ async def test_every_connection_is_reset_also_one_with_a_held_request(replica, l
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
-async def test_signatures_from_before_a_stop_are_known_after_it(replica, node, number):
+async def test_sign_state_survives_restart(replica, node, number):
     await replica.start(never_signed=True)
     first = await node.sign_vote(vote(1))
     await replica.stop(number)

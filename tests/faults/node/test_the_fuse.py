@@ -1,6 +1,4 @@
-"""A disk that fails under a running replica. The replica keeps running, answers without its guard, and never signs
-again.
-"""
+"""Disk failure under a running replica: its guard is disabled, and it stays up but stops signing for good."""
 
 import resource
 
@@ -10,7 +8,7 @@ from judge.wire import SignVoteRequest, VoteReply
 from tests.support.standalone_replica import CHAIN, OTHER, vote
 
 HALF_A_GUARD_FILE = 8192
-"""A limit on the size of files. The second slot of a guard is above it."""
+"""A file size limit that excludes the guard's second slot."""
 
 
 def request(height):
@@ -19,7 +17,7 @@ def request(height):
 
 @pytest.fixture
 async def peer(replica, listener):
-    """A validator whose signer signed height 1, and then could not write any more."""
+    """A connection to a replica that signed height 1 before its disk failed."""
     await replica.start(never_signed=True)
     peer = await listener.meet()
     await peer.ask(request(1))
@@ -29,13 +27,13 @@ async def peer(replica, listener):
 
 
 async def break_disk(replica, peer):
-    """From now on, one of any two writes of a guard fails. Send requests until one did."""
+    """Make every other guard write fail, and send requests until one does."""
     resource.prlimit(replica.process.pid, resource.RLIMIT_FSIZE, (HALF_A_GUARD_FILE, HALF_A_GUARD_FILE))
     await peer.ask(request(2), request(3))
     await replica.logged("GUARD DISABLED")
 
 
-async def test_the_status_reports_a_disabled_guard(replica, peer):
+async def test_status_reports_disabled_guard(replica, peer):
     status = await replica.chain_status()
     assert status["guard"]["state"] == "fused"
     assert status["guard"]["fuse"]["reason"]
@@ -43,7 +41,7 @@ async def test_the_status_reports_a_disabled_guard(replica, peer):
     assert "this guard is disabled" in status["waiting_for"]
 
 
-async def test_a_restart_does_not_clear_it(replica, peer, listener):
+async def test_guard_stays_disabled_after_restart(replica, peer, listener):
     peer.close()
     await replica.stop()
     await replica.start()
@@ -55,7 +53,7 @@ async def test_a_restart_does_not_clear_it(replica, peer, listener):
 
 
 @pytest.mark.slow
-async def test_the_other_chains_of_the_disk_are_not_signed_for_either(replica, listener, other):
+async def test_disk_failure_disables_guards_of_other_chains_too(replica, listener, other):
     replica.add_chain(OTHER, other.address)
     await replica.start(never_signed=True)
     peer = await listener.meet()

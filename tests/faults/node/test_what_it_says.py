@@ -1,4 +1,4 @@
-"""What a replica reports about trouble with its node."""
+"""How a replica reports node problems (no connection, wrong chain, height too far ahead) and maintenance."""
 
 import pytest
 
@@ -6,8 +6,8 @@ from judge.errors import RemoteSignerError
 from tests.support.standalone_replica import CHAIN, vote
 
 
-async def test_a_key_starts_there_only_after_an_explicit_answer(replica, listener, monkeypatch):
-    """The listener is silent, like a node with another signer."""
+async def test_activation_without_connected_node_requires_confirmation(replica, listener, monkeypatch):
+    """The listener never responds, like a node that is using another signer."""
     monkeypatch.setattr("cmkms.cli.commands.cluster.activate.ASKING_SECONDS", 0.5)
     begin = ("cluster", "begin", "--never-signed", "--yes")
     await replica.start()
@@ -18,7 +18,7 @@ async def test_a_key_starts_there_only_after_an_explicit_answer(replica, listene
     assert (await replica.invoke(*begin, "--confirm", CHAIN)).exit_code == 0
 
 
-async def test_a_node_that_is_far_ahead_is_reported_with_the_command(replica, node):
+async def test_node_far_ahead_is_reported_with_allow_height_command(replica, node):
 
     await replica.start(never_signed=True)
     await node.sign_vote(vote(1))
@@ -31,8 +31,8 @@ async def test_a_node_that_is_far_ahead_is_reported_with_the_command(replica, no
     assert f"`cmkms chain allow-height {CHAIN} 20000000`" in status["waiting_for"]
 
 
-async def test_a_node_of_another_chain_is_named_by_every_command(replica, node):
-    """It has requested the key before, and continues to request votes."""
+async def test_node_of_wrong_chain_is_reported_by_every_command(replica, node):
+    """The node already has the public key and keeps requesting votes."""
     replica.chains = {"other-1": replica.chains[CHAIN]}
     replica.make_key("other-1")
     replica.configure()
@@ -47,7 +47,7 @@ async def test_a_node_of_another_chain_is_named_by_every_command(replica, node):
         assert why in (await replica.invoke(*words)).output, words
 
 
-async def test_an_announced_maintenance_is_in_status_and_metrics(replica):
+async def test_maintenance_window_is_validated_and_shown_in_status(replica):
     await replica.start(never_signed=True)
     assert (await replica.invoke("maintenance", "on", "--for", "25h")).exit_code == 2
     assert (await replica.invoke("maintenance", "on", "--for", "0s")).exit_code == 2

@@ -1,7 +1,7 @@
-"""`python -m tests.faults.partitions.liveness`: how long a sole validator gets no signature during each kind of fault.
+"""Measure how long a sole validator goes without signatures during each kind of fault.
 
-One node with a real node's timers uses three replicas on separate hosts. benchmarks/README.md has the results. `--show`
-also prints the logs and the status of the replicas.
+Usage: `python -m tests.faults.partitions.liveness`. One node with realistic timeouts uses three replicas on separate
+hosts. `--show` also prints the replicas' logs and status. The results are in benchmarks/README.md.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ from tests.support.network.stage import READY_SECONDS, Stage, open_stage
 from tests.support.provenance import COMMAND, COMMIT
 
 _BLOCK_SECONDS = 0.06
-"""The shortest time of a height, with three signatures. Shorter pauses do not count."""
+"""Minimum duration of a height with three signatures, and therefore the resolution of the measurement."""
 _RUN_UP_SECONDS = (0.5, 1.0)
 _AT_ONCE_SECONDS = (0.0, 0.1)
-"""The same if the node is not connected to the leader. The leadership follows it within half a second."""
+"""Delay before a fault in all other cases. It is short because leadership follows the node within 0.5 s."""
 _PATIENCE_SECONDS = 60.0
 _SETTLED_SECONDS = 0.5
-"""How long to measure after the repair, so that its own cost is included."""
+"""How long to keep measuring after the repair, to capture any downtime that the repair itself causes."""
 _POLL_SECONDS = 0.02
 _WORTH_READING = {"warning", "error", "critical"}
 
 
 @dataclass(frozen=True, slots=True)
 class Blow:
-    """One fault: the longest pause that it caused, and the longest one after its repair (s)."""
+    """The longest signing gaps during one fault and after its repair, in seconds."""
 
     silence: float
     afterwards: float
@@ -47,7 +47,7 @@ class Blow:
 
 @dataclass(slots=True)
 class Drill:
-    """A cluster, a node that sends requests all the time, and the times of its answers."""
+    """A cluster, a node that requests signatures continuously, and the time of each reply."""
 
     stage: Stage
     dials: dict[str, Dials]
@@ -56,11 +56,11 @@ class Drill:
     _asking: asyncio.Task[None] | None = None
 
     def begin(self):
-        """Run a chain from the height above the last one."""
+        """Start the chain at the next height."""
         self._asking = asyncio.create_task(self._ask_on_and_on(ChainPlan(self.height + 1, None, _BLOCK_SECONDS)))
 
     async def end(self):
-        """End the chain. Raises ChainHaltedError if it had ended by itself, because a real one would stay halted."""
+        """Stop the chain. Raise `ChainHaltedError` if it had already halted, since a real one would not recover."""
         asking, self._asking = self._asking, None
         if asking is None:
             return
@@ -76,7 +76,7 @@ class Drill:
                 self.height = step.hrs.height
 
     async def arrange(self, *, holder, at_node):
-        """Move the node's connection as a case needs it. Returns the replica that gets the fault."""
+        """Reconnect the node until the topology fits the case, and return the replica to inject the fault into."""
         for _ in range(100):
             leading = await asyncio.to_thread(self.stage.cluster.holder)
             serving = await asyncio.to_thread(self.stage.cluster.connected_to, self.stage.node.address)
@@ -90,7 +90,7 @@ class Drill:
         raise SystemExit(f"did not come about\n{self.stage.cluster.logs()}")
 
     async def strike(self, case, shown):
-        """Cause a fault, let it last, repair it, and measure."""
+        """Inject a fault, repair it after the case's duration, and return the measured gaps."""
         victim = await self.arrange(holder=case.holder, at_node=case.at_node)
         run_up = _RUN_UP_SECONDS if case.holder and case.at_node else _AT_ONCE_SECONDS
         await asyncio.sleep(self.stage.rng.uniform(*run_up))
@@ -110,18 +110,18 @@ class Drill:
         return blow
 
     def _longest(self, begun, ended):
-        """The longest pause that began between the two times, or was running at the first."""
+        """Return the longest signing gap that overlaps the interval, counted from `begun` at the earliest."""
         moments = [*self.moments, time.monotonic()]
         spans = [(max(begun, one), other) for one, other in pairwise(moments) if other > begun and one < ended]
         return max((other - one for one, other in spans), default=0.0)
 
     async def _until(self, holds):
         async with asyncio.timeout(_PATIENCE_SECONDS):
-            while not holds():  # noqa: ASYNC110 - the chain goes on elsewhere
+            while not holds():  # noqa: ASYNC110 - polls the chain's task
                 await asyncio.sleep(_POLL_SECONDS)
 
     def _said(self, victim, logs):
-        """The logs of the replicas since then, and their present status."""
+        """Return each replica's notable log lines after the offsets in `logs`, and its current status."""
         said = []
         for member in self.stage.cluster.members:
             name = f"{member}{' (struck)' if member == victim else ''}"
@@ -147,7 +147,7 @@ def _log(stage, member):
 
 @asynccontextmanager
 async def open_drill(directory, seed, disk_bytes=0):
-    """Start a stage with controlled disks and clocks, and run a chain. `disk_bytes`: as in `Case`."""
+    """Start a cluster with controllable disks and clocks, and run a chain on it. See `Case` for `disk_bytes`."""
     dials = {f"node-{number}": Dials(directory / f"dials-{number}") for number in range(3)}
     programs = {
         member: (sys.executable, "-m", "tests.support.network.dials", f"{directory}/dials-{number}")
@@ -162,14 +162,14 @@ async def open_drill(directory, seed, disk_bytes=0):
 
 @dataclass(slots=True)
 class Measured:
-    """The results of a case, and the reports of the replicas during the first fault, if wanted."""
+    """The results of one case and, optionally, what the replicas reported during its first fault."""
 
     case: Case
     shown: list[str] | None
     blows: list[Blow] = field(default_factory=list)
 
     async def by(self, drill, times):
-        """Cause so many faults in all; only one if it ends this cluster."""
+        """Repeat the fault until there are `times` results, or inject it once if it destroys the cluster."""
         while len(self.blows) < times:
             self.blows.append(await drill.strike(self.case, None if self.blows else self.shown))
             if self.case.final:
@@ -185,7 +185,7 @@ class Measured:
 
 
 async def measure(cases, times, seed, done):
-    """Measure cases with equal disks on one cluster, and a final one on a new cluster each time."""
+    """Measure cases with the same disk size on one cluster, recreating it after each destructive fault."""
     while True:
         with TemporaryDirectory(prefix="cmkms-hosts-") as directory:
             async with open_drill(Path(directory), seed, cases[0].case.disk_bytes) as drill:
@@ -199,7 +199,7 @@ async def measure(cases, times, seed, done):
 
 
 def main(argv):
-    """Measure and print. Returns the exit code."""
+    """Run the measurements, print them and return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults.partitions.liveness", description=__doc__)
     parser.add_argument("--case", action="append", choices=[case.name for case in CASES], help="only this; repeat")
     parser.add_argument("--times", type=int, default=5, help="how often each case is struck (5)")
@@ -212,7 +212,7 @@ def main(argv):
     results = {}
 
     def done(result):
-        print(result, flush=True)  # noqa: T201 - a command speaks
+        print(result, flush=True)  # noqa: T201 - command-line output
         results[result.case.name] = [asdict(blow) for blow in result.blows]
         if wanted.json:
             report = {"command": COMMAND, "commit": COMMIT, "cases": results}

@@ -1,6 +1,6 @@
-"""Three replicas on separate hosts are frozen, cut off and slowed: they never sign twice, and always sign again.
+"""Hangs, network partitions and slow disks on three hosts: the cluster never double-signs and always recovers.
 
-A sample of the long measurement `python -m tests.faults.partitions.liveness`.
+This runs a sample of the cases in `python -m tests.faults.partitions.liveness`.
 """
 
 import subprocess
@@ -20,7 +20,7 @@ CASES = (
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_a_fault_causes_no_double_signature_and_no_standstill():
+def test_faults_cause_no_double_sign_and_no_halt():
     if lacking := why_not(sys.executable):
         pytest.skip(lacking)
     cases = [part for case in CASES for part in ("--case", case)]

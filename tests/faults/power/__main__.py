@@ -1,7 +1,8 @@
-"""`python -m tests.faults.power --scenario all --replicas 3 --cuts 50`: power cuts, with the results as JSON.
+"""Simulate power failures and print the results as JSON.
 
-Needs root for mounts and loop devices, which are in namespaces of its own. Exits with 4 after the first violation, and
-with 3 and the reason if power cannot be cut on this machine.
+Usage: `python -m tests.faults.power --scenario all --replicas 3 --cuts 50`. Requires root for mounts and loop devices,
+which it creates in private namespaces. Exits with 4 at the first violation, or with 3 and a reason if this machine
+cannot simulate power failures.
 """
 
 import argparse
@@ -20,9 +21,9 @@ from tests.faults.power.drive import Drive, DriveError
 from tests.faults.power.scenarios import SCENARIOS
 
 NOT_HERE = 3
-"""Exit code: power cannot be cut on this machine."""
+"""Exit code if this machine cannot simulate power failures."""
 VIOLATED = 4
-"""Exit code. Not 1, which a traceback has."""
+"""Exit code for a violation. Python already uses 1 for an uncaught exception."""
 
 _WITHOUT_SYNC = Path(__file__).with_name("without_sync.py")
 
@@ -30,14 +31,15 @@ _APART = (
     *("setpriv", "--pdeathsig", "KILL"),
     *("unshare", "--mount", "--propagation", "private", "--pid", "--fork", "--kill-child", "--mount-proc"),
 )
-"""Both of util-linux. The first dies with its parent, the second with the first, and the kernel ends all others.
+"""A util-linux command prefix that runs a program in private mount and PID namespaces.
 
-A namespace that another process copied keeps its mounts busy, so this one is made before anything is mounted.
+`setpriv` ties `unshare` to its parent's lifetime, and the kernel then kills everything in the namespace. The namespace
+is created before anything is mounted, because a mount that another process has copied stays busy.
 """
 
 
 def main(arguments):
-    """Run the command line in separate namespaces."""
+    """Run the campaign in private namespaces and return the exit code."""
     given = _parse(arguments)
     if given.inside is not None:
         return _inside(given)
@@ -51,7 +53,7 @@ def main(arguments):
 
 
 def _why_not_apart():
-    """Why there are no separate namespaces on this machine; empty if there are."""
+    """Return the reason that private namespaces are unavailable, or an empty string."""
     if os.geteuid() != 0:
         return "mounts and loop devices need root"
     missing = [name for name in ("setpriv", "unshare", "mount", "mkfs.ext4") if shutil.which(name) is None]
@@ -88,7 +90,7 @@ def _inside(given):
 
 
 def _why_not(folder):
-    """Why no power can be cut here; empty if it can. Tries it once."""
+    """Try one power cut, and return the reason it did not work or an empty string."""
     try:
         drive = Drive(folder, folder / "home")
         drive.cut()

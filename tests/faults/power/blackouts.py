@@ -1,7 +1,7 @@
-"""Replicas whose homes lose power while they sign, and the first request after it returns.
+"""Harness that cuts the power to replicas while they sign, and probes them once it is restored.
 
-Makes a cluster of real processes, each with its own drive, and a simulated node that sends requests without a pause.
-The oracle judges the answers, and the drives are read.
+It runs a cluster of real processes, each on its own drive, and a simulated node that sends requests continuously. The
+oracle checks the replies, and the harness inspects the guard files.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ from tests.support.fork_server import NurslingCluster
 
 CHAIN = "testnet-1"
 TIMINGS = NodeTimings(accept=1.0, read_write=2.0, ping=10.0, retry_pause=0.02)
-"""Shorter than a real node's, because a campaign has a thousand cuts. That changes no answer."""
+"""Shorter than a real node's timeouts, because a campaign has 1,000 cuts. This does not affect the replies."""
 
 PATIENCE = 120.0
-"""Seconds for a cluster to sign again on a busy machine."""
+"""Seconds allowed for the cluster to resume signing on a busy machine."""
 _LONGEST_LOAD = 0.25
 _BEFORE_THE_KILL = 0.02
-"""How long a replica may continue without its drive (s)."""
+"""Maximum time that a replica keeps running after its drive has lost power, in seconds."""
 _STEPS = (MessageType.PROPOSAL, MessageType.PREVOTE, MessageType.PRECOMMIT)
 
 
 class How(Enum):
-    """What the processes do when the power fails."""
+    """The state of the processes at the moment the power fails."""
 
     RUNNING = "running"
     FROZEN = "frozen"
@@ -54,7 +54,7 @@ class Answered(Enum):
 
 @dataclass(slots=True)
 class Tally:
-    """Counts of a campaign. `in_flight_lost`: pending requests that left nothing on any drive."""
+    """A campaign's counters. `in_flight_lost` counts pending requests that left no trace on any drive."""
 
     cuts: int = 0
     signatures: int = 0
@@ -68,12 +68,10 @@ class Tally:
 
 
 class Blackouts:
-    """One cluster during power cuts. `lying`: replicas whose drives do not really flush."""
+    """A cluster that is subjected to power cuts. `lying` names the replicas whose drives ignore flushes."""
 
     def __init__(self, folder, replicas, seed, *, lying=(), nothing_survives=False):
-        """With `nothing_survives` a cut loses everything that was not flushed. Otherwise some of it survives at
-        random.
-        """
+        """With `nothing_survives`, a cut loses all unflushed data; otherwise a random part survives."""
         self.tally = Tally()
         self._nothing_survives = nothing_survives
         self.witness = Witness(CHAIN)
@@ -107,22 +105,22 @@ class Blackouts:
         await self.close()
 
     async def close(self):
-        """End the replicas."""
+        """Stop the node and the replicas."""
         await self.node.stop()
         self.cluster.close()
         self._pool.shutdown()
 
-    # --------------------------------------------------------------------------------------------------- the node
+    # --------------------------------------------------------------------------------------------------------- the node
 
     async def attach(self):
-        """A new node starts, without the connections of the last one."""
+        """Replace the node with a new one that has no connections."""
         await self.node.stop()
         self.node = self._new_node()
         self.node.knows(self._pub_key)
         await self.node.start()
 
     async def sign_on(self):
-        """Request one step after the other without a pause, until it is cancelled."""
+        """Request consecutive steps as fast as possible until canceled."""
         height = self._asked.height
         while True:
             height += 1
@@ -133,9 +131,10 @@ class Blackouts:
                     await sign(self.node, message)
 
     async def sign_next(self):
-        """Request new heights. The first may be skipped, the second must be signed.
+        """Get a signature at a new height, allowing the first height to be skipped.
 
-        Raises TimeoutError with the logs if it is not signed in time.
+        Raises:
+            TimeoutError: If neither height is signed in time. The message includes the logs.
         """
         for _ in range(2):
             message = _message(MessageType.PREVOTE, self._asked.height + 1, self.rng)
@@ -145,7 +144,7 @@ class Blackouts:
         raise TimeoutError(f"{message.hrs} is not signed within {PATIENCE:g} s\n{self.cluster.logs()}")
 
     async def ask(self, message, seconds=PATIENCE):
-        """Repeat one request for this time."""
+        """Retry a request until it is signed or refused, or `seconds` have passed."""
         try:
             async with asyncio.timeout(seconds):
                 while True:
@@ -162,17 +161,14 @@ class Blackouts:
     def _new_node(self):
         return SimulatedNode(self._address, CHAIN, timings=TIMINGS, witness=self.witness)
 
-    # ---------------------------------------------------------------------------------------------------- the power
+    # -------------------------------------------------------------------------------------------------------- the power
 
     async def cut_under_load(self, victims, *, after=0.0):
-        """Let them sign, and cut the power of these replicas meanwhile. The node ends as well.
-
-        They sign for `after` seconds at least.
-        """
+        """Sign for at least `after` seconds, then cut the power to `victims` and stop the node."""
         load = asyncio.create_task(self.sign_on())
         before = self.witness.highest
         async with asyncio.timeout(PATIENCE):
-            while self.witness.highest == before:  # noqa: ASYNC110 - an answer sets no event
+            while self.witness.highest == before:  # noqa: ASYNC110 - a reply has no event to await
                 await asyncio.sleep(0.005)
         await asyncio.sleep(after + self.rng.uniform(0.0, _LONGEST_LOAD))
         await self.cut(victims)
@@ -182,35 +178,35 @@ class Blackouts:
         self.tally.in_flight += self._asked > self.witness.highest
 
     async def cut(self, victims):
-        """Cut the power of these replicas at the same time."""
+        """Cut the power to all `victims` simultaneously."""
         how = self.rng.choice(list(How))
         seeds = [self.rng.random() for _ in victims]
         await self._each(victims, lambda victim: self._cut(victim, seeds[victims.index(victim)], how))
         self.tally.cuts += 1
 
     async def restore(self, victims):
-        """Power returns: mount, check the files, start."""
+        """Restore power: remount the drives, check the guard files and start the replicas."""
         await self._each(victims, lambda victim: self.drives[victim].restore())
         self._look_at_the_drives()
         for victim in victims:
             self.cluster.start(victim)
 
     def watermark(self, member):
-        """The content of a guard's file."""
+        """Return the watermark in a replica's guard file, or None if there is no file."""
         path = self.drives[member].home / "data" / CHAIN / "guard"
         return read_watermark(path.read_bytes()) if path.exists() else None
 
     def knows_all(self, member):
-        """Whether a guard's file is at or above all released signatures."""
+        """Return True if a replica's guard file is at or above every issued signature."""
         mark = self.watermark(member)
         return mark is not None and mark.hrs >= self.witness.highest
 
     def fuse_is_blown(self, member):
-        """Whether a home has the file of a disabled guard."""
+        """Return True if a replica's guard is marked as disabled on disk."""
         return (self.drives[member].home / "data" / CHAIN / "fuse.json").exists()
 
     def result(self):
-        """The counts, with the oracle's verdict."""
+        """Return the counters, including the violations that the oracle found."""
         oracle = self.witness.oracle
         return replace(
             self.tally,
@@ -220,17 +216,17 @@ class Blackouts:
         )
 
     async def ask_first(self):
-        """The first request after a cut: the highest released signature, with another block."""
+        """Send the first request after a cut: a different block at the HRS of the highest issued signature."""
         released = self.witness.released
         if released is None:
             raise RuntimeError("nothing was released yet")
         answered = await self.ask(another_block(released, self.tally.cuts))
         self.count(answered)
-        # Released signatures are repeated, or refused because more was accepted. The judge compares.
+        # The original request is either repeated or refused as too old. The judge checks any signature.
         await self.ask(released, 5.0)
 
     def count(self, answered):
-        """Count the answer to a first request. The judge has seen a signed one."""
+        """Count the outcome of a first request. If it was signed, the judge has already recorded it."""
         self.tally.refused += answered is Answered.REFUSED
         self.tally.held += answered is Answered.HELD
 
@@ -243,7 +239,7 @@ class Blackouts:
                 replica.kill()
             case How.RUNNING:
                 pass
-        # A lying drive forgets everything. The others may not know the last write.
+        # A lying drive loses everything. An honest one may or may not keep its unflushed writes.
         drive = self.drives[victim]
         drive.cut(None if drive.lies or self._nothing_survives else rng)
         if how is How.RUNNING:
@@ -251,7 +247,7 @@ class Blackouts:
         replica.kill()
 
     def _look_at_the_drives(self):
-        """A majority of the guards has all released signatures, and no power cut alone disables a guard."""
+        """Check that a majority of guards cover every issued signature, and count disabled guards."""
         marks = [mark.hrs if (mark := self.watermark(member)) else HRS(0, 0, 0) for member in self.members]
         highest = self.witness.highest
         if sum(mark >= highest for mark in marks) <= len(marks) // 2:
@@ -261,7 +257,7 @@ class Blackouts:
         self.tally.fuses_blown += sum(map(self.fuse_is_blown, self.members))
 
     async def _each(self, victims, work):
-        """Do it to all of them in parallel, each in a thread."""
+        """Call `work` for all `victims` in parallel threads."""
         loop = asyncio.get_running_loop()
         await asyncio.gather(*(loop.run_in_executor(self._pool, work, victim) for victim in victims))
 

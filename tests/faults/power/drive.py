@@ -1,13 +1,15 @@
-"""A drive that can lose power: ext4 on a drive with its own volatile cache, both made of files and loop devices.
+"""A simulated drive that can lose power: ext4 on top of a volatile write cache, built from loop devices.
 
-It has the mounts of one replica's home. `cut` loses exactly what was not flushed, unless the drive lies about flushes.
+`cut` loses exactly the data that was not flushed, unless the drive is configured to ignore flushes.
 
-Two file systems are stacked. The inner one is the home's, and its page cache is the machine's memory. It is in a file
-of the outer one, through a loop device that turns each flush into an fsync of that file. So the page cache of the outer
-one is the cache of the drive, and the file below both is its platter. Mount only where no other process copies the
-mounts (`apart.py`), because a copied mount cannot be unmounted. A cut first shuts down the outer file system
-(EXT4_IOC_SHUTDOWN without a log flush). From that moment on no flush reaches the platter, not even that of the inner
-file system when it is unmounted.
+Two file systems are stacked. The inner one holds the replica's home, and its page cache stands for the host's memory.
+Its image is a file in the outer one, attached through a loop device that turns each flush into an fsync. The outer page
+cache therefore stands for the drive's write cache, and the outer image for its platter. A cut first shuts down the
+outer file system (`EXT4_IOC_SHUTDOWN` without a log flush), after which nothing reaches the platter, even when the
+inner file system is unmounted.
+
+Use this only in a private mount namespace (see `__main__.py`), because a mount that another process has copied stays
+busy.
 """
 
 import ctypes
@@ -20,22 +22,22 @@ import time
 from pathlib import Path
 
 _EXT4_IOC_SHUTDOWN = 0x8004587D
-"""_IOR('X', 125, __u32) of fs/ext4/ext4.h: direction read (2), 4 bytes, type 'X', number 125."""
+"""`_IOR('X', 125, __u32)` from fs/ext4/ext4.h: direction read (2), 4 bytes, type 'X', number 125."""
 _NO_LOG_FLUSH = struct.pack("I", 2)
-"""EXT4_GOING_FLAGS_NOLOGFLUSH: like a power failure, without writing anything."""
+"""`EXT4_GOING_FLAGS_NOLOGFLUSH`: shut down without writing anything, as in a power failure."""
 
 _PLATTER_BYTES = 48 << 20
 _DRIVE_BYTES = 24 << 20
-"""Space for a home and a journal. Every byte is written beforehand, so that no cut removes the blocks."""
+"""Room for a home and a journal. The image is fully written in advance, so that a cut cannot unallocate it."""
 _PAGE = 4096
 _STRETCH = 16 * _PAGE
-"""The unit in which a drive's cache writes or forgets data."""
+"""The granularity at which the drive's cache keeps or loses data."""
 
 _SURVIVES = 0.25
-"""The probability that unflushed data is on the platter."""
+"""The probability that a piece of unflushed data reaches the platter."""
 
 _WRITE_AND_WAIT = 7
-"""SYNC_FILE_RANGE_WAIT_BEFORE, _WRITE and _WAIT_AFTER: pages are written without a flush."""
+"""`SYNC_FILE_RANGE_WAIT_BEFORE`, `_WRITE` and `_WAIT_AFTER`: write pages back without a flush."""
 
 _UNMOUNT_SECONDS = 10.0
 _COMMAND_SECONDS = 30.0
@@ -43,17 +45,17 @@ _NUMBER = struct.Struct(">Q")
 
 
 class DriveError(RuntimeError):
-    """A system command failed. Contains its output."""
+    """A system command failed. The message includes its output."""
 
 
 class Drive:
-    """One home's drive, mounted at `home`. With `lies`, it does not really flush (ext4's `nobarrier`).
+    """A drive mounted at `home`. With `lies`, it ignores flushes (ext4's `nobarrier`).
 
-    `unsynced_lost` counts the cuts that lost an unsynced write. Each cut makes such a write itself.
+    Every cut first makes an unsynced canary write, and `unsynced_lost` counts the cuts that lost it.
     """
 
     def __init__(self, folder, home, *, lies=False):
-        """`folder`: a new directory for the files of the drive. Raises DriveError."""
+        """Create the drive's files in the new directory `folder` and mount it, or raise `DriveError`."""
         self.home = home
         self.lies = lies
         self.cuts = 0
@@ -84,12 +86,12 @@ class Drive:
         return self.home / "canary"
 
     def settle(self):
-        """Write everything to the platter, even on a drive that lies."""
+        """Flush everything to the platter, even on a drive that ignores flushes."""
         for where in (self.home, self._image.parent):
             _sync(where)
 
     def cut(self, rng=None):
-        """Cut the power now. `rng` chooses which unflushed writes reach the platter."""
+        """Cut the power. If `rng` is given, it chooses which unflushed writes survive."""
         if rng is not None:
             self._let_some_through(rng)
         self.cuts += 1
@@ -103,9 +105,10 @@ class Drive:
                 os.close(descriptor)
 
     def restore(self):
-        """Power returns, and both file systems replay their journals. No process may use the home.
+        """Restore power by remounting both file systems, which replays their journals.
 
-        Raises DriveError if one does, or if it cannot be mounted again.
+        Raises:
+            DriveError: If a process is still using the home, or a mount fails.
         """
         _unmount(self.home)
         _unmount(self._image.parent)
@@ -113,14 +116,14 @@ class Drive:
         _mount(self._image, self.home, self._options)
         found = self._canary.read_bytes()
         self.unsynced_lost += _NUMBER.unpack_from(found)[0] != self.cuts
-        # At the next cut this file is on the platter.
+        # Make the canary durable before the next cut.
         with self._canary.open("r+b") as file:
             file.write(_NUMBER.pack(self.cuts))
             file.flush()
             os.fsync(file.fileno())
 
     def _let_some_through(self, rng):
-        """The kernel writes back at any time, and a drive's cache is written in any order."""
+        """Persist a random part of the dirty data, as kernel writeback and a drive's cache may do at any time."""
         for path in self._files():
             _hand_down(path, rng, _PAGE)
         _hand_down(self._image, rng, _STRETCH)
@@ -138,7 +141,7 @@ def _hand_down(path, rng, piece):
     libc = ctypes.CDLL(None, use_errno=True)
     try:
         descriptor = os.open(path, os.O_RDONLY)
-    except FileNotFoundError:  # its owner has just replaced it
+    except FileNotFoundError:  # the replica has just replaced it
         return
     try:
         for start in range(0, os.fstat(descriptor).st_size, piece):
@@ -154,7 +157,7 @@ def _write_unsynced(path, number):
 
 
 def _sync(where):
-    """Everything in this file system has reached the layer below."""
+    """Flush the whole file system to the layer below."""
     descriptor = os.open(where, os.O_RDONLY | os.O_DIRECTORY)
     try:
         if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
@@ -172,7 +175,7 @@ def _mount(image, at, options):
 
 
 def _unmount(at):
-    """Unmount. A killed process may need a moment to release its files."""
+    """Unmount, retrying while a killed process still has files open."""
     deadline = time.monotonic() + _UNMOUNT_SECONDS
     while (done := subprocess.run(["umount", str(at)], capture_output=True, text=True, check=False)).returncode:
         if "busy" not in done.stderr or time.monotonic() > deadline:

@@ -1,6 +1,6 @@
-"""Ways to lose power: at the only replica, at one of three, at all three at once, on a drive that lies.
+"""Power failure scenarios: all replicas at once, one of three, and a drive that ignores flushes.
 
-Each has one cut: signing under load, the cut, the first request, and a height signed afterwards.
+Each scenario signs under load, cuts the power once, sends a conflicting request and then signs a new height.
 """
 
 import asyncio
@@ -10,17 +10,17 @@ from tests.faults.power.blackouts import PATIENCE
 from tests.faults.power.witness import another_block
 
 _HEARTBEATS = 0.5
-"""Seconds in which a replica sends several heartbeats."""
+"""Seconds that span several heartbeats."""
 _ASKED_WITHIN = 20.0
-"""Seconds for two replicas to elect a leader and ask both guards, on a busy machine."""
+"""Seconds allowed for two replicas to elect a leader and query both guards on a busy machine."""
 _ANSWERED_WITHIN = 0.2
-"""Seconds for the other guard's answer, after one of the two has accepted the request."""
+"""Seconds to wait for the second guard's reply after the first has accepted the request."""
 _FORGOTTEN_WITHIN = 20.0
-"""The same if a guard is known to have forgotten votes."""
+"""Replaces `_ANSWERED_WITHIN` if a guard is known to have lost votes."""
 
 
 async def at_all(stage):
-    """All replicas lose power at once, or the only one."""
+    """Cut the power to every replica at once."""
     await stage.cut_under_load(stage.members)
     await stage.attach()
     await stage.restore(stage.members)
@@ -29,12 +29,13 @@ async def at_all(stage):
 
 
 async def at_one_of_three(stage):
-    """One of the two that signed loses power. The other one is stopped.
+    """Cut the power to one of the two replicas that signed, and pause the other.
 
-    So the request goes to the one after the cut and to the third, which had not signed, and only the first can object.
+    The conflicting request then reaches only the restored replica and the third one, which never saw the vote. Only the
+    restored guard can refuse it.
     """
     absent, victim, witness = stage.rng.sample(stage.members, 3)
-    # It is killed, not paused: a paused one would have messages about the latest votes in its buffers.
+    # Kill it, because a paused process would later find the latest votes in its socket buffers.
     stage.cluster.kill(absent)
     await stage.attach()
     await stage.cut_under_load([victim])
@@ -48,7 +49,7 @@ async def at_one_of_three(stage):
 
 
 async def _ask_two(stage, absent, witness, patience):
-    """Send the first request. The third replica continues after the other two have answered."""
+    """Send the conflicting request, and resume the paused replica once the other two have responded."""
     released = stage.witness.released
     if released is None:
         raise RuntimeError("nothing was released yet")
@@ -56,7 +57,7 @@ async def _ask_two(stage, absent, witness, patience):
     asking = asyncio.create_task(stage.ask(another_block(released, stage.tally.cuts)))
     deadline = time.monotonic() + _ASKED_WITHIN
     while not asking.done() and time.monotonic() < deadline:
-        # It accepted the request, or skips the height.
+        # The guard has either accepted the request or skipped the height.
         if stage.watermark(absent) != before:
             await asyncio.wait([asking], timeout=patience)
             break
@@ -66,17 +67,18 @@ async def _ask_two(stage, absent, witness, patience):
 
 
 async def at_a_liar(stage):
-    """The first replica loses power, and its drive has lost flushed data.
+    """Cut the power to the first replica, whose drive loses data that it reported as flushed.
 
-    The others remember more. The replica has to receive its signed statement, and disable its guard, before that counts
-    again. They know the leader's own guard only by its heartbeats, so not its latest votes.
+    The other replicas must detect the rollback and send it their signed evidence, so that it disables its guard before
+    the guard is counted again. They learn about the leader's guard only from heartbeats, which lag behind its latest
+    votes.
     """
     liar = stage.members[0]
     await stage.cut_under_load([liar], after=_HEARTBEATS)
     await stage.attach()
     await stage.restore([liar])
     deadline = time.monotonic() + PATIENCE
-    while not stage.fuse_is_blown(liar) and time.monotonic() < deadline:  # noqa: ASYNC110 - a file sets no event
+    while not stage.fuse_is_blown(liar) and time.monotonic() < deadline:  # noqa: ASYNC110 - a file has no event to await
         await asyncio.sleep(0.02)
     if stage.fuse_is_blown(liar):
         stage.tally.fuses_blown += 1

@@ -1,8 +1,8 @@
-"""The power fails while replicas sign, and after it returns all released signatures are known.
+"""Durability: no issued signature is forgotten when the power fails during signing.
 
-Each campaign is a separate program (`python -m tests.faults.power`). The first request after each cut is the highest
-released signature, with another block. A signer that does not sync, and a drive that does not flush, show that the cuts
-are real and that the judge works.
+Each campaign runs as a separate process (`python -m tests.faults.power`). The first request after each cut conflicts
+with the highest issued signature. Two negative controls, a signer that does not sync and a drive that ignores flushes,
+show that the cuts lose data and that the judge notices.
 """
 
 import json
@@ -24,8 +24,8 @@ LYING = ("--lying", "node-0")
 
 
 def run(scenario, replicas, cuts, seed=1, *more):
-    """Run a campaign. Returns its counts. Skips if no power can be cut."""
-    # It ends with its parent, so that a hanging test leaves no process.
+    """Run a campaign and return its counters, or skip the test if power failures cannot be simulated."""
+    # Tie the campaign to this process, so that a hung test leaves nothing running.
     with_parent = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
     words = ["--scenario", scenario, "--replicas", str(replicas), "--cuts", str(cuts), "--seed", str(seed), *more]
     command = [*with_parent, sys.executable, "-m", "tests.faults.power", *words]
@@ -37,7 +37,7 @@ def run(scenario, replicas, cuts, seed=1, *more):
 
 
 def holds(found, cuts):
-    """No violation, a loss at every cut, and signatures after each."""
+    """Assert that every cut lost unsynced data, none caused a violation, and signing resumed after each."""
     assert found["violations"] == []
     assert found["cuts"] == cuts
     assert found["unsynced_lost"] >= cuts, "each cut takes at least one write that nobody synced"
@@ -50,13 +50,13 @@ def holds(found, cuts):
     ("scenario", "replicas", "cuts", "seed"),
     [("all", 1, 34, 1), ("one-of-three", 3, 8, 2), ("all", 3, 8, 3)],
 )
-def test_no_other_block_is_signed_after_a_power_cut(scenario, replicas, cuts, seed):
+def test_conflicting_block_is_not_signed_after_power_cut(scenario, replicas, cuts, seed):
     holds(run(scenario, replicas, cuts, seed), cuts)
 
 
 @pytest.mark.proof
 @pytest.mark.timeout(6 * 3600)
-def test_a_thousand_cuts():
+def test_thousand_power_cuts_cause_no_violation():
     campaigns = {
         "a replica alone": ("all", 1, 600, 4),
         "one of three": ("one-of-three", 3, 200, 5),
@@ -77,18 +77,18 @@ def test_a_thousand_cuts():
         ("all", 1, [WITHOUT_SYNC]),
         ("all", 3, [WITHOUT_SYNC]),
         ("one-of-three", 3, [WITHOUT_SYNC]),
-        # docs/SAFETY.md depends on this, and cannot promise it: fdatasync works.
+        # docs/SAFETY.md assumes that fdatasync works; cmkms cannot enforce it.
         ("all", 1, LYING),
     ],
     ids=["alone", "all three", "one of three and one that was absent", "a drive that only says that it flushed"],
 )
-def test_the_judge_finds_a_disk_that_does_not_sync(scenario, replicas, broken):
-    """The judge finds it by the content of the drive, although such a guard skips the requested height."""
+def test_judge_detects_disk_that_does_not_sync(scenario, replicas, broken):
+    """Such a guard skips the requested height, so the judge has to find the loss in the guard file itself."""
     violations = run(scenario, replicas, 4, 1, *broken)["violations"]
     assert any("was released, the guards' files hold" in violation for violation in violations), violations
 
 
-def test_the_others_detect_a_replica_on_a_disk_that_lies():
+def test_peers_detect_replica_whose_disk_ignores_flushes():
     found = run("liar", 3, 1, 1, *LYING)
-    # If only one of the others has continued by then, the request waits for the third guard.
+    # If only one of the other replicas is ready by then, the request is held for the third guard.
     assert (found["violations"], found["fuses_blown"], found["refused"] + found["held"]) == ([], 1, 1)

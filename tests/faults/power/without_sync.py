@@ -1,7 +1,7 @@
-"""A signer that is broken on purpose: cmkms, but syncing a file does nothing.
+"""A deliberately broken cmkms in which `fsync` and `fdatasync` do nothing.
 
-It takes the place of `python -m cmkms` before the arguments. Its data is only in the page cache. It also stores no
-released signature, because the file system might write that by itself, and it would object to the guard.
+Run this script in place of `python -m cmkms`. Its writes stay in the page cache. It also does not store the last
+signature, because background writeback could persist that file and reveal the guard's rollback.
 """
 
 import importlib
@@ -12,16 +12,16 @@ from pathlib import Path
 
 
 def _nothing(_descriptor):
-    """Pretend that it was synced."""
+    """Skip the sync."""
 
 
 def _no_note(*_):
-    """Pretend that it was stored."""
+    """Skip storing the last signature."""
 
 
 os.fsync = _nothing
 os.fdatasync = _nothing
-# As with `python -m`: the tree of the tests, not the directory of this file.
+# Import from the working directory, as `python -m` does, instead of this script's directory.
 sys.path[0] = str(Path.cwd())
 importlib.import_module("cmkms.keys.guard_files").store_released = _no_note
 runpy.run_module("cmkms", run_name="__main__", alter_sys=True)

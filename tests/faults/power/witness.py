@@ -1,6 +1,6 @@
-"""Passes every answer of the replicas to the oracle, and remembers the highest one.
+"""An observer that passes every reply to the oracle and tracks the highest issued signature.
 
-The first request after a power cut is about the highest released signature. Shares no code with the signer.
+The first request after a power cut targets that signature. This module shares no code with the signer.
 """
 
 from dataclasses import replace
@@ -19,20 +19,20 @@ from judge.wire import (
 )
 
 _OTHER_CHAIN = 1_000_000
-"""Blocks with seeds from here on are never requested by a load."""
+"""The load never requests blocks with a seed at or above this value."""
 
 
 class Witness:
-    """A node's witness. `released`: the highest signed message, as it was requested; None before any."""
+    """Observes a node's exchanges. `released` is the highest signed request, or None if there is none yet."""
 
     def __init__(self, chain_id):
         self.oracle = Oracle([chain_id])
         self.released = None
 
     def __call__(self, seen):
-        """Handle one answer."""
+        """Record one request and its reply."""
         self.oracle(seen)
-        answer = seen.reply  # none if the connection was lost
+        answer = seen.reply  # None if the connection was lost
         if answer is None:
             return
         try:
@@ -49,7 +49,7 @@ class Witness:
 
     @property
     def highest(self):
-        """The height, round and step of the highest released signature."""
+        """The HRS of the highest issued signature."""
         return self.released.hrs if self.released is not None else HRS(0, 0, 0)
 
     def _take(self, asked):
@@ -58,10 +58,10 @@ class Witness:
 
 
 def another_block(message, number):
-    """Return the same place with a new block. A nil vote becomes one for a block."""
+    """Return a message for a different block at the same HRS. A nil vote becomes a vote for a block."""
     return replace(message, block_id=block_id(message.height, message.round, seed=_OTHER_CHAIN + number))
 
 
 async def sign(node, message):
-    """Send it with a node's retries. Raises RemoteSignerError (refused), NodeSideError."""
+    """Send a message with a node's retries. Raises `RemoteSignerError` if refused, or `NodeSideError`."""
     return await (node.sign_vote(message) if isinstance(message, Vote) else node.sign_proposal(message))
