@@ -1,6 +1,7 @@
-"""`python -m tests.fuzz --minutes N`: every decoder in turn, on all processors, over ever other inputs.
+"""Fuzz every decoder in turn on all CPUs, with a new seed for each round.
 
-Writes what came of it to docs/proof/fuzzing.json, and ends with 1 if anything was found.
+Usage: `python -m tests.fuzz --minutes N`. Writes the results to docs/proof/fuzzing.json and exits with 1 if there were
+failures.
 """
 
 import argparse

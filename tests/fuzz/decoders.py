@@ -1,7 +1,7 @@
-"""Every way in for bytes that somebody else has made: from a socket, a file, a command line.
+"""Fuzz targets: every decoder of untrusted bytes from a socket, a file or the command line.
 
-A decoder reads its input, or raises one of the errors in `refuses`. `read` also checks what the module promises of the
-result. A new decoder belongs here, with samples of what it reads.
+A decoder must either parse its input or raise one of the errors in `refuses`. Its `read` function also checks the
+invariants of the result. Register every new decoder here, with valid samples.
 """
 
 import asyncio
@@ -143,10 +143,10 @@ KMS_ANSWER = Answer(bytes(16), 7, (bytes(99),))
 MIB = 1024 * 1024
 JSON_TOKENS = (b"null", b"1e999", b"NaN", b"9" * 400, b'"\\ud800"', b"\\u0000", b"[" * 2000, b"{}", b"[]", b"-1", b'""')
 NESTED = b"\x81\xa1x" + b"\x91" * 2000
-"""MessagePack: a list in a list, and so on."""
+"""Deeply nested MessagePack arrays."""
 TEXT_TOKENS = (b"[[chain]]\n", b"=", b'"""', b"[" * 2000, b"#", b"1e999", b"\xff", b"://", b",", b"9" * 300, b"\n")
 SHALLOW = (b"[]", b"{}", b"- ", b": ", b"5", b'"', b"null", b"[[chain]]\n", b"\xff", b"\\u0000")
-"""Without deep brackets: YAML takes seconds for them, which is the time of a command, not of a signer."""
+"""Tokens without deep nesting. YAML takes seconds to parse that, which is tolerable in a CLI command."""
 
 
 @dataclass(frozen=True)
@@ -157,18 +157,18 @@ class Decoder:
     refuses: tuple[type[Exception], ...] = ()
     tokens: Sequence[bytes] = ()
     memory: int = MIB
-    """Bytes that it may use however short its input is."""
+    """Memory allowance in bytes, independent of the input size."""
 
 
 def registry_answer(data):
     return read_listing({"result": data.hex()})
 
 
-# --------------------------------------------------------------------------------------------------- a validator's node
+# ----------------------------------------------------------------------------------------------------- node connections
 
 
 def in_pieces(data, read):
-    """What is read whole is read byte by byte; an error that comes later in one piece may be met first."""
+    """Check that input that parses as a whole gives the same result when it arrives byte by byte."""
     whole, error = read([data])
     piecemeal, late = read(data[at : at + 1] for at in range(len(data)))
     if error is not None:
@@ -179,7 +179,7 @@ def in_pieces(data, read):
 
 
 def session(begin):
-    """A reader of what a node sends to the session that `begin` makes."""
+    """Return a decoder that feeds a node's bytes to a new session created by `begin`."""
 
     def receive(pieces):
         session, found = begin(), []
@@ -208,11 +208,11 @@ def request(data):
 
 
 MAX_ANSWER_BYTES = 512
-"""What is in an answer beside what the replica has sent."""
+"""Maximum number of bytes that the relay may add to a replica's reply."""
 
 
 def relay_answer(data):
-    """What a replica says reaches the node as a short answer to what was asked, if at all."""
+    """Check that a replica's reply is either dropped or passed on as a bounded response of the right type."""
     for asked in (PubKeyRequest(CHAIN), requests.prevote(), requests.precommit(), requests.proposal()):
         with suppress(PeerError):
             answer = read_answer(asked, data, ValidatorKey("ed25519", bytes(32), lambda _bytes, _signature: True))
@@ -232,12 +232,12 @@ def secret_opening():
     return [node.start(), b"\x22\x0a\x20" + bytes(32), b"\x22\x0a"]
 
 
-# --------------------------------------------------------------------------------------------------- the other replicas
+# ----------------------------------------------------------------------------------------------------- peer connections
 
 
 def peer_message(data):
     decode(data)
-    # A text for people is quoted. All else has one form, which shows where such texts stay as they came.
+    # Decoding quotes human-readable text. With that disabled, every message has exactly one encoding.
     with patch.object(binary, "quoted", str):
         found = decode(data)
         assert found is None or encode(found) == data, "not the only form"
@@ -280,8 +280,8 @@ def views():
 
 @cache
 def home(_pid):
-    """A home of its own for each process: one of three replicas. What is written there is read back at once."""
-    memory = "/dev/shm" if Path("/dev/shm").is_dir() else None  # noqa: S108 - mkdtemp makes a folder that is ours alone
+    """Create one cluster member's home per process, in memory if possible because files are read right back."""
+    memory = "/dev/shm" if Path("/dev/shm").is_dir() else None  # noqa: S108 - mkdtemp creates a private directory
     folder = Path(tempfile.mkdtemp(prefix="cmkms-fuzz-", dir=memory))
     made = make_guard_files(folder / "home", members=("node-0", "node-1", "node-2"))
     made.path.parent.mkdir(mode=0o700)
@@ -304,7 +304,7 @@ def of_file(name, where, read, samples, refuses=(), tokens=JSON_TOKENS):
 
 
 def from_file(where, read):
-    """A reader of one file of a home."""
+    """Return a decoder that writes its input to a file in the home and reads it with `read`."""
 
     def read_it(data):
         path = lay(where(files()), data)
@@ -322,7 +322,7 @@ def guard_files():
 
 
 def guard_file(data):
-    """Judged as it is, and with its checksums mended, so that what is behind them is met."""
+    """Parse a guard file as is, and again with corrected checksums to reach the code behind them."""
     size = RECORD_BYTES - 4
     blocks = [data[at : at + BLOCK_BYTES] for at in range(0, len(data), BLOCK_BYTES)]
     bodies = [(block[:size].ljust(size, b"\0"), block[RECORD_BYTES:]) for block in blocks]
@@ -345,7 +345,7 @@ def marker(path):
 
 
 def fuse(path):
-    """A marker that is there is a blown fuse, and its reason can be told to peers and people."""
+    """Check that any marker file disables the guard, and that its reason can be sent to peers and displayed."""
     found = read_disabled(path)
     assert found is not None
     found = replace(found, reason=short_reason(found.reason))
@@ -380,7 +380,7 @@ def change_file(data):
 
 
 def rosters():
-    """A roster with its proof, and what a guard keeps that voted for it."""
+    """Return samples of a membership proof, a guard's promise record and a membership update."""
     founding = first("abc", 2)
     choice = Choice(2, Roster(CHAIN, founding.key_hash, 2, founding.id.hash, members("abd"), 2, Watermark(NEVER)))
     elected = MembershipProof(founding, choice.roster, 2, votes("ab", choice))
@@ -425,7 +425,7 @@ def key_files():
 
 
 def key_file(path):
-    """A key, or refused without a word of the secret."""
+    """Load a key file, checking that an error never reveals part of the secret."""
     with suppress(SecretFileError):
         load_key_file(path)
         return
@@ -440,11 +440,11 @@ def sealed_file(path):
     return sealed_for(path.read_bytes(), path)
 
 
-# ------------------------------------------------------------------------------------------ what people and tools write
+# ------------------------------------------------------------------------------------------------- config and CLI input
 
 
 def check_printable(error):
-    """An error reaches a terminal or a log: text that drives nothing."""
+    """Check that an error contains no control characters once it is prepared for a terminal or log."""
     assert all(char.isprintable() or char == "\n" for char in printable(str(error)))
 
 
@@ -457,7 +457,7 @@ def config_file(path):
 
 
 def other_signer(path):
-    """What `cmkms import` reads: each chain of a configuration, with its nodes, or a bare key."""
+    """Parse what `cmkms import` accepts: another signer's configuration, or a bare key."""
     found = find_chains([path])
     for addr in (addr for chain in found for addr in chain.nodes):
         with suppress(ValueError):
@@ -502,7 +502,7 @@ def application(_pid):
 
 
 def http_request(data):
-    """A request as the server hands it to the application: method, path, query and one header."""
+    """Pass the ASGI application a request made of a method, path, query and Host header."""
     method, path, query, host = (data.split(b" ") + [b""] * 4)[:4]
     scope = {"type": "http", "asgi": {"version": "3.0"}, "http_version": "1.1", "scheme": "http", "root_path": ""}
     scope |= {"method": method.decode("latin-1"), "path": path.decode("latin-1"), "raw_path": path}
@@ -521,12 +521,12 @@ def http_request(data):
     assert sent[0]["status"] in {200, 403, 404, 405}
 
 
-# ------------------------------------------------------------------------------------------------------ a key in shares
+# ----------------------------------------------------------------------------------------------------------- key shares
 
 
 @cache
 def sharing():
-    """Replicas that have made a key, and all that the first one has heard."""
+    """Run a DKG, and return the first replica along with the messages it received."""
     cluster = SharingCluster(Path(tempfile.mkdtemp(prefix="fuzz-")), ["a", "b", "c"])
     cluster.start()
     messages, received = [], cluster.live["a"].received

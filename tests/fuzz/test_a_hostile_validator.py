@@ -1,7 +1,7 @@
-"""Whoever has taken the place of the validator's node does its worst, over tcp and over a unix socket.
+"""Abuse of the signer by a compromised node, over TCP and a Unix socket.
 
-It is in the position to ask for signatures, and gets those that may be given. What it must not get is anything else:
-two messages for one place, the signer's life, its memory, its disk full of log.
+The attacker can request signatures and gets those that are safe to issue. It must not be able to cause a double-sign,
+crash the signer, exhaust its memory or flood its log.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 SECONDS = 0.3
 MORE_KB = 24 * 1024
-"""What the signer may grow by in one attack: the longest request a few times over, and what Python keeps."""
+"""Allowed memory growth per attack: a few maximum-size requests plus what Python's allocator retains."""
 MORE_LINES = 40
 LINES_A_SECOND = 5
 BACK_SECONDS = 20.0
@@ -40,7 +40,7 @@ TIMINGS = NodeTimings(accept=1.0, read_write=0.5, ping=60.0, retries=4, retry_pa
 
 @dataclass
 class Signer:
-    """A replica alone and the node that it serves, which is in bad hands. `oracle` sees each answer."""
+    """A standalone replica and its compromised node. `oracle` checks every reply."""
 
     replica: CmkmsProcess
     node: SimulatedNode
@@ -48,13 +48,13 @@ class Signer:
     heights: count[int] = field(default_factory=lambda: count(100))
 
     async def exchange(self, data):
-        """Put bytes into the stream, and read one answer; none if the signer hangs up or keeps silent."""
+        """Send raw bytes and return one reply, or empty bytes if the signer disconnects or does not respond."""
         with suppress(NodeSideError):
             return (await self.node.endpoint.exchange_bytes(data)).reply
         return b""
 
     async def write(self, data):
-        """Put bytes into the stream, and read nothing."""
+        """Send raw bytes without reading a reply."""
         connection = self.node.endpoint._serving
         if connection is None:
             await self.exchange(delimited(encode_request(PingRequest())))
@@ -66,12 +66,12 @@ class Signer:
         self.reconnect()
 
     def reconnect(self):
-        """Hang up, and take the next connection from the backlog."""
+        """Drop the connection and accept the next one from the backlog."""
         self.node.endpoint.drop()
         self.node.endpoint._connect_wanted.set()
 
     async def ask(self, asked):
-        """Ask as a node does; whether it was signed. The oracle sees it."""
+        """Send a well-formed vote request and return True if it was signed."""
         try:
             await self.node.sign_vote(asked, chain_id=CHAIN)
         except (RemoteSignerError, NodeSideError):
@@ -83,7 +83,7 @@ class Signer:
         return int(text.partition("VmRSS:")[2].split()[0])
 
     def chatter(self):
-        """Lines of log that are no signature."""
+        """Count the log lines other than those that record a signature."""
         return sum(line["event"] != "signed" for line in events(self.replica))
 
 
@@ -98,41 +98,41 @@ def vote_request(height):
     return delimited(encode_request(SignVoteRequest(CHAIN, vote(height))))
 
 
-# ------------------------------------------------------------------------------------------------------------- attacks
+# -------------------------------------------------------------------------------------------------------------- attacks
 
 
 async def a_flood_of_pings(signer):
-    """Eight in one piece, again and again: as many as a signer takes."""
+    """Send pings in batches of eight, the most that the signer accepts at once."""
     ping = delimited(encode_request(PingRequest()))
     await for_a_while(lambda: signer.write(ping * 8))
 
 
 async def more_at_once_than_any_node_asks(signer):
-    """Thousands of requests in one piece."""
+    """Send thousands of requests in a single write."""
     key = delimited(encode_request(PubKeyRequest(CHAIN)))
     await for_a_while(lambda: signer.write(key * 5000))
 
 
 async def votes_without_reading_the_answers(signer):
-    """Asks for signatures one after the other, and leaves the answers where they are."""
+    """Request one signature after another without reading the replies."""
     await for_a_while(lambda: signer.write(vote_request(next(signer.heights))))
 
 
 async def giant_frames(signer):
-    """The longest request there is, whole, of nothing; one byte more; and lengths of gigabytes."""
+    """Send a maximum-size frame of zeros, and length prefixes that are one byte or gigabytes too large."""
     longest = 11 * 1024 * 1024 // 10
     frames = [uvarint(longest) + bytes(longest), uvarint(longest + 1), uvarint(2**31 - 1), uvarint(2**63), b"\xff" * 10]
     await for_a_while(lambda: signer.exchange(random.choice(frames)))
 
 
 async def half_a_request_for_ever(signer):
-    """Announces the longest request and sends it a byte at a time."""
+    """Announce a 1 MB request and send it one byte at a time."""
     await signer.write(uvarint(1_000_000))
     await for_a_while(lambda: signer.write(b"\x00"))
 
 
 async def a_storm_of_connections(signer):
-    """Takes the signer from the backlog, shakes hands, and hangs up."""
+    """Repeatedly accept the signer's connection, complete the handshake and disconnect."""
 
     async def step():
         await signer.exchange(delimited(encode_request(PingRequest())))
@@ -142,7 +142,7 @@ async def a_storm_of_connections(signer):
 
 
 async def refusals_in_turns(signer):
-    """What will be refused, in turns, so that no two in a row are alike."""
+    """Cycle through requests that will be refused, so that no two consecutive refusals are identical."""
     await signer.ask(vote(next(signer.heights)))
     turns = count(1)
     await for_a_while(lambda: signer.exchange(vote_request(1 + next(turns) % 40)))
@@ -159,7 +159,7 @@ ATTACKS = (
 )
 
 
-# --------------------------------------------------------------------------------------------------------------- tests
+# ---------------------------------------------------------------------------------------------------------------- tests
 
 
 @pytest_asyncio.fixture(loop_scope="module", scope="module", params=["tcp", "unix"])
@@ -189,7 +189,7 @@ async def _signs_again(signer):
 
 
 @pytest.mark.parametrize("attack", ATTACKS, ids=lambda attack: attack.__name__)
-async def test_the_signer_endures_it_and_signs_on(signer, attack):
+async def test_signer_survives_attack_and_keeps_signing(signer, attack):
     memory, chatter, began = signer.resident_kb(), signer.chatter(), time.monotonic()
     with suppress(TimeoutError):
         async with asyncio.timeout(SECONDS + BACK_SECONDS):

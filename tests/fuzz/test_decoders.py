@@ -1,4 +1,4 @@
-"""Whatever bytes come, a decoder reads them or refuses them as it says. For hours: `python -m tests.fuzz`."""
+"""Short fuzz runs: every decoder parses its input or raises a declared error. For long runs, see `__main__.py`."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -9,7 +9,7 @@ from tests.fuzz.decoders import DECODERS
 from tests.fuzz.trial import judge, run
 
 CORPUS = Path(__file__).parent / "corpus"
-"""Inputs that have found something, by decoder; corpus/README.md says what."""
+"""Regression inputs, with one directory per decoder. corpus/README.md describes the bug that each one found."""
 
 INPUTS = 60
 SECONDS = 4
@@ -18,7 +18,7 @@ every_decoder = pytest.mark.parametrize("decoder", DECODERS, ids=lambda decoder:
 
 
 @every_decoder
-def test_samples_are_read_and_what_found_something_once_finds_nothing_any_more(decoder):
+def test_samples_and_regression_corpus_pass(decoder):
     def is_read(data):
         with suppress(decoder.refuses):
             decoder.read(data)
@@ -31,11 +31,11 @@ def test_samples_are_read_and_what_found_something_once_finds_nothing_any_more(d
 
 
 @every_decoder
-def test_damaged_input_is_read_or_refused(decoder):
+def test_mutated_input_is_parsed_or_rejected(decoder):
     assert run(decoder, 1, INPUTS)[1] == []
 
 
 @pytest.mark.slow
 @every_decoder
-def test_and_so_is_all_that_comes_for_a_while(decoder):
+def test_timed_fuzz_run_finds_no_failures(decoder):
     assert run(decoder, 2, seconds=SECONDS)[1] == []

@@ -1,4 +1,4 @@
-"""Inputs made of samples by damage, and whether a decoder took each as it should: read, or refused, at little cost."""
+"""A mutation fuzzer that checks that a decoder parses or rejects each input within CPU and memory limits."""
 
 import re
 import struct
@@ -8,11 +8,11 @@ from random import Random
 
 MAX_INPUT_BYTES = 24 * 1024
 MAX_SECONDS = 1.0
-"""Of a processor, for one input: the slowest takes some milliseconds."""
+"""CPU time limit for one input. The slowest inputs take a few milliseconds."""
 MEMORY_EVERY = 64
-"""Tracing allocations takes five times as long: one input in so many is traced."""
+"""Allocations are traced for one input in this many, because tracing is five times slower."""
 MEMORY_FACTOR = 64
-"""Python's objects take some 50 bytes for each small field of a message. A length that lies asks for gigabytes."""
+"""Memory allowed per input byte. A small field costs Python about 50 bytes; a forged length, gigabytes."""
 LENGTHS = (0, 1, 31, 33, 127, 128, 255, 256, 1024, 2**15, 2**16 - 1, 2**31 - 1, 2**32 - 1)
 EXTREMES = (
     *(struct.pack(layout, number) for layout in (">I", "<I") for number in LENGTHS),
@@ -23,7 +23,7 @@ EXTREMES = (
 
 
 def damaged(samples, tokens, random):
-    """One of the samples, struck up to four times."""
+    """Return a random sample with one to four mutations."""
     data = bytearray(random.choice(samples))
     for _ in range(random.randint(1, 4)):
         at = random.randrange(len(data) + 1)
@@ -48,7 +48,7 @@ def damaged(samples, tokens, random):
 
 
 def judge(decoder, data, *, trace=False):
-    """What is wrong with how this input was taken; empty if nothing is."""
+    """Run the decoder on one input and return a description of the failure, or an empty string."""
     if trace:
         tracemalloc.start()
     began = time.thread_time()
@@ -56,7 +56,7 @@ def judge(decoder, data, *, trace=False):
         decoder.read(data)
     except decoder.refuses:
         pass
-    except Exception as error:  # noqa: BLE001 - whatever else comes out is what is looked for
+    except Exception as error:  # noqa: BLE001 - any other exception is a finding
         return f"{type(error).__name__}: {error}"
     finally:
         peak = tracemalloc.get_traced_memory()[1] if trace else 0
@@ -67,7 +67,11 @@ def judge(decoder, data, *, trace=False):
 
 
 def run(decoder, seed, inputs=0, seconds=0.0):
-    """Try so many inputs, or for so long; returns their number and the failures, each once, as (why, input)."""
+    """Fuzz until both `inputs` and `seconds` are reached.
+
+    Returns:
+        The number of inputs tried, and the distinct failures as `(reason, input)` pairs.
+    """
     random, failures, number = Random(f"{decoder.name} {seed}"), {}, 0
     until = time.monotonic() + seconds
     while number < inputs or time.monotonic() < until:
