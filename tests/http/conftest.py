@@ -1,4 +1,4 @@
-"""A running server, with a status that the test sets."""
+"""Fixtures for a running HTTP server that serves a status set by the test."""
 
 import asyncio
 from pathlib import Path
@@ -21,7 +21,7 @@ _ESTABLISHED = "01"  # include/net/tcp_states.h
 
 
 class Served:
-    """One server on loopback and a client for it."""
+    """An HTTP server on loopback and a client for it."""
 
     def __init__(self):
         self.status = STATUS
@@ -38,7 +38,7 @@ class Served:
 
     async def start(self):
         self.address = await self.server.start(await listen(HostPort("127.0.0.1", 0)))
-        self.client = httpx.AsyncClient(base_url=f"http://{self.address}", timeout=within(5), verify=False)  # noqa: S501 - no TLS here; loading the CAs takes 40 ms
+        self.client = httpx.AsyncClient(base_url=f"http://{self.address}", timeout=within(5), verify=False)  # noqa: S501 - no TLS; loading CAs takes 40 ms
 
     async def connect(self):
         reader, writer = await asyncio.open_connection(self.address.host, self.address.port)
@@ -46,7 +46,7 @@ class Served:
         return reader, writer
 
     def open_connections(self):
-        """How many connections the server holds, by the kernel's table."""
+        """Count the server's established connections in the kernel's TCP table."""
         ours = f":{self.address.port:04X}"
         rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
         return sum(row[1].endswith(ours) and row[3] == _ESTABLISHED for row in rows)
@@ -68,7 +68,7 @@ async def served():
 
 @pytest.fixture
 def fast_exchange(monkeypatch):
-    """The time an exchange may take, short enough to be waited for."""
+    """Shorten the request timeout so that a test can wait for it."""
     seconds = 0.4
     monkeypatch.setattr("cmkms.monitoring.http.server.EXCHANGE_SECONDS", seconds)
     return seconds
@@ -76,5 +76,5 @@ def fast_exchange(monkeypatch):
 
 @pytest.fixture
 def patient_exchange(monkeypatch):
-    """An exchange may take as long as a busy machine needs."""
+    """Extend the request timeout so that it does not expire on a busy machine."""
     monkeypatch.setattr("cmkms.monitoring.http.server.EXCHANGE_SECONDS", within(25))

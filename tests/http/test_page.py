@@ -1,4 +1,4 @@
-"""The page at `/`, as a browser shows it."""
+"""The HTML status page at `/`: its content, escaping and live updates in a real browser."""
 
 import asyncio
 import shutil
@@ -20,14 +20,14 @@ FLAGS = (
 MARKUP = "</title><script>document.title='run'</script><img src=x onerror=\"document.title='run'\">"
 
 
-async def test_the_page_shows_refused_requests(served):
+async def test_page_shows_refused_requests(served):
     served.recent.signed(SignEvent("testnet-1", "prevote", 21, 0, 2, b"", "x", "refused", "conflict"))
     text = (await served.client.get("/")).text
     assert "Refused: prevote 21/0 on testnet-1: cmkms already signed a different block there" in text
 
 
-async def test_old_lost_votes_are_no_trouble(served):
-    """`run cmkms cluster begin` stood there in red for a quarter of an hour after it was run."""
+async def test_votes_lost_before_recovery_are_not_shown_as_a_problem(served):
+    """Otherwise the advice to activate the cluster would stay on the page in red after it had been followed."""
     lost = SignEvent("testnet-1", "prevote", 21, 0, 2, b"", "x", "gone", "outage", "run `cmkms cluster begin`", 5.0)
     served.recent.signed(lost)
     chain = served.status.chains[0]
@@ -46,7 +46,7 @@ async def test_missed_blocks_come_from_the_chain_if_known(served):
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="needs the browser `chromium`")
-async def test_a_browser_shows_texts_of_others_escaped_and_updates(served, tmp_path):
+async def test_browser_escapes_untrusted_text_and_refreshes(served, tmp_path):
     chain = replace(served.status.chains[0], chain_id=MARKUP)
     served.status = replace(served.status, chains=(chain,), peers=(peer("b", detail=MARKUP),))
     later = replace(served.status, chains=(replace(chain, can_sign=False, waiting_for=MARKUP),))

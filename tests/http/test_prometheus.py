@@ -1,4 +1,4 @@
-"""`configs/alerts.yaml` and `configs/grafana.json`, by Prometheus' own programs, where there are any."""
+"""Test `configs/alerts.yaml` and `configs/grafana.json` with Prometheus and promtool, if they are installed."""
 
 import asyncio
 import json
@@ -24,12 +24,12 @@ PROMETHEUS = shutil.which("prometheus")
 
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="needs `promtool`, of the package prometheus")
-def test_each_alert_fires_when_it_should_at_the_default_interval():
+def test_alerts_fire_as_expected_at_default_interval():
     done = subprocess.run(["promtool", "test", "rules", STORIES], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_each_alert_has_a_test_in_which_it_fires():
+def test_every_alert_has_a_firing_test():
     rules = yaml.safe_load((CONFIGS / "alerts.yaml").read_text())["groups"][0]["rules"]
     fires = set(re.findall(r'alertname="(\w+)"', STORIES.read_text()))
     assert {rule["alert"] for rule in rules if "alert" in rule} <= fires
@@ -37,7 +37,7 @@ def test_each_alert_has_a_test_in_which_it_fires():
 
 @pytest_asyncio.fixture
 async def prometheus(served, tmp_path):
-    """A Prometheus that scrapes what is served."""
+    """A client for a Prometheus server that scrapes the test server."""
     job = {"job_name": "cmkms", "static_configs": [{"targets": [str(served.address)]}]}
     often = {"scrape_interval": "200ms", "evaluation_interval": "200ms"}
     config = {"global": often, "scrape_configs": [job], "rule_files": [str(CONFIGS / "alerts.yaml")]}
@@ -47,14 +47,14 @@ async def prometheus(served, tmp_path):
     process = await asyncio.create_subprocess_exec(
         *(PROMETHEUS, *flags, f"--web.listen-address={address}"), stderr=asyncio.subprocess.DEVNULL
     )
-    async with httpx.AsyncClient(base_url=f"http://{address}/api/v1/", verify=False) as client:  # noqa: S501 - no TLS here
+    async with httpx.AsyncClient(base_url=f"http://{address}/api/v1/", verify=False) as client:  # noqa: S501 - no TLS
         yield client
     process.kill()
     await process.wait()
 
 
 @pytest.mark.skipif(PROMETHEUS is None, reason="needs `prometheus`")
-async def test_each_query_of_dashboard_and_alerts_finds_data(served, prometheus):
+async def test_every_dashboard_query_returns_data_and_every_rule_evaluates(served, prometheus):
     dashboard = json.loads((CONFIGS / "grafana.json").read_text())
     queries = {target["expr"] for panel in dashboard["panels"] for target in panel["targets"]}
     served.status = replace(served.status, is_leader=True)
@@ -67,7 +67,7 @@ async def test_each_query_of_dashboard_and_alerts_finds_data(served, prometheus)
             served.metrics.guard_fsync("testnet-1", 0.001)
             served.metrics.quorum("testnet-1", 0.001)
             await asyncio.sleep(0.1)
-            with suppress(httpx.TransportError):  # it starts
+            with suppress(httpx.TransportError):  # Prometheus is still starting
                 for query in tuple(missing):
                     answer = await prometheus.get("query", params={"query": query})
                     assert answer.status_code in {200, 503}, answer.text

@@ -1,3 +1,5 @@
+"""The HTTP API: health and readiness checks, `/status`, Prometheus metrics and Host header validation."""
+
 import base64
 import json
 import re
@@ -13,13 +15,13 @@ from tests.support.statuses import peer
 PATHS = ["/", "/healthz", "/livez", "/readyz", "/status", "/metrics"]
 
 
-async def test_healthz_answers_as_the_go_comet_kms_does(served):
+async def test_healthz_matches_go_cometkms(served):
     answer = await served.client.get("/healthz")
     assert (answer.status_code, answer.content) == (200, b"ok")
     assert answer.headers["content-type"] == "text/plain; charset=utf-8"
 
 
-async def test_status_begins_like_that_of_the_go_comet_kms(served):
+async def test_status_starts_with_the_go_cometkms_fields(served):
     answer = await served.client.get("/status")
     assert answer.status_code == 200
     assert answer.headers["content-type"] == "application/json"
@@ -33,7 +35,7 @@ def empty(*names):
     return dict.fromkeys(names, "")
 
 
-async def test_status_has_the_replica_and_its_chains(served):
+async def test_status_describes_replica_and_chains(served):
     body = (await served.client.get("/status")).json()
     assert (body["id"], body["version"], body["uptime_seconds"], body["fuse"]) == ("a", "0.2.0", 3700.0, None)
     [chain] = body["chains"]
@@ -72,7 +74,7 @@ async def test_status_has_the_replica_and_its_chains(served):
     }
 
 
-async def test_status_has_the_other_replicas(served):
+async def test_status_describes_peers(served):
     guard = PeerGuardStatus("testnet-1", "fused", 1, 60, 20, 0, 2, "fdatasync failed")
     peers = peer("b", guards=(guard,)), peer("c", connected=False, last_seen_seconds=None, detail="refused", guards=())
     served.status = replace(served.status, peers=peers)
@@ -86,7 +88,7 @@ async def test_status_has_the_other_replicas(served):
 
 
 class TestReadiness:
-    async def test_a_cluster_that_cannot_sign_is_not_ready(self, served):
+    async def test_cluster_that_cannot_sign_is_not_ready(self, served):
         chain = replace(served.status.chains[0], can_sign=False, waiting_for="node-2 (never seen)")
         served.status = replace(served.status, lease=None, chains=(chain,))
         answer = await served.client.get("/readyz")
@@ -94,19 +96,19 @@ class TestReadiness:
         assert answer.headers["content-type"] == "text/plain; charset=utf-8"
         assert answer.text.splitlines() == ["testnet-1: node-2 (never seen)"]
 
-    async def test_all_waits_for_every_replica(self, served):
+    async def test_all_requires_every_replica(self, served):
         served.status = replace(served.status, peers=(peer("b", connected=False),))
         assert (await served.client.get("/readyz")).status_code == 200
         answer = await served.client.get("/readyz?all")
         assert (answer.status_code, answer.text) == (503, "b: not connected")
 
-    async def test_all_does_not_wait_for_a_stopped_node(self, served):
+    async def test_all_does_not_require_a_connected_node(self, served):
         chain = replace(served.status.chains[0], connections=(), served=0)
         served.status = replace(served.status, chains=(chain,))
         assert (await served.client.get("/readyz?all")).status_code == 200
 
 
-async def test_a_disabled_guard_is_shown_twice(served):
+async def test_disabled_guard_appears_at_top_level_and_in_its_chain(served):
     chain = served.status.chains[0]
     guard = replace(chain.guard, state="fused", fuse=FuseStatus("fdatasync failed: EIO", "2023-11-14T22:13:20.000Z"))
     served.status = replace(served.status, chains=(replace(chain, guard=guard),))
@@ -116,7 +118,7 @@ async def test_a_disabled_guard_is_shown_twice(served):
     assert body["chains"][0]["guard"]["fuse"] == why
 
 
-async def test_metrics_are_prometheus_text(served):
+async def test_metrics_use_prometheus_text_format(served):
     served.metrics.sign_request(SignEvent("testnet-1", "prevote", 5, 0, 2, b"", "x", "signed"))
     answer = await served.client.get("/metrics")
     assert answer.status_code == 200
@@ -126,13 +128,13 @@ async def test_metrics_are_prometheus_text(served):
 
 
 @pytest.mark.parametrize("path", PATHS)
-async def test_routes_accept_only_reads(served, path):
+async def test_routes_are_read_only(served, path):
     assert (await served.client.head(path)).status_code == 200
     for method in ("POST", "PUT", "PATCH", "DELETE", "OPTIONS"):
         assert (await served.client.request(method, path)).status_code == 405
 
 
-async def test_a_wrong_path_lists_the_right_ones(served):
+async def test_unknown_path_lists_valid_paths(served):
     answer = await served.client.get("/health")
     assert answer.status_code == 404
     assert set(PATHS) <= set(re.findall(r"/\w*", answer.json()["error"]))
@@ -143,12 +145,12 @@ REFUSED = ("evil.example:8080", "localhost.evil.example", "127.0.0.1.evil.exampl
 
 
 @pytest.mark.parametrize("host", [*ALLOWED, *REFUSED])
-async def test_only_allowed_hosts_are_answered(served, host):
+async def test_only_allowed_host_headers_are_accepted(served, host):
     answer = await served.client.get("/status", headers={"host": host})
     assert answer.status_code == (200 if host in ALLOWED else 403)
 
 
-async def test_a_probe_without_a_host_is_answered(served):
+async def test_probe_without_host_header_is_accepted(served):
     reader, writer = await served.connect()
     writer.write(b"GET /healthz HTTP/1.0\r\n\r\n")
     assert b" 200 OK" in await reader.readline()
@@ -168,7 +170,7 @@ def encodings(secret):
 
 
 @pytest.mark.parametrize("path", [*PATHS, "/nothing"])
-async def test_no_encoding_of_the_private_key_is_in_any_answer(served, path):
+async def test_private_key_appears_in_no_response(served, path):
     key = nacl.signing.SigningKey(bytes(range(100, 132)))
     public = bytes(key.verify_key)
     sign_bytes = b"\x6e\x08\x02" + bytes(40)

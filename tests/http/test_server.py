@@ -1,3 +1,5 @@
+"""The HTTP server under abuse: timeouts, connection limits, malformed requests, floods and shutdown."""
+
 import asyncio
 import logging
 import socket
@@ -18,7 +20,7 @@ REQUEST = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
 async def ended(reader):
-    """All that comes until the other side ends the connection, by whatever means."""
+    """Read until the server closes or resets the connection, and return the data."""
     received = b""
     with suppress(ConnectionError):
         while piece := await reader.read(65536):
@@ -26,7 +28,7 @@ async def ended(reader):
     return received
 
 
-async def test_a_slow_request_is_closed_in_time(fast_exchange, served):
+async def test_slow_request_times_out(fast_exchange, served):
     reader, writer = await served.connect()
     end = asyncio.create_task(ended(reader))
     for byte in REQUEST[:-1] * 10:
@@ -38,7 +40,7 @@ async def test_a_slow_request_is_closed_in_time(fast_exchange, served):
 
 
 async def ask_without_reading(served):
-    """A connection whose answer is longer than all buffers on the way."""
+    """Return a socket that has requested a response too large for the socket buffers."""
     served.status = replace(served.status, leader_addr="x" * 20_000_000)
     sock = socket.socket()
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -49,7 +51,7 @@ async def ask_without_reading(served):
     return sock
 
 
-async def test_an_unread_answer_is_closed_in_time(fast_exchange, served):
+async def test_unread_response_times_out(fast_exchange, served):
     sock = await ask_without_reading(served)
     assert served.open_connections() == 1
     for _ in range(50):
@@ -67,7 +69,7 @@ async def test_oversized_headers_are_refused(served):
 
 
 @pytest.mark.parametrize("answered", [False, True])
-async def test_an_invalid_body_closes_only_its_connection(served, caplog, answered):
+async def test_invalid_body_closes_only_its_connection(served, caplog, answered):
     reader, writer = await served.connect()
     writer.write(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n")
     if answered:
@@ -78,14 +80,14 @@ async def test_an_invalid_body_closes_only_its_connection(served, caplog, answer
     assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
 
 
-async def test_an_error_in_a_page_affects_only_its_client(served):
+async def test_handler_error_affects_only_its_request(served):
     served.snapshots = lambda: 1 // 0
     assert (await served.client.get("/status")).status_code == 500
     served.snapshots = lambda: served.status
     assert (await served.client.get("/status")).status_code == 200
 
 
-async def test_a_new_connection_closes_the_oldest(served):
+async def test_oldest_connection_is_evicted_at_the_limit(served):
     idle = [await served.connect() for _ in range(5 * MAX_CONNECTIONS)]
     assert (await served.client.get("/healthz")).text == "ok"
     assert served.open_connections() <= MAX_CONNECTIONS
@@ -93,7 +95,7 @@ async def test_a_new_connection_closes_the_oldest(served):
     assert await asyncio.wait_for(ended(reader), within(3)) == b""
 
 
-async def test_stopping_is_fast_with_idle_and_slow_clients(served):
+async def test_shutdown_is_fast_with_idle_and_slow_clients(served):
     idle_reader, idle_writer = await served.connect()
     idle_writer.write(REQUEST)
     await idle_reader.readuntil(b"ok")
@@ -111,17 +113,17 @@ async def test_stopping_is_fast_with_idle_and_slow_clients(served):
     await asyncio.wait_for(ended(slow_reader), within(1))
 
 
-async def test_a_used_port_is_an_error_with_its_remedy(served):
+async def test_port_in_use_raises_actionable_error(served):
     with pytest.raises(UnavailableError, match=f"cannot listen on {served.address}: another process "):
         await listen(served.address)
 
 
 @pytest.mark.usefixtures("patient_exchange")
-async def test_health_is_answered_during_a_flood_of_pages(served):
+async def test_health_check_responds_during_flood_of_scrapes(served):
     made = []
 
     def slow():
-        time.sleep(0.01)  # as long as it takes to make a page of very many chains
+        time.sleep(0.01)  # simulates rendering a page with many chains
         made.append(1)
         return served.status
 
@@ -136,8 +138,8 @@ async def test_health_is_answered_during_a_flood_of_pages(served):
     assert time.monotonic() - started > (len(asking) - 1) * 0.01 * (1 + REST_RATIO)
 
 
-async def test_a_disconnected_client_gets_no_page(served):
-    """Six hundred scrapes that nobody waits for kept an operator waiting for 18 s."""
+async def test_no_response_is_rendered_for_disconnected_client(served):
+    """Rendering 600 abandoned scrapes would delay an operator's request by 18 s."""
     made = []
     served.snapshots = lambda: made.append(1) or served.status
     for _ in range(10):
@@ -161,7 +163,7 @@ async def test_every_response_has_date_and_security_headers(served):
         assert "server" not in headers
 
 
-async def test_request_that_is_cancelled_after_stop_logs_no_error(caplog):
+async def test_request_canceled_after_stop_logs_no_error(caplog):
     handling = asyncio.Future()
 
     async def never_responds(_scope, _receive, _send):
