@@ -1,6 +1,7 @@
-"""What a home may be like when a command is typed.
+"""The states that a home directory can be in when a command is run.
 
-Each function here makes one in an empty folder, and returns it; a generator has replicas running with it meanwhile.
+Each public function creates one state in an empty directory and returns the home. A generator yields the home instead,
+and keeps its replicas running until it is closed.
 """
 
 import os
@@ -56,7 +57,7 @@ def relay(at):
 
 
 def signed(at):
-    """It has signed alone, and is stopped."""
+    """A stopped standalone replica that has been activated."""
     return _stopped(signing_alone(at))
 
 
@@ -67,7 +68,7 @@ def guard_lost(at):
 
 
 def secrets_misplaced(at):
-    """Secrets stand where their sources are to be named."""
+    """A configuration with literal secrets where references to secrets are expected."""
     home = never_started(at)
     config = home / "config.toml"
     tables = "".join(
@@ -118,7 +119,7 @@ def _cluster(at, replicas, **more):
 
 
 def waiting(at):
-    """Three replicas run, and nobody has activated the cluster."""
+    """Three running replicas that have not been activated."""
     with _cluster(at, 3) as cluster:
         cluster.initialise()
         cluster.start_all(never_signed=())
@@ -127,7 +128,7 @@ def waiting(at):
 
 
 def signing(at):
-    """Three replicas run and can sign; no node asks."""
+    """Three running replicas that can sign but have no node."""
     yield from _signing(at)
 
 
@@ -140,7 +141,7 @@ def signing_with_shares(at):
 
 
 def started_by_flags(at):
-    """It runs as the Go CometKMS does: flags say what config.toml does not."""
+    """A running replica that is configured through flags instead of `config.toml`, like the Go CometKMS."""
     home = only_made(at)
     run_cmkms("key", "generate", "--home", str(home))
     own, page = f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"
@@ -157,7 +158,7 @@ def started_by_flags(at):
 
 
 def removed(at):
-    """The other two sign without it. It did not hear the end of that, and is stopped."""
+    """A stopped replica that was removed from its cluster and never saw the change complete."""
     with _cluster(at, 3) as cluster:
         cluster.initialise()
         cluster.start_all()

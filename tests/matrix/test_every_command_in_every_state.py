@@ -1,7 +1,8 @@
-"""Every command is typed in every state that a home may be in, and every command that a message names after that.
+"""Run every CLI command against every state of a home directory, then every command that the output suggests.
 
-No traceback, no secret, an exit code that fits the output; a command that shows changes nothing; a command that is
-named can be typed as it is printed, and leads on. A new command, or a new function in `states.py`, is tried by itself.
+No command may print a traceback or a secret, and its exit code must match its output. Read-only commands must change
+nothing. A suggested command must be valid as printed and must not be a dead end. New commands and new functions in
+`states.py` are picked up automatically.
 """
 
 import inspect
@@ -23,10 +24,10 @@ from tests.support.fork_server import launch
 from tests.support.ports import free_port
 
 QUICK = {"never_started"}
-"""These are tried in `make test-faults`."""
+"""The states that `make test-faults` covers."""
 
 SERVES_SECONDS, WAITS_SECONDS, HANGS_SECONDS = 1.5, 5, 30
-"""A command that a message names may wait for what it needs: it says so by then."""
+"""Time limits for a server, a suggested command and any other. A command that waits must have said why by then."""
 ASKS = ("nothing was changed", "to run this non-interactively")
 EXIT_CODES = {0, 1, 2, 3}
 OF_STATES = {
@@ -35,7 +36,7 @@ OF_STATES = {
 
 
 class Place:
-    """A state as it was made; `type` leaves it as it was. `quick` commands skip the interpreter's teardown."""
+    """A home in one state, which `type` restores after each command. `quick` skips interpreter teardown."""
 
     def __init__(self, folder, home, *, runs, quick):
         self.quick = quick
@@ -51,7 +52,7 @@ class Place:
         return {file: file.read_bytes() for file in files if file.is_file() and "data" not in file.parts[-3:]}
 
     def type(self, words, seconds=HANGS_SECONDS, *, shows=False):
-        """Run a command for so long; return its exit code, None if it still ran, and its output."""
+        """Run a command for at most `seconds`, and return its exit code (None if still running) and output."""
         line = shlex.join(words)
         with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as errors:
             process = launch(CMKMS, words, out, errors, {"HOME": str(self.folder)}, skips_teardown=self.quick)
@@ -93,7 +94,7 @@ class Place:
     "state",
     [pytest.param(state, marks=[] if state in QUICK else pytest.mark.slow) for state in OF_STATES if state[0] != "_"],
 )
-def test_every_command_ends_well(tmp_path, state):
+def test_every_command_behaves_in_every_state(tmp_path, state):
     folder = tmp_path / "here"
     folder.mkdir()
     made = OF_STATES[state](folder)
@@ -122,13 +123,13 @@ def test_every_command_ends_well(tmp_path, state):
     assert not place.faults, f"{len(place.faults)} faults\n" + "\n".join(place.faults)
 
 
-def test_every_command_knows_what_the_flags_of_a_running_replica_say(tmp_path):
+def test_every_command_uses_the_flags_of_a_running_replica(tmp_path):
     running = states.started_by_flags(tmp_path)
     place = Place(tmp_path, next(running), runs=True, quick=True)
     given = {"here": tmp_path, "home": place.home, "chain": states.CHAIN, "port": free_port()}
     refused = {}
     for command in every_command():
-        if command.name not in {*SERVE, "shares combine"}:  # which reads the homes of several stopped replicas
+        if command.name not in {*SERVE, "shares combine"}:  # needs several stopped replicas
             code, text = place.type([word.format(**given) for word in next(iter(command.ways))])
             if "is missing; add" in text:
                 refused[command.name] = (code, text)
@@ -136,8 +137,8 @@ def test_every_command_knows_what_the_flags_of_a_running_replica_say(tmp_path):
     assert refused == {}
 
 
-def test_every_kind_of_folder_is_among_the_states(tmp_path):
-    """Those that need a running cluster are homes of replicas, of which there are others."""
+def test_states_cover_every_kind_of_directory(tmp_path):
+    """States that need a running cluster are skipped, because other states also produce a replica's home."""
     kinds = set()
     for name, make in OF_STATES.items():
         runs = {"_stopped", "_signing", "_cluster", "launch"} & {*make.__code__.co_names}
