@@ -56,7 +56,7 @@ def has_upper_bound(requirement):
 
 @pytest.fixture(scope="module")
 def declared():
-    """The runtime requirements, extras included, by the name of each top-level module that they provide."""
+    """The runtime requirements, including extras, keyed by each top-level module that they provide."""
     project = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]
     groups = [project["dependencies"], *project["optional-dependencies"].values()]
     requirements = {canonicalize_name(item.name): item for group in groups for item in map(Requirement, group)}

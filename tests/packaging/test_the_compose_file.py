@@ -1,4 +1,4 @@
-"""The Compose sample: no two replicas share a home, each is shut in, and its own instructions can be followed."""
+"""The Docker Compose example: separate homes, hardened containers and valid setup instructions."""
 
 import re
 import shlex
@@ -14,23 +14,23 @@ REPLICAS = yaml.safe_load(TEXT)["services"]
 
 
 def instructions():
-    """The comment at the top, without its marks and with continued lines joined."""
+    """Return the file's comments without `#` markers and with continuation lines joined."""
     comment = "\n".join(line.lstrip("# ") for line in TEXT.splitlines() if line.startswith("#"))
     return comment.replace("\\\n", " ")
 
 
-def test_every_replica_has_a_home_of_its_own():
+def test_every_replica_has_its_own_home():
     for name, replica in REPLICAS.items():
         assert replica["volumes"] == [f"./homes/{name}:/var/lib/cmkms"]
 
 
-def test_every_replica_is_shut_in():
+def test_every_container_is_hardened():
     for replica in REPLICAS.values():
         assert (replica["read_only"], replica["cap_drop"], replica["restart"]) == (True, ["ALL"], "always")
         assert (replica["security_opt"], replica["ulimits"]) == (["no-new-privileges:true"], {"core": 0})
 
 
-def test_the_homes_are_made_by_a_command_that_exists_for_the_services_that_exist():
+def test_init_command_is_valid_and_matches_the_services():
     [line] = re.findall(r"docker run .*? cmkms (cluster init .*)", instructions())
     words = shlex.split(line)
     assert complaint(words) == ""
@@ -38,6 +38,6 @@ def test_the_homes_are_made_by_a_command_that_exists_for_the_services_that_exist
     assert nodes == [f"{name}={name}:9430" for name in REPLICAS]
 
 
-def test_the_cluster_is_waited_for_by_a_command_that_exists():
+def test_wait_command_is_valid():
     [line] = re.findall(r"exec node-0 cmkms (.*)", instructions())
     assert complaint(shlex.split(line)) == ""

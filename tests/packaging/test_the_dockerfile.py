@@ -1,4 +1,4 @@
-"""The Dockerfile: what can be read off it, and (slow) its steps, run without a container engine."""
+"""Static checks of the Dockerfile: pinned base image, non-root user and hash-checked installs."""
 
 import re
 import shlex
@@ -19,23 +19,23 @@ def last_stage():
     return INSTRUCTIONS[first:]
 
 
-def test_the_base_image_is_pinned_by_its_digest():
+def test_base_image_is_pinned_by_digest():
     assert re.fullmatch(r"BASE_IMAGE=python:3\.13-slim-bookworm@sha256:[0-9a-f]{64}", arguments("ARG")[0])
     assert all(stage.startswith("${BASE_IMAGE}") for stage in arguments("FROM"))
 
 
-def test_the_image_runs_as_a_number_that_is_not_root():
+def test_image_runs_as_numeric_non_root_user():
     [user] = arguments("USER", last_stage())
     assert re.fullmatch(r"[1-9]\d*:[1-9]\d*", user)
 
 
-def test_nothing_is_installed_into_the_image_but_by_hash_or_from_the_own_wheel():
+def test_pip_installs_are_hash_checked_or_offline():
     installs = [step for step in arguments("RUN") if re.search(r"pip (install|wheel|download)\b", step)]
     assert installs
     assert all("--require-hashes" in step or "--no-index" in step for step in installs)
 
 
-def test_what_the_dockerfile_copies_reaches_the_engine():
+def test_copied_files_are_in_the_build_context():
     let_through = [line[1:] for line in (REPOSITORY / ".dockerignore").read_text().splitlines() if line.startswith("!")]
     for words in map(shlex.split, arguments("COPY")):
         if not words[0].startswith("--from="):

@@ -1,6 +1,6 @@
-"""What the Dockerfile's steps make, started as an engine would: not root, on a read-only root, with one volume.
+"""Run the result of the Dockerfile like a container: as a non-root user, with a read-only root and one volume.
 
-No image is built: the host's programs stand in for the base image's (see dockerfile_steps.py).
+No real image is built. The host's programs stand in for the base image; see dockerfile_steps.py.
 """
 
 import contextlib
@@ -41,7 +41,7 @@ def volume(tmp_path):
 
 
 def run(image, volume, *arguments):
-    """Run the image's program to its end, as `docker run --rm IMAGE arguments...`."""
+    """Run the entry point to completion, like `docker run --rm IMAGE arguments...`."""
     process = start(image, [*image.entrypoint, *arguments], volume)
     output, _ = process.communicate(timeout=COMMAND_LIMIT_SECONDS)
     assert process.returncode == 0, output
@@ -59,13 +59,13 @@ def running(image, volume, *arguments, **environment):
 
 
 def is_healthy(image, volume, **environment):
-    """Ask as the engine does, on a machine whose proxy knows nothing of containers."""
+    """Run the image's health check with an unreachable HTTP proxy set, which the check must ignore."""
     process = start(image, image.health_check, volume, http_proxy="http://127.0.0.1:9", **environment)
     process.communicate(timeout=COMMAND_LIMIT_SECONDS)
     return process.returncode == 0
 
 
-def test_a_signer_in_the_image_gets_healthy_and_stops_when_told(image, volume):
+def test_container_becomes_healthy_and_stops_on_sigterm(image, volume):
     run(image, volume, "init", "--alone")
     run(image, volume, "key", "generate")
     http, node = free_port(), free_port()
@@ -83,8 +83,8 @@ def test_a_signer_in_the_image_gets_healthy_and_stops_when_told(image, volume):
     assert signer.returncode == 0
 
 
-def test_three_replicas_of_the_image_are_activated_together(image, volume):
-    # As another user than root, with no core dumps: how the key of a connection reaches OpenSSL depends on both.
+def test_three_containers_form_an_active_cluster(image, volume):
+    # Running as non-root and disabling core dumps both affect how the TLS key is passed to OpenSSL.
     ids = ("node-0", "node-1", "node-2")
     http = {name: free_port() for name in ids}
     nodes = [word for name in ids for word in ("--node", f"{name}=127.0.0.1:{free_port()}")]
@@ -100,4 +100,4 @@ def test_three_replicas_of_the_image_are_activated_together(image, volume):
         asked = ("--http-addr", f"127.0.0.1:{http[ids[1]]}")
         said = run(image, volume, "cluster", "wait", "--all", "--timeout", f"{READY_LIMIT_SECONDS:g}", *asked)
 
-    assert said.splitlines()[-1].startswith("can sign: test-1")  # before that, whom it waits for
+    assert said.splitlines()[-1].startswith("can sign: test-1")  # earlier lines show progress

@@ -1,4 +1,4 @@
-"""What stands in several of the files in configs/kira-sekin is the same everywhere, and they name what exists."""
+"""Check that the files in configs/kira-sekin are consistent with each other and use valid commands."""
 
 import configparser
 import re
@@ -20,7 +20,7 @@ SEKAI = ip_address("10.1.0.3")
 
 
 class Compose(yaml.SafeLoader):
-    """Knows the tag by which a service replaces the one of the same name."""
+    """A YAML loader that supports Compose's `!override` tag."""
 
 
 Compose.add_constructor("!override", lambda loader, node: loader.construct_mapping(node, deep=True))
@@ -35,7 +35,7 @@ def addresses(name):
     return {key: value["networks"]["kiranet"]["ipv4_address"] for key, value in on_kiranet.items()}
 
 
-def test_the_homes_are_made_for_the_services_that_run_them():
+def test_imported_homes_match_the_services():
     script = services("cmkms.yaml")["import"]["entrypoint"][2]
     nodes = dict(re.findall(r"--replica (\S+?)=(\S+?):9430", script))
     assert nodes == addresses("cmkms.yaml")
@@ -45,7 +45,7 @@ def test_the_homes_are_made_for_the_services_that_run_them():
         assert f"/tmkms/state/{name}" in script
 
 
-def test_cmkms_has_the_commands_that_the_files_run():
+def test_cmkms_commands_are_valid():
     begin = services("cmkms.yaml")["begin"]["entrypoint"]
     assert complaint(begin[1:]) == ""
     quoted = re.findall(r"exec (?:-T )?\S+ cmkms ([^>'\n]*)", (FILES / "README.md").read_text())
@@ -53,7 +53,7 @@ def test_cmkms_has_the_commands_that_the_files_run():
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="tunnel.sh makes keys with openssl")
-def test_both_ends_of_every_tunnel_fit_each_other_and_their_replica(tmp_path):
+def test_tunnel_endpoints_match_each_other_and_their_replica(tmp_path):
     replicas, tunnels = addresses("cmkms.yaml"), services("validator.yaml")
     assert tunnels.keys() == replicas.keys()
     shutil.copytree(FILES, tmp_path, dirs_exist_ok=True)

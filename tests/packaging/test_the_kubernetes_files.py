@@ -1,7 +1,7 @@
-"""configs/kubernetes: what it says is there, and three pods of it live through restarts, volumes and all.
+"""The Kubernetes manifests in configs/kubernetes: they build, and three pods survive rolling restarts.
 
-There is no Kubernetes here. What the kubelet does to a pod's volumes is done by hand: SetVolumeOwnership of its
-pkg/volume/volume_linux.go at each mount, and the links of its AtomicWriter for a Secret.
+The tests do not use a Kubernetes cluster. They emulate what the kubelet does to a pod's volumes: `SetVolumeOwnership`
+(pkg/volume/volume_linux.go) on every mount, and the symlinks that `AtomicWriter` creates for a Secret.
 """
 
 import os
@@ -32,20 +32,20 @@ REASON = why_not_here() or why_none()
 
 
 @pytest.mark.skipif(shutil.which("kubectl") is None, reason="no kubectl on this machine")
-def test_kustomize_builds_it_with_a_key_beside_it(tmp_path):
+def test_kustomize_builds_manifests_with_a_key_file(tmp_path):
     shutil.copytree(FILES, tmp_path, dirs_exist_ok=True)
     shutil.copy(KEY, tmp_path)
     built = subprocess.run(["kubectl", "kustomize", tmp_path], check=True, capture_output=True).stdout
     [pods] = [document for document in yaml.safe_load_all(built) if document["kind"] == "StatefulSet"]
     volumes = pods["spec"]["template"]["spec"]["volumes"]
-    # By a name that changes with its content, so that a new configuration restarts the pods.
+    # Generated names end in a content hash, so a configuration change restarts the pods.
     assert all(
         name.startswith("cmkms-") for name in (volumes[0]["configMap"]["name"], volumes[1]["secret"]["secretName"])
     )
 
 
 def fs_group(volume):
-    """Open a volume to the pod's group, as the kubelet does at each mount."""
+    """Apply the pod's `fsGroup` to a volume, as the kubelet does on every mount."""
     for path in (volume, *volume.rglob("*")):
         os.chown(path, -1, GROUP, follow_symlinks=False)
         if not path.is_symlink():
@@ -65,9 +65,9 @@ def secret_volume(folder):
 
 
 class Pod:
-    """One pod, restarted as often as wanted: the volume of its home alone stays.
+    """An emulated pod that can be restarted. Only its home volume persists.
 
-    `mode`: how a provisioner makes that volume. It is root's.
+    `mode` is the permission bits that the provisioner gives this root-owned volume.
     """
 
     def __init__(self, number, folder, network, mode):
@@ -84,7 +84,7 @@ class Pod:
 
     def __enter__(self):
         fs_group(self._home)
-        # An emptyDir: new for each pod, and open to everybody.
+        # An emptyDir is recreated for each pod and is world-writable.
         self._volumes["memory"] = self._folder.with_suffix(f".memory-{self._starts}")
         self._volumes["memory"].mkdir()
         self._volumes["memory"].chmod(0o777)
@@ -104,12 +104,12 @@ class Pod:
 
     @contextmanager
     def _container(self, container):
-        """Give a container with its mounts. The program of this environment stands in for the image's."""
+        """Yield a container with its volumes mounted. The local cmkms stands in for the image's."""
         self._starts += 1
         mounts = container["volumeMounts"]
         disks = {mount["mountPath"]: self._volumes[mount["name"]] / mount.get("subPath", "") for mount in mounts}
         with Machine(self._folder / str(self._starts), disks, self._network) as machine:
-            # For a user who may see little else here.
+            # The container's unprivileged user could not otherwise reach these paths.
             machine.share(sys.executable, REPOSITORY / "cmkms")
             machine.write("/etc/hosts", "".join(f"{ip} cmkms-{n}.cmkms\n" for n, ip in enumerate(ADDRESSES)))
             yield machine
@@ -123,16 +123,16 @@ class Pod:
         return done.stdout
 
     def run(self, *arguments):
-        """As `kubectl exec`."""
+        """Run a command in the pod, like `kubectl exec`."""
         return self._run(self._machine, *arguments)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(bool(REASON), reason=f"no pods here: {REASON}")
-def test_three_pods_live_through_two_rolling_restarts(tmp_path):
+def test_three_pods_survive_two_rolling_restarts(tmp_path):
     with machines(ADDRESSES) as networks, ExitStack() as at_the_end:
-        # As by the static local provisioner, and by the local-path provisioner of k3s and kind.
+        # The modes used by the static local provisioner and by the local-path provisioner of k3s and kind.
         modes = (0o755, 0o777, 0o777)
         pods = [Pod(number, tmp_path, network, modes[number]) for number, network in enumerate(networks)]
         for pod in pods:

@@ -1,4 +1,4 @@
-"""The lock: everything pinned, everything by hash, in step with pyproject.toml, and tied to no registry."""
+"""The lock files: every package is pinned by version and hash, consistently with pyproject.toml."""
 
 import re
 import tomllib
@@ -14,7 +14,7 @@ BUILD_TOOLS = PYPROJECT["dependency-groups"]["build"] + PYPROJECT["build-system"
 
 
 def entries(lock):
-    """Each package's entry: its first line and its hashes, joined."""
+    """Return one line per package, with its requirement and hashes joined."""
     without_comments = re.sub(r"(?m)^\s*#.*\n", "", lock.read_text())
     return without_comments.replace("\\\n", "").splitlines()
 
@@ -32,7 +32,7 @@ def version(requirement):
 
 
 @pytest.mark.parametrize("lock", LOCKS, ids=lambda lock: lock.name)
-def test_every_package_is_pinned_to_one_version_by_hash(lock):
+def test_every_package_is_pinned_by_version_and_hash(lock):
     assert len(entries(lock)) > 0
     for entry in entries(lock):
         assert re.match(r"[a-z0-9-]+==[^ ]+ ", entry), entry
@@ -48,21 +48,21 @@ def test_every_package_is_pinned_to_one_version_by_hash(lock):
         ("dev", [entry for entry in PYPROJECT["dependency-groups"]["dev"] if isinstance(entry, str)]),
     ],
 )
-def test_what_pyproject_asks_for_is_in_the_lock(lock, declared):
+def test_lock_satisfies_pyproject(lock, declared):
     for wanted in map(Requirement, declared):
         assert wanted.name in pins(lock), f"{wanted} is not in requirements/{lock}.txt: run make lock"
         assert wanted.specifier.contains(version(pins(lock)[wanted.name])), f"{wanted}: run make lock"
 
 
 @pytest.mark.parametrize("base", ["runtime", "build"])
-def test_developers_run_the_very_versions_that_users_run(base):
+def test_dev_lock_pins_the_same_versions_as_other_locks(base):
     developers = pins("dev")
     for name, pin in pins(base).items():
         assert version(developers[name]) == version(pin), name
 
 
-def test_pysyncobj_is_the_very_source_that_was_audited():
-    # The hash is that of the released pysyncobj-0.3.17.tar.gz: there is nothing else to install it from.
+def test_pysyncobj_is_pinned_to_the_audited_source():
+    # This is the hash of pysyncobj-0.3.17.tar.gz, the only file that the lock allows.
     [entry] = [line for line in entries(REPOSITORY / "requirements" / "runtime.txt") if line.startswith("pysyncobj==")]
     audited = "8aaef68141714d556173778a51bcc4e221b6fd4c971dc1240f3ab4c0d2dfe765"
     assert entry.split() == ["pysyncobj==0.3.17", f"--hash=sha256:{audited}"]

@@ -1,4 +1,4 @@
-"""What make promises to somebody who has just cloned this, and .ci/run to somebody who broke something."""
+"""The Makefile and virtual environment setup on a fresh clone, and failure handling in `.ci/run`."""
 
 import os
 import subprocess
@@ -10,8 +10,8 @@ VENV_SCRIPT = REPOSITORY / "requirements" / "venv.sh"
 
 
 def run(*command, path=None, **variables):
-    """Run a command in the repository; `path` is a folder whose programs come first."""
-    # A make inside a make must not see what the outer one was told.
+    """Run a command in the repository, with the directory `path` prepended to PATH."""
+    # A nested make must not inherit the outer make's flags and variables.
     outer = {"MAKEFLAGS", "MAKELEVEL", "MFLAGS", "PYTEST_ARGS", "PYTHON", "VENV"}
     inherited = {name: value for name, value in os.environ.items() if name not in outer}
     if path is not None:
@@ -27,7 +27,7 @@ def program(path, text):
     return path
 
 
-def test_every_install_is_by_hash_or_fetches_nothing():
+def test_pip_installs_are_hash_checked_or_offline():
     planned = run("make", "--dry-run", "test", f"VENV={NOT_THERE}").stdout.splitlines()
     installs = [line for line in planned if "pip install" in line]
     assert len(installs) == 4
@@ -36,19 +36,19 @@ def test_every_install_is_by_hash_or_fetches_nothing():
         assert by_hash or "--no-deps --no-build-isolation" in line
 
 
-def test_the_demo_installs_nothing_that_only_developers_need():
+def test_demo_installs_no_dev_dependencies():
     planned = run("make", "--dry-run", "demo", f"VENV={NOT_THERE}").stdout
     assert "-r requirements/runtime.txt" in planned
     assert "requirements/dev.txt" not in planned
 
 
-def test_a_path_with_a_space_is_refused_before_anything_is_made():
+def test_venv_path_with_space_is_rejected_up_front():
     done = run("make", "--dry-run", "test", "VENV=/not there/venv")
     assert (done.returncode, done.stdout) == (2, "")
     assert 'VENV is "/not there/venv", but make cannot handle paths with spaces' in done.stderr
 
 
-def test_an_old_python_is_refused_with_what_to_do(tmp_path):
+def test_old_python_is_rejected_with_install_advice(tmp_path):
     old = program(tmp_path / "python3", "exit 1")
     done = run(VENV_SCRIPT, tmp_path / "venv", PYTHON=str(old))
     assert done.returncode == 1
@@ -56,7 +56,7 @@ def test_an_old_python_is_refused_with_what_to_do(tmp_path):
     assert "apt install" in done.stderr
 
 
-def test_an_old_python3_does_not_hide_a_newer_one_beside_it(tmp_path):
+def test_newer_python_is_found_when_python3_is_too_old(tmp_path):
     program(tmp_path / "bin" / "python3", "exit 1")
     program(tmp_path / "bin" / "python3.13", f'test "$2" != venv || echo made > "{tmp_path}/made"')
     done = run(VENV_SCRIPT, tmp_path / "venv", path=tmp_path / "bin")
@@ -64,7 +64,7 @@ def test_an_old_python3_does_not_hide_a_newer_one_beside_it(tmp_path):
     assert (tmp_path / "made").exists()
 
 
-def test_ci_goes_on_after_a_failed_step_fails_in_the_end_and_leaves_nothing_behind(tmp_path):
+def test_ci_continues_after_failed_step_then_fails_and_cleans_up(tmp_path):
     programs, temporary = tmp_path / "bin", tmp_path / "temporary"
     temporary.mkdir()
     program(programs / "make", 'echo "ran $1"; test "$1" != test')

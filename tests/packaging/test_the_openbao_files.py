@@ -1,6 +1,6 @@
-"""configs/openbao: a real OpenBao sets itself up by its file, and a key is made in it by the replicas' configuration.
+"""The OpenBao example in configs/openbao: a real server initializes itself, and cmkms generates a key in it.
 
-No engine runs here, so what Compose does with compose.yaml is not tried: only that its parts fit each other.
+The tests use no container engine, so compose.yaml is only checked for consistency with the other files.
 """
 
 import re
@@ -23,7 +23,7 @@ SERVICES = yaml.safe_load(TEXT)["services"]
 REPLICAS = ("node-0", "node-1", "node-2")
 
 
-def test_every_replica_has_a_home_of_its_own_and_what_the_files_name():
+def test_compose_file_is_consistent_with_the_config_files():
     for name in REPLICAS:
         assert SERVICES[name]["environment"]["CMKMS_ID"] == name
         assert SERVICES[name]["volumes"] == [f"{name}:/var/lib/cmkms", "./config.toml:/var/lib/cmkms/config.toml:ro"]
@@ -33,13 +33,13 @@ def test_every_replica_has_a_home_of_its_own_and_what_the_files_name():
     assert {"".join(words) for words in used} == set(made)
 
 
-def test_the_commands_in_its_comment_exist():
+def test_commands_in_comments_are_valid():
     quoted = re.findall(r"(?:entrypoint cmkms node-0|node-0 cmkms) (.*)", TEXT)
     assert [complaint(shlex.split(command)) for command in quoted] == ["", ""]
 
 
 @pytest.mark.slow
-def test_a_key_is_made_in_the_store_and_read_after_its_restart(tmp_path, monkeypatch):
+def test_generated_key_survives_openbao_restart(tmp_path, monkeypatch):
     port = free_port()
     secrets = {"SEAL_KEY": "ab" * 32, "TOKEN": "of-the-replicas", "PASSWORD": "of-the-page"}
     for name, value in secrets.items():

@@ -1,4 +1,4 @@
-"""What happens to a replica's process: it is the first of a container, and its package is upgraded under it."""
+"""Process behavior in deployment: running as PID 1 in a container, and surviving an in-place package upgrade."""
 
 import os
 import shutil
@@ -18,7 +18,7 @@ can_be_first = os.geteuid() == 0 and shutil.which("unshare") is not None
 
 
 @pytest.mark.skipif(not can_be_first, reason="a process is the first of its own namespace only by root's unshare")
-def test_the_first_process_of_a_container_hears_that_it_should_end(tmp_path):
+def test_pid_1_exits_on_sigterm(tmp_path):
     waits = (sys.executable, "-m", "cmkms", "cluster", "wait", "--timeout", "600", "--http-addr", "127.0.0.1:1")
     with subprocess.Popen(["unshare", "--pid", "--fork", *waits], stderr=subprocess.DEVNULL) as outer:
         children = Path(f"/proc/{outer.pid}/task/{outer.pid}/children")
@@ -30,7 +30,7 @@ def test_the_first_process_of_a_container_hears_that_it_should_end(tmp_path):
         assert outer.wait(within(30)) == 128 + signal.SIGTERM
 
 
-def test_a_replica_does_not_miss_its_package_while_another_takes_its_place(tmp_path):
+def test_replica_keeps_serving_after_its_package_is_deleted(tmp_path):
     package = tmp_path / "cmkms"
     shutil.copytree(Path(cmkms.__file__).parent, package)
     environment = {"PATH": os.environ["PATH"], "PYTHONPATH": str(tmp_path), "CMKMS_HOME": str(tmp_path / "home")}
@@ -52,7 +52,7 @@ def test_a_replica_does_not_miss_its_package_while_another_takes_its_place(tmp_p
 
 def is_there(url):
     try:
-        with urllib.request.urlopen(url, timeout=within(5)) as answer:  # noqa: S310 - our own address
+        with urllib.request.urlopen(url, timeout=within(5)) as answer:  # noqa: S310 - a loopback URL
             return answer.status == 200
     except OSError:
         return False

@@ -1,4 +1,4 @@
-"""Which Pythons a release is for: each file that says so means the same, and the doctor looks ahead."""
+"""Supported Python versions: all files agree on the range, and `doctor` warns about an unsupported upgrade."""
 
 import re
 import sys
@@ -16,14 +16,14 @@ for name in ("memfd_create", "MFD_CLOEXEC", "pidfd_open", "getrandom", "copy_fil
     vars(os).pop(name, None)
 runpy.run_module("cmkms", run_name="__main__")
 """
-"""Runs cmkms without the calls that a Python built against an old glibc or kernel lacks, as conda-forge's does."""
+"""Runs cmkms without the calls that are missing from Pythons built for an old glibc or kernel, like conda-forge's."""
 
 
 async def test_cluster_runs_on_python_without_memfd_create(tmp_path):
     await check_cluster((sys.executable, "-c", WITHOUT_OPTIONAL_CALLS), tmp_path)
 
 
-def test_each_file_names_the_same_newest_python():
+def test_all_files_agree_on_newest_supported_python():
     major, minor = machine.NEWEST_PYTHON
     newest = f"{major}.{minor}"
     wheels = re.search(r'^pythons="(.*)"$', (REPOSITORY / "release" / "build.sh").read_text(), re.MULTILINE)
@@ -35,7 +35,7 @@ def test_each_file_names_the_same_newest_python():
 
 
 @pytest.mark.parametrize(("candidate", "warned"), [("3.11.2-1+b1", False), ("3.14.4-1", False), ("3.15.1-2", True)])
-def test_an_upgrade_to_a_python_that_is_not_supported_is_foretold(tmp_path, monkeypatch, candidate, warned):
+def test_doctor_warns_about_pending_upgrade_to_unsupported_python(tmp_path, monkeypatch, candidate, warned):
     apt = tmp_path / "apt-cache"
     apt.write_text(f"#!/bin/sh\necho 'python3:'\necho '  Installed: 3.11.2-1+b1'\necho '  Candidate: {candidate}'\n")
     apt.chmod(0o755)

@@ -1,4 +1,4 @@
-"""A release: when it is refused, what its signature proves, and that it runs on a machine without a network."""
+"""Release tooling: preconditions, signatures, the installer, the Debian package and offline installation."""
 
 import json
 import os
@@ -28,7 +28,7 @@ def run(*command, cwd, **how):
 
 
 class Checkout:
-    """A clone of this repository in which VERSION is ready for its release by a key of ours."""
+    """A clone of this repository that is ready to release `VERSION` with a throwaway signing key."""
 
     def __init__(self, folder):
         self.path, self.key, self.dist = folder / "clone", folder / "key", folder / "dist"
@@ -51,7 +51,7 @@ class Checkout:
 
     def release(self):
         words = (sys.executable, self.dist, VERSION, self.key)
-        # What was fetched once is kept beside the nodes that were built once.
+        # Reuse the download cache, which also holds the node binaries.
         cache = {"CMKMS_TEST_CACHE": str(REPOSITORY / ".cache")} | os.environ
         return run("release/make.sh", *words, cwd=self.path, timeout=BUILD_LIMIT_SECONDS, env=cache)
 
@@ -65,7 +65,7 @@ class Checkout:
         ("release/allowed_signers", r"(?m)^release namespaces=.*", "", True, "is not in release/allowed_signers"),
     ],
 )
-def test_a_release_is_refused_before_it_is_built(tmp_path, file, pattern, new, committed, why):
+def test_release_is_refused_if_a_precondition_fails(tmp_path, file, pattern, new, committed, why):
     checkout = Checkout(tmp_path)
     checkout.edit(file, pattern, new)
     if committed:
@@ -75,7 +75,7 @@ def test_a_release_is_refused_before_it_is_built(tmp_path, file, pattern, new, c
     assert not checkout.dist.exists()
 
 
-def test_a_build_that_fails_says_so_and_leaves_nothing_behind(tmp_path):
+def test_failed_build_reports_error_and_leaves_no_output(tmp_path):
     ended = run("release/build.sh", "/bin/false", tmp_path / "dist", cwd=REPOSITORY)
     assert (ended.returncode, "and nothing was built; run the same command again" in ended.stderr) == (1, True)
     assert not (tmp_path / "dist").exists()
@@ -98,7 +98,7 @@ def verified(checkout, sums):
 class TestARelease:
     pytestmark = slow
 
-    def test_the_signature_proves_every_file(self, released):
+    def test_signature_covers_every_file(self, released):
         sums = (released.dist / "SHA256SUMS").read_bytes()
         assert verified(released, sums)
         assert not verified(released, sums.replace(b"0", b"1", 1))
@@ -108,16 +108,16 @@ class TestARelease:
         }
         assert unsigned == {"SHA256SUMS", "SHA256SUMS.sig"}
 
-    def test_the_tag_is_signed(self, released):
+    def test_tag_is_signed(self, released):
         signers = "gpg.ssh.allowedSignersFile=release/allowed_signers"
         assert run("git", "-c", signers, "verify-tag", f"v{VERSION}", cwd=released.path).returncode == 0
 
-    def test_what_is_in_it_is_listed(self, released):
+    def test_sbom_and_release_notes_are_generated(self, released):
         listed = json.loads((released.dist / f"cmkms-{VERSION}.cdx.json").read_text())["components"]
         assert {"cmkms", "cryptography", "pysyncobj"} <= {component["name"] for component in listed}
         assert (released.dist / "NOTES.md").read_text().startswith("\nAll of it.\n")
 
-    def test_the_manual_that_messages_name_is_in_it(self, archive):
+    def test_archive_contains_every_page_that_messages_refer_to(self, archive):
         named = set(
             re.findall(r"docs/[A-Z]+\.md", "".join(file.read_text() for file in (REPOSITORY / "cmkms").rglob("*.py")))
         )
@@ -127,7 +127,7 @@ class TestARelease:
 
 @pytest.fixture
 def archive(released, tmp_path):
-    """The archive, unpacked."""
+    """The unpacked release archive."""
     run("tar", "-xf", released.dist / f"cmkms-{VERSION}.tar.gz", cwd=tmp_path)
     return tmp_path / f"cmkms-{VERSION}"
 
@@ -138,7 +138,7 @@ def machine(folder):
 
 
 def lay_home(host):
-    """Put the home of a sole replica in its place, as root does it."""
+    """Install a standalone replica's home in /var/lib/cmkms, as root would."""
     node = ("--validator-addr", "tcp://127.0.0.1:26659", "--chain-id", "test-1")
     for words in (("init", "--alone", *node), ("key", "generate")):
         host.run(sys.executable, "-m", "cmkms", *words, "--home", "/root/home")
@@ -154,14 +154,14 @@ def begin(host):
     assert "can sign: test-1" in as_service(host, "cluster", "wait")
 
 
-def test_the_installer_explains_itself():
+def test_installer_prints_help():
     shown = run(REPOSITORY / "release" / "install.sh", "--help", cwd=REPOSITORY)
     assert (shown.returncode, shown.stderr) == (0, "")
     assert "install.sh --upgrade" in shown.stdout
 
 
 @pytest.mark.parametrize("word", ["upgrade", "--upgarde"])
-def test_an_upgrade_with_a_slip_is_no_folder_to_install_into(tmp_path, word):
+def test_mistyped_upgrade_flag_is_not_treated_as_install_directory(tmp_path, word):
     refused = run(REPOSITORY / "release" / "install.sh", word, cwd=tmp_path)
     assert refused.returncode == 1
     assert "usage: install.sh [--upgrade | --relay USER OPTIONS... | --kms-server NUMBER URL | DIR]" in refused.stderr
@@ -170,7 +170,7 @@ def test_an_upgrade_with_a_slip_is_no_folder_to_install_into(tmp_path, word):
 
 @pytest.fixture
 def script(tmp_path):
-    """The installer, in a release whose program is on the machine already."""
+    """The installer, in a stub release whose program is assumed to be installed already."""
     shutil.copytree(REPOSITORY / "configs", tmp_path / "configs")
     for name in ("wheels/cmkms-1-py3-none-any.whl", "requirements.txt"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
@@ -179,7 +179,7 @@ def script(tmp_path):
 
 
 def install_this(host):
-    """Have the program of this repository there, as if it had been installed before."""
+    """Make this checkout appear to be an installed release on the host."""
     host.share(sys.executable, REPOSITORY / "cmkms")
     host.run("mkdir", "-p", "/opt/cmkms-1/bin")
     host.write("/opt/cmkms-1/bin/cmkms", f'#!/bin/sh\ncd {REPOSITORY} && exec {sys.executable} -m cmkms "$@"\n')
@@ -188,10 +188,10 @@ def install_this(host):
 
 
 @on_a_machine
-def test_another_program_of_that_name_is_left_alone(script, tmp_path):
-    """The Go CometKMS may still sign there."""
+def test_installer_leaves_another_cmkms_binary_in_place(script, tmp_path):
+    """The Go CometKMS may still be signing on that host."""
     with machine(tmp_path) as host:
-        # As if it had been installed before.
+        # Simulate an existing installation.
         host.run("mkdir", "-p", "/opt/cmkms-1/bin")
         host.run("cp", "/bin/true", "/opt/cmkms-1/bin/cmkms")
         host.run("touch", "/opt/cmkms-1/requirements.txt")
@@ -204,7 +204,7 @@ def test_another_program_of_that_name_is_left_alone(script, tmp_path):
 
 @pytest.mark.slow
 @on_a_machine
-def test_a_nodes_machine_gets_its_relay_by_the_command_that_was_printed(script, tmp_path):
+def test_installer_sets_up_and_restarts_a_relay(script, tmp_path):
     reported = ("--node", "unix:///run/privval.sock", "--listen", "10.0.0.20:26659", "--pub-key", PUB_KEY)
     with machine(tmp_path) as host:
         install_this(host)
@@ -215,7 +215,7 @@ def test_a_nodes_machine_gets_its_relay_by_the_command_that_was_printed(script, 
         assert host.run("stat", "-c", "%U", "/var/lib/cmkms-relay/identity_key.json") == "validator\n"
         first = host.run("cat", "/run/cmkms-relay.pid")
         assert host.run("ps", "-o", "user=", "-p", first.strip()) == "validator\n"
-        # After an upgrade.
+        # This is how the relay is restarted after an upgrade.
         host.run(script, "--relay")
         assert host.run("cat", "/run/cmkms-relay.pid") != first
         host.run("systemctl", "stop", "cmkms-relay")
@@ -223,7 +223,7 @@ def test_a_nodes_machine_gets_its_relay_by_the_command_that_was_printed(script, 
 
 @pytest.mark.slow
 @on_a_machine
-def test_a_machine_may_have_a_key_server_alone(script, tmp_path):
+def test_installer_sets_up_and_upgrades_a_key_server(script, tmp_path):
     with machine(tmp_path) as host:
         install_this(host)
         said = host.run(script, "--kms-server", "1", "http://127.0.0.1:8000")
@@ -241,14 +241,14 @@ def test_a_machine_may_have_a_key_server_alone(script, tmp_path):
 class TestWhatIsInstalled:
     pytestmark = slow
 
-    def test_a_machine_without_a_network_goes_from_it_to_a_replica_that_signs(self, archive, tmp_path):
+    def test_offline_install_yields_a_replica_that_can_sign(self, archive, tmp_path):
         with machine(tmp_path) as host:
             assert "Now copy this replica's home to /var/lib/cmkms" in host.run(archive / "install.sh")
             lay_home(host)
             host.run(archive / "install.sh")
             begin(host)
 
-    def test_what_a_guard_knows_outlives_upgrade_removal_and_purge_of_the_debian_package(self, released, tmp_path):
+    def test_guard_survives_upgrade_and_purge_of_debian_package(self, released, tmp_path):
         package = released.dist / f"cmkms_{VERSION}_all.deb"
         with machine(tmp_path) as host:
             lay_home(host)
@@ -266,7 +266,7 @@ class TestWhatIsInstalled:
             assert host.run("sh", "-c", "ls -d /opt/cmkms* || true").startswith("ls: cannot access")
             assert (tmp_path / "disk" / "data" / "test-1" / "guard").read_bytes() == guard
 
-    def test_a_wheel_that_was_changed_is_refused_and_the_old_program_stays(self, archive, tmp_path):
+    def test_tampered_wheel_is_rejected_and_old_install_is_kept(self, archive, tmp_path):
         folder = tmp_path / "program"
         folder.symlink_to("before")
         [wheel] = archive.glob("wheels/cmkms-*.whl")

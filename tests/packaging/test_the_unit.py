@@ -1,4 +1,4 @@
-"""The systemd units: what they promise an operator, and that systemd itself reads it without a complaint."""
+"""The systemd units: required restart and hardening settings, and validation with `systemd-analyze`."""
 
 import re
 import shutil
@@ -35,15 +35,15 @@ LimitCORE=0 NoNewPrivileges=yes ProtectSystem=strict CapabilityBoundingSet=
 
 
 @pytest.mark.parametrize("line", LINES.split())
-def test_the_unit_has_this_line(line):
+def test_unit_contains_required_setting(line):
     name, _, value = line.partition("=")
     assert settings()[name] == [value]
 
 
 @pytest.mark.skipif(not HAS_ANALYZE, reason="no systemd-analyze on this machine")
 @pytest.mark.parametrize("file", [UNIT, RELAY], ids=lambda file: file.stem)
-def test_systemd_reads_every_line_of_the_unit(tmp_path, file):
-    # The command is not installed where the unit expects it, and that is all systemd may find.
+def test_unit_passes_systemd_analyze_verify(tmp_path, file):
+    # cmkms is not installed at the unit's path, which systemd would otherwise report.
     unit = tmp_path / file.name
     unit.write_text(re.sub(r"(?m)^ExecStart=\S+", "ExecStart=/bin/true", file.read_text()))
     assert analyze("verify", str(unit)) == ""

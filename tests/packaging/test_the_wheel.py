@@ -1,4 +1,4 @@
-"""The wheel: what is in it, what is not, and that what it installs runs."""
+"""The wheel: its contents, its dependencies and the command that it installs."""
 
 import os
 import subprocess
@@ -21,24 +21,24 @@ def dist_info(wheel, name):
     return found.decode()
 
 
-def test_the_wheel_carries_the_package_and_nothing_else(wheel):
+def test_wheel_contains_only_the_package(wheel):
     tops = {name.partition("/")[0] for name in content(wheel)}
     assert {top for top in tops if not top.endswith(".dist-info")} == {"cmkms"}
 
 
-def test_the_wheel_carries_no_bytecode_and_no_secret(wheel):
+def test_wheel_contains_no_bytecode_or_secrets(wheel):
     found = [name for name in content(wheel) if name.endswith((".pyc", ".json", ".toml", ".key", ".pem"))]
     assert found == ["cmkms/problems/manual.toml"]
 
 
-def test_the_wheel_asks_for_nothing_that_only_developers_need(wheel):
+def test_wheel_requires_no_dev_dependencies(wheel):
     wanted = [line for line in dist_info(wheel, "METADATA").splitlines() if line.startswith("Requires-Dist: ")]
     assert wanted
     assert not [line for line in wanted if any(tool in line for tool in ("pytest", "ruff", "mypy", "hatchling"))]
     assert {line.partition("extra == ")[2] for line in wanted} == {"", "'pkcs11'", "'secrets'"}
 
 
-def test_the_installed_command_runs_outside_the_repository(wheel, tmp_path):
+def test_installed_command_runs_outside_the_repository(wheel, tmp_path):
     environment = tmp_path / "venv"
     run(sys.executable, "-m", "venv", "--without-pip", str(environment), cwd=tmp_path)
     python = environment / "bin" / "python"
@@ -53,7 +53,7 @@ def test_the_installed_command_runs_outside_the_repository(wheel, tmp_path):
 
 
 def run(*command, cwd, dependencies=False):
-    """Run a command; `dependencies` shows it the packages of this environment (not this repository), by PYTHONPATH."""
+    """Run a command. `dependencies` puts this environment's packages, but not the repository, on PYTHONPATH."""
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
     if dependencies:
         environment["PYTHONPATH"] = sysconfig.get_path("platlib")

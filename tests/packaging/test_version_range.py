@@ -33,7 +33,7 @@ def venv(request, wheel, tmp_path_factory):
         *(*UV, "pip", "install", "--python", venv, "--resolution", request.param),
         # On a recent Python, the lowest usable version is the lowest one that has a wheel for it.
         *("--only-binary", ":all:", "--no-binary", "pysyncobj"),
-        # uv treats the wheel's own requirements as transitive, and would not lower them.
+        # uv treats the wheel's requirements as transitive, so `lowest-direct` would not apply to them.
         *("--requirements", REPOSITORY / "pyproject.toml", "--all-extras", wheel),
     )
     print(run(*UV, "pip", "freeze", "--python", venv))  # noqa: T201 - pytest shows the versions on failure
