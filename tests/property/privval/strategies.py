@@ -1,4 +1,4 @@
-"""What validators sign, drawn at random from everything that is legal."""
+"""Hypothesis strategies for valid votes, proposals and canonical messages."""
 
 from hypothesis import strategies as st
 

@@ -1,4 +1,4 @@
-"""The hand-written sign-bytes against protobuf's, and against themselves."""
+"""Property tests of our sign-bytes codec: it matches protobuf, round-trips and is unambiguous."""
 
 import pytest
 from hypothesis import given
@@ -21,7 +21,7 @@ from tests.property.privval.strategies import canonical_messages, chain_ids, pro
 
 
 def fill_in(oracle, block_id, timestamp):
-    """Finish protobuf's version as Go does: no nil block, and always a part set header and a timestamp."""
+    """Serialize the protobuf message as Go does: omit a nil block, but never a part set header or timestamp."""
     if not block_id.is_nil:
         oracle.block_id.hash = block_id.hash
         oracle.block_id.part_set_header.SetInParent()
@@ -33,14 +33,14 @@ def fill_in(oracle, block_id, timestamp):
 
 
 @given(chain_ids, votes)
-def test_a_vote_is_written_as_protobuf_writes_it(chain_id, vote):
+def test_vote_encoding_matches_protobuf(chain_id, vote):
     oracle = canonical_pb2.CanonicalVote(type=vote.type, height=vote.height, round=vote.round, chain_id=chain_id)
 
     assert vote_sign_bytes(chain_id, vote) == fill_in(oracle, vote.block_id, vote.timestamp)
 
 
 @given(chain_ids, proposals)
-def test_a_proposal_is_written_as_protobuf_writes_it(chain_id, proposal):
+def test_proposal_encoding_matches_protobuf(chain_id, proposal):
     oracle = canonical_pb2.CanonicalProposal(
         type=32, height=proposal.height, round=proposal.round, pol_round=proposal.pol_round, chain_id=chain_id
     )
@@ -49,19 +49,19 @@ def test_a_proposal_is_written_as_protobuf_writes_it(chain_id, proposal):
 
 
 @given(chain_ids, st.integers(0, 2**63 - 1), st.integers(0, 2**31 - 1), st.binary(max_size=300))
-def test_an_extension_is_written_as_protobuf_writes_it(chain_id, height, round_, extension):
+def test_extension_encoding_matches_protobuf(chain_id, height, round_, extension):
     oracle = canonical_pb2.CanonicalVoteExtension(extension=extension, height=height, round=round_, chain_id=chain_id)
 
     assert extension_sign_bytes(chain_id, height, round_, extension) == delimit(oracle.SerializeToString())
 
 
 @given(canonical_messages)
-def test_written_sign_bytes_are_read_back(message):
+def test_sign_bytes_round_trip(message):
     assert parse_sign_bytes(encode_sign_bytes(message)) == message
 
 
 @given(canonical_messages, st.data())
-def test_a_changed_byte_is_refused_or_changes_the_message(message, data):
+def test_changed_byte_is_rejected_or_changes_the_message(message, data):
     original = encode_sign_bytes(message)
     changed = bytearray(original)
     changed[data.draw(st.integers(0, len(original) - 1))] ^= data.draw(st.integers(1, 255))
@@ -74,7 +74,7 @@ def test_a_changed_byte_is_refused_or_changes_the_message(message, data):
 
 
 @given(canonical_messages, timestamps)
-def test_only_the_time_differs_exactly_if_the_time_differs(message, timestamp):
+def test_timestamp_only_difference_is_detected(message, timestamp):
     moved = message.with_timestamp(timestamp)
 
     differ = differ_only_in_timestamp(encode_sign_bytes(message), encode_sign_bytes(moved))
@@ -83,7 +83,7 @@ def test_only_the_time_differs_exactly_if_the_time_differs(message, timestamp):
 
 
 @given(canonical_messages, st.data())
-def test_two_messages_differ_in_time_alone_only_if_all_else_is_equal(first, data):
+def test_timestamp_only_difference_requires_all_other_fields_to_match(first, data):
     names = CanonicalMessage.__struct_fields__
     other = data.draw(canonical_messages.filter(lambda message: (message.type == 32) == (first.type == 32)))
     taken_over = data.draw(st.sets(st.sampled_from(names)))
@@ -95,6 +95,6 @@ def test_two_messages_differ_in_time_alone_only_if_all_else_is_equal(first, data
 
 
 @given(chain_ids, st.integers(0, 2**63 - 1), st.integers(0, 2**31 - 1), st.binary(max_size=300))
-def test_an_extension_never_reads_as_a_vote_or_proposal(chain_id, height, round_, extension):
+def test_extension_never_parses_as_vote_or_proposal(chain_id, height, round_, extension):
     with pytest.raises(SignBytesError):
         parse_sign_bytes(extension_sign_bytes(chain_id, height, round_, extension))
