@@ -1,4 +1,4 @@
-"""A chain of one validator: a real node, the replicas that sign for it, and a check of all commits."""
+"""Harness for a single-validator chain: a real node, the replicas that sign for it, and commit verification."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from judge.signer_cluster import CmkmsCluster
 from judge.values import HRS
 from tests.realnode.commits import Flag
 
-# The limit for blocks without faults (s). A hundred take about four seconds on two idle cores.
+# Time limit for producing blocks without faults. A hundred take about 4 s on two idle cores.
 _BLOCKS_SECONDS = 60.0
 
-# Seconds from `cmkms start` until the replicas can sign: two on an idle machine.
+# Time limit from `cmkms start` until the replicas can sign, which takes 2 s on an idle machine.
 READY_SECONDS = 60.0
 
 NO_ROUND_IS_LOST_BY_CHANCE = {"timeout_propose": "3s", "timeout_prevote": "3s", "timeout_precommit": "3s"}
-"""A round that is longer than any delay of the machine, so that only a lost request can cost one."""
+"""Consensus timeouts that exceed any scheduling delay, so that only a lost request can cost a round."""
 
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """The result of checking a chain: valid commits, and how many of them needed more than one round."""
+    """The number of verified commits, and how many of them needed more than one round."""
 
     commits: int
     late: int
@@ -31,7 +31,7 @@ class Checked:
 
 
 def replicas_for(*nodes, made_of=CmkmsCluster, addresses=(), **how):
-    """Return replicas with the first node's key, in its folder. They connect to all nodes, or to `addresses`."""
+    """Create replicas with the first node's key, in its directory, that dial `addresses` or else all nodes."""
     first = nodes[0]
     dialled = addresses or [node.laddr for node in nodes]
     cluster = made_of(first.directory / "replicas", first.chain_id, dialled, **how)
@@ -46,13 +46,13 @@ def kill_all(cluster):
 
 
 def watermark(cluster):
-    """Return the highest watermark that a majority of the guards has on disk. Every released signature is covered."""
+    """Return the highest watermark that a majority of guards have on disk, which covers every issued signature."""
     marks = [read_watermark(data).hrs for data in cluster.guard_files().values()]
     return sorted(marks)[len(marks) // 2]
 
 
 class Chain:
-    """One node and its replicas on one machine."""
+    """A node and its replicas on one host."""
 
     def __init__(self, node, cluster):
         self.node = node
@@ -71,27 +71,27 @@ class Chain:
         self.cluster.start_all()
 
     def grow(self, blocks, seconds=_BLOCKS_SECONDS):
-        """Wait for this many more blocks. Returns the longest pause between two, in seconds."""
+        """Wait for `blocks` more blocks, and return the longest gap between two in seconds."""
         return self.node.longest_pause_until(self.node.height() + blocks, seconds)
 
     def server(self):
-        """Return the replica to which the node is connected. After a failure, it uses another one within a second."""
+        """Return the replica that the node is connected to, retrying while the node reconnects."""
         for _ in range(100):
             if server := self.cluster.connected_to(self.node.laddr):
                 return server
         raise AssertionError(f"no replica says that it serves {self.node.laddr}\n{self.logs()}")
 
     def holder(self):
-        """Return the replica that has the lease."""
+        """Return the leader."""
         return self.cluster.wait_holder(READY_SECONDS)
 
     def check(self):
-        """Verify every commit. Check that the node had no key, and that the guards on disk cover the last commit.
+        """Verify every commit, that the node never had the key, and that the guard files cover the last commit.
 
-        Ends the replicas.
+        This kills the replicas.
         """
         assert self.node.own_address() != self.node.validator_address(), "the node has its validator's key"
-        last = self.node.height() - 1  # The commit of the newest block is final with the next block.
+        last = self.node.height() - 1  # A commit is final only once the next block exists.
         commits = self.node.check_commits(1, last)
         assert all(set(commit.flags.values()) == {Flag.COMMIT} for commit in commits)
         kill_all(self.cluster)
@@ -99,5 +99,5 @@ class Chain:
         return Checked(len(commits), sum(commit.round > 0 for commit in commits))
 
     def logs(self):
-        """Return the last lines of all logs."""
+        """Return the tail of every log."""
         return f"{self.node.logs()}\n{self.cluster.logs()}"

@@ -1,6 +1,6 @@
-"""Verifies a chain's commits from its RPC, with its own encoder of precommits and its own Ed25519.
+"""Independent verification of a chain's commits, as returned by its RPC.
 
-Shares no code with cmkms, so that it does not repeat an error in the sign-bytes.
+This module has its own precommit encoder and shares no code with cmkms, so that it cannot repeat a sign-bytes bug.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.hashes import SHA256
 
-# tendermint.types.SignedMsgType, as the RPC returns it.
+# The value of `tendermint.types.SignedMsgType` for a precommit.
 _PRECOMMIT = 2
 
 _RFC3339 = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?Z")
 
 
 class Flag(IntEnum):
-    """tendermint.types.BlockIDFlag: the precommit of a validator, as the next proposer saw it."""
+    """`tendermint.types.BlockIDFlag`: a validator's precommit as seen by the next proposer."""
 
     ABSENT = 1
     COMMIT = 2
@@ -34,20 +34,20 @@ class Flag(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """A block, and each validator's precommit for it. Every precommit was verified."""
+    """A committed block and each validator's verified precommit."""
 
     height: int
     round: int
     flags: Mapping[str, Flag]
-    """By the validator's address."""
+    """Each validator's flag, keyed by address."""
     times: Mapping[str, float]
-    """When each validator voted, in Unix seconds. Absent ones are missing."""
+    """Each validator's vote time in Unix seconds. Absent validators are omitted."""
 
 
 def check_commit(chain_id, height, commit, block, validators):
-    """Verify every signature in the commit of `height`, and that the block contains no evidence.
+    """Assert that every signature in the commit at `height` is valid and that the block contains no evidence.
 
-    `commit`, `block` and `validators` are the results of the RPC calls with these names. Raises AssertionError.
+    `commit`, `block` and `validators` are the results of the RPC methods of the same names.
     """
     signed = commit["signed_header"]["commit"]
     assert commit["canonical"], f"height {height}: the commit is not final yet"
@@ -55,7 +55,7 @@ def check_commit(chain_id, height, commit, block, validators):
     assert signed["block_id"] == block["block_id"], f"height {height}: the commit is for another block"
     assert not block["block"]["evidence"]["evidence"], f"height {height} carries evidence of a double sign"
     flags, times = {}, {}
-    # A commit has one entry for each validator, in the order of the set (types/block.go, Commit).
+    # A commit has one entry per validator, in validator set order (types/block.go, Commit).
     for validator, signature in zip(validators["validators"], signed["signatures"], strict=True):
         flag = flags[validator["address"]] = Flag(signature["block_id_flag"])
         if flag is not Flag.ABSENT:
@@ -83,7 +83,7 @@ def _verify(chain_id, commit, validator, signature):
 
 
 def precommit_sign_bytes(chain_id, height, round_, block_id, timestamp):
-    """Return a precommit's CanonicalVote with its length (types/canonical.go, types/vote.go); `block` None: for nil."""
+    """Return a precommit's length-prefixed `CanonicalVote` (types/canonical.go). `block_id` is None for nil."""
     body = (
         _varint_field(1, _PRECOMMIT)
         + _sfixed64_field(2, height)

@@ -1,6 +1,7 @@
-"""Fixtures: chains of one validator, for each version and transport, with an external signer.
+"""Fixtures for real CometBFT nodes of each version and transport, with cmkms as their remote signer.
 
-Builds the binaries before the first test, outside of its time limit, and prints the measured figures.
+Binaries are built before the first test so that the build does not count toward its timeout. Measurements are printed
+at the end of the run.
 """
 
 import json
@@ -28,7 +29,7 @@ def pytest_configure(config):
 
 
 def pytest_collection_finish(session):
-    """Build the missing programs before all tests. A test whose program is unavailable is skipped with the reason."""
+    """Build missing binaries up front. Tests that need an unavailable one are skipped with the reason."""
     wanted = [item for item in session.items if item.path.is_relative_to(_FOLDER)]
     if not wanted or session.config.option.collectonly:
         return
@@ -36,7 +37,7 @@ def pytest_collection_finish(session):
     for program in dict.fromkeys(name for item in wanted for name in getattr(item.module, "PROGRAMS", usual)):
         if built(program):
             continue
-        print(f"building {program}, once", flush=True)  # noqa: T201 - else minutes of silence
+        print(f"building {program}, once", flush=True)  # noqa: T201 - a build takes minutes
         try:
             binary(program)
         except Unavailable as reason:
@@ -44,7 +45,7 @@ def pytest_collection_finish(session):
 
 
 def pytest_terminal_summary(terminalreporter, config):
-    """Print the measured figures."""
+    """Print the recorded measurements."""
     figures = config.stash[_FIGURES]
     if figures:
         terminalreporter.section("measured under real nodes")
@@ -54,7 +55,7 @@ def pytest_terminal_summary(terminalreporter, config):
 
 @pytest.fixture
 def figure(request):
-    """Record a figure of this test, to be printed at the end of the run."""
+    """Return a function that records a measurement for the summary at the end of the run."""
 
     def take_down(text):
         request.config.stash[_FIGURES].append(f"{request.node.name}: {text}")
@@ -64,14 +65,14 @@ def figure(request):
 
 @pytest.fixture
 def ended():
-    """Closes everything that is entered here at the end of the test."""
+    """An `ExitStack` that is closed at the end of the test."""
     with ExitStack() as cleanup:
         yield cleanup
 
 
 @pytest.fixture
 def make_node(tmp_path, ended):
-    """Creates nodes that are not started yet, each in its own folder."""
+    """Return a factory for stopped nodes, each in its own directory."""
 
     def make(program, name, **how):
         (tmp_path / name).mkdir()
@@ -87,7 +88,7 @@ def make_node(tmp_path, ended):
 
 @pytest.fixture
 def make_chain(make_node, ended):
-    """Creates chains of one validator that are not started yet."""
+    """Return a factory for stopped single-validator chains."""
 
     def make(program, transport, *, consensus=None, key=None, **how):
         name = f"{program.tag}-{transport}"
@@ -103,12 +104,12 @@ def make_chain(make_node, ended):
 
 
 def _noise_id(cluster):
-    """Return the address at which nodes know these replicas."""
+    """Return the Noise peer ID by which nodes identify these replicas."""
     replica = cluster.replica("node-0")
     return json.loads(replica.command("key", "show", "--home", str(replica.home), "--output", "json"))["noise_id"]
 
 
 @pytest.fixture(params=_EVERY_NODE, ids=lambda pair: f"{pair[0].tag}-{pair[1]}")
 def chain(make_chain, request):
-    """A chain with a single replica, for each version and transport."""
+    """A chain with a standalone replica, parametrized over node versions and transports."""
     return make_chain(*request.param, replicas=1)

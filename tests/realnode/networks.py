@@ -1,4 +1,4 @@
-"""Several nodes of one chain, on loopback."""
+"""Multi-validator CometBFT networks on loopback."""
 
 from tests.realnode.node import Transport
 from tests.support.binaries import COMETBFT_0_38
@@ -9,16 +9,16 @@ AT_THE_USUAL_PACE = {
     "timeout_precommit": "1s",
     "timeout_commit": "1s",
 }
-"""CometBFT's default settings: a block takes little more than a second. Most chains are slower."""
+"""CometBFT's default timeouts, which give a block time of just over a second. Most chains are slower."""
 
 
 def four_validators(make_node, chain_id, **of_the_first):
-    """Return four validators of equal power, not started. The first needs a signer, the others have their own keys."""
+    """Return four stopped validators of equal power. The first needs a remote signer; the others sign locally."""
     return validators(make_node, chain_id, powers=(10, 10, 10, 10), **of_the_first)
 
 
 def validators(make_node, chain_id, powers, consensus=AT_THE_USUAL_PACE, program=COMETBFT_0_38, **of_the_first):
-    """Return validators with these powers; see `four_validators`."""
+    """Return stopped validators with the given voting powers; see `four_validators`."""
     how = {"transport": Transport.TCP, "chain_id": chain_id, "consensus": consensus}
     nodes = [
         make_node(program, f"validator-{number}", **how | (of_the_first if number == 0 else {"keeps_its_key": True}))

@@ -1,6 +1,6 @@
-"""One real CometBFT node: by default the only validator of its chain, with fast blocks and an external signer.
+"""Harness for a real CometBFT node: by default a sole validator with fast blocks and a remote signer.
 
-It listens for its signer at `laddr`, and answers questions about the chain by RPC. Loopback only.
+The node listens for its signer at `laddr` and serves RPC on loopback.
 """
 
 import json
@@ -20,24 +20,24 @@ from tests.support.logged_process import Child
 from tests.support.ports import free_port
 from tests.support.timeouts import wait_until
 
-# The limit for the RPC of a node that has its signer (s). It takes less than one on an idle machine.
+# Time limit for a node to start, which takes under a second on an idle machine.
 _START_SECONDS = 30.0
 
-# The timeout of one RPC request on loopback (s).
+# Timeout for one RPC request on loopback.
 _RPC_SECONDS = 5.0
 
-# The interval for reading the height, where a pause between blocks is measured (s).
+# Seconds between height polls while measuring the gap between blocks.
 _HEIGHT_POLL = 0.01
 
-# The state LISTEN in /proc/net/tcp (include/net/tcp_states.h).
+# The LISTEN state in /proc/net/tcp (include/net/tcp_states.h).
 _TCP_LISTEN = "0A"
 
-# Blocks as fast as possible: the only validator waits for nobody but its signer.
+# Produce blocks as fast as possible, since a sole validator waits only for its signer.
 _CONFIG = {
     "": {"log_level": "info"},
     "p2p": {"pex": "false", "addr_book_strict": "false", "allow_duplicate_ip": "true"},
     "consensus": {
-        # How long a vote waits before it is sent to other nodes.
+        # The delay before a vote is gossiped to other nodes.
         "peer_gossip_sleep_duration": "10ms",
         "timeout_propose": "200ms",
         "timeout_prevote": "100ms",
@@ -53,14 +53,17 @@ class Transport(StrEnum):
     TCP = "tcp"
     UNIX = "unix"
     NOISE = "noise"
-    """Available from v0.40 on."""
+    """Requires CometBFT v0.40 or later."""
 
 
 class Node:
-    """A chain of one validator, stored in `directory`. `start` runs it.
+    """A CometBFT node whose files are in `directory`. Call `start` to run it.
 
-    `consensus` overrides settings of that section. With `keeps_its_key`, the node signs by itself. `key` is the file of
-    a key to use instead of a new Ed25519 one. `host`: the address at which the node waits for its signer.
+    Args:
+        consensus: Overrides for the `[consensus]` section.
+        keeps_its_key: Sign locally instead of through a remote signer.
+        key: A key file to use instead of a new Ed25519 key.
+        host: The address on which the node listens for its signer.
     """
 
     def __init__(
@@ -85,7 +88,7 @@ class Node:
         self._executable = binary(program)
         self._host = host
         self._privval_port = free_port()
-        # Not in `directory`, because the path of a Unix socket has at most 107 bytes.
+        # Kept outside `directory` because a Unix socket path is limited to 107 bytes.
         self._socket_folder = tempfile.TemporaryDirectory(prefix="cmkms-node-")
         self._socket = Path(self._socket_folder.name) / "privval.sock"
         rpc_port = free_port()
@@ -102,7 +105,7 @@ class Node:
 
     @property
     def laddr(self):
-        """The address for the signer's configuration."""
+        """The address that the signer should dial."""
         if self.transport is Transport.NOISE:
             return f"noise://{self.node_id('--libp2p')}@{self._host}:{self._privval_port}"
         return (
@@ -111,62 +114,62 @@ class Node:
 
     @property
     def home(self):
-        """The folder, which may be copied while the node is stopped."""
+        """The node's home directory, which may be copied while the node is stopped."""
         return self._home
 
     def admit(self, signer_id):
-        """Allow only the signer with this peer id to connect, at noise://."""
+        """Allow only the signer with this peer ID to connect over noise://."""
         self._set("", "priv_validator_laddr", f"noise://{signer_id}@{self._host}:{self._privval_port}")
 
     def genesis(self):
-        """The genesis of this node's chain."""
+        """Return the genesis document."""
         return json.loads(self._genesis_file.read_text())
 
     def join(self, genesis, peers):
-        """Join this chain, and connect to these nodes. To be called before the first start."""
+        """Set the genesis and persistent peers. Call this before the first start."""
         self._genesis_file.write_text(json.dumps(genesis))
         dialled = ",".join(f"{peer.node_id()}@127.0.0.1:{peer._p2p_port}" for peer in peers)
         self._set("p2p", "persistent_peers", dialled)
 
     def node_id(self, *form):
-        """The id by which other nodes know it."""
+        """Return the node's P2P ID."""
         argv = [str(self._executable), "show-node-id", *form, "--home", str(self._home)]
         return subprocess.run(argv, check=True, capture_output=True, text=True).stdout.strip()
 
     def start(self):
-        """Start it. Without a signer it ends by itself after three seconds."""
-        # v0.38 refuses to start if the socket file of the former process exists.
+        """Start the node. It exits after three seconds if no signer connects."""
+        # v0.38 refuses to start if a stale socket file exists.
         self._socket.unlink(missing_ok=True)
         self._child.start()
 
     def kill_9(self):
-        """Kill it with SIGKILL."""
+        """Kill the node with SIGKILL."""
         self._child.kill_9()
 
     def stop(self):
-        """Stop it with SIGTERM."""
+        """Stop the node with SIGTERM."""
         self._child.stop()
 
     def close(self):
-        """Stop it at the end of a test."""
+        """Kill the node and release its resources."""
         self._child.kill_9()
         self._rpc.close()
         self._socket_folder.cleanup()
 
     def logs(self):
-        """Return the last lines of its log."""
+        """Return the tail of the node's log."""
         return self._child.tail()
 
     def wait_until_it_listens_for_a_signer(self):
-        """Wait until it listens, without connecting: it would take the connection for its signer's."""
+        """Wait until the node is listening, without connecting, which it would mistake for its signer."""
         wait_until(self._listens, _START_SECONDS, f"the node listens at {self.laddr}", self.logs)
 
     def wait_for_height(self, height, seconds):
-        """Wait until the chain has reached `height`. Returns the seconds."""
+        """Wait until the chain reaches `height`, and return the elapsed seconds."""
         return wait_until(lambda: self.height() >= height, seconds, f"height {height}", self._height_and_logs)
 
     def longest_pause_until(self, height, seconds):
-        """Wait for `height`. Returns the longest pause between two blocks, in seconds."""
+        """Wait for `height`, and return the longest gap between two blocks in seconds."""
         deadline = time.monotonic() + seconds
         longest, last, seen = 0.0, time.monotonic(), self.height()
         while seen < height:
@@ -179,14 +182,14 @@ class Node:
         return longest
 
     def height(self):
-        """Return the height of the newest block; 0 while the node does not answer."""
+        """Return the latest block height, or 0 if the node is not responding."""
         try:
             return int(self.ask("status")["sync_info"]["latest_block_height"])
         except httpx.TransportError:
             return 0
 
     def everybody_voted(self):
-        """Return whether the last complete commit has a precommit of every validator."""
+        """Return True if the last final commit includes every validator's precommit."""
         if (height := self.height()) < 2:
             return False
         signatures = self.ask("commit", height=height - 1)["signed_header"]["commit"]["signatures"]
@@ -206,12 +209,12 @@ class Node:
         ]
 
     def own_address(self):
-        """The address of the key in the node's home, which is a dummy; None if there is no key."""
+        """Return the address of the dummy key in the node's home, or None if there is no key."""
         key_file = self._home / "config" / "priv_validator_key.json"
         return str(json.loads(key_file.read_text())["address"]) if key_file.exists() else None
 
     def validator_address(self):
-        """The address of the validator's key."""
+        """Return the address of the validator's key."""
         key_file = self._home / "config" / "priv_validator_key.json" if self._keeps_its_key else self.key_file
         return str(json.loads(key_file.read_text())["address"])
 
@@ -221,7 +224,7 @@ class Node:
         return [_unix_seconds(block["header"]["time"]) for block in blocks]
 
     def block_hashes(self, first, last):
-        """Return the blocks from `first` to `last`, as this node has them."""
+        """Return the hashes of the blocks from `first` to `last`."""
         return [self.ask("block", height=height)["block_id"]["hash"] for height in range(first, last + 1)]
 
     def ask(self, method, **parameters):
@@ -282,7 +285,7 @@ def _unix_seconds(rfc3339):
 
 
 def set_value(file, table, key, value):
-    """Change one existing setting of a node's TOML file, and leave everything else as it is."""
+    """Change one existing setting in a node's TOML file, keeping all others."""
     text = re.sub(r"(?m)^ +", "", file.read_text())
     start = 0 if not table else text.index(f"\n[{table}]\n") + 1
     following = re.compile(r"^\[", re.MULTILINE).search(text, start + 1)

@@ -1,4 +1,4 @@
-"""Real tmkms and priv_val_server processes, and replicas that take their place."""
+"""Harness for migration tests: real tmkms and priv_val_server processes, and the replicas that replace them."""
 
 import json
 import sys
@@ -15,14 +15,14 @@ from tests.support.timeouts import wait_until
 
 CHAIN = "moving-1"
 
-# The limit for a few blocks, half a second apart, with a signer that has just started (s).
+# Time limit for a few half-second blocks with a signer that has just started.
 _SECONDS = 60.0
 
 _HALF_A_SECOND_BETWEEN_BLOCKS = {"timeout_commit": "500ms"}
 
 
 class PrivValServer:
-    """CometBFT's own signer: a key file and a state file in one folder."""
+    """CometBFT's reference signer, with its key file and state file in one directory."""
 
     def __init__(self, directory, node):
         self.home = directory / "priv_val_server"
@@ -43,7 +43,7 @@ class PrivValServer:
 
 
 class Tmkms:
-    """tmkms with KIRA's layout: `tmkms.toml` with the paths of a container, `secrets/` and `state/` beside it."""
+    """tmkms in KIRA's layout: a `tmkms.toml` with container paths, next to `secrets/` and `state/`."""
 
     def __init__(self, directory, node):
         self.home = directory / "tmkms"
@@ -75,7 +75,7 @@ class Tmkms:
             path = "/tmkms/secrets/priv_validator_key.json"
         """
         (self.home / "tmkms.toml").write_text(config)
-        # There is no container: the program gets the same file with the paths of this machine.
+        # tmkms runs outside a container here, so it gets a copy of the file with host paths.
         real = directory / "tmkms-here.toml"
         real.write_text(config.replace("/tmkms/", f"{self.home}/"))
         self._child = Child([tmkms, "start", "-c", str(real)], directory / "tmkms.log")
@@ -88,7 +88,7 @@ class Tmkms:
 
 
 class Replicas:
-    """Three replicas of cmkms, in homes from `cmkms import`."""
+    """Three cmkms replicas whose homes were created by `cmkms import`."""
 
     def __init__(self, directory, source, node):
         out = directory / "homes"
@@ -111,7 +111,7 @@ class Replicas:
             child.stop()
 
     def first_signed(self):
-        """Return the lowest height that one of them has signed, by its log."""
+        """Return the lowest height that any replica has logged as signed."""
         lines = [json.loads(line) for child in self.children for line in child.log.read_text().splitlines()]
         return min(line["height"] for line in lines if line["event"] == "signed")
 

@@ -1,8 +1,8 @@
-"""`python -m tests.realnode.outages`: measures how many blocks each fault costs, with a relay and without.
+"""Measure how many blocks each fault costs, with and without a relay.
 
-Four CometBFT nodes make a block in little more than a second. Three replicas on their own machines (network namespaces)
-sign for one of them. The others have their own keys, so the chain continues, and a late precommit is missing in a
-block. The figures in docs/OPERATING.md come from here.
+Usage: `python -m tests.realnode.outages`. Four CometBFT nodes produce a block in just over a second. Three replicas on
+separate hosts (network namespaces) sign for one of them. The other nodes sign locally, so the chain keeps advancing and
+a late precommit shows up as a missed block. This produces the figures in docs/OPERATING.md.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ CHAIN = "outages-1"
 NODES = "10.77.0.101"
 _PATIENCE = 120.0
 _BLOCKS_AFTERWARDS = 3
-"""How long a fault is observed after it was repaired."""
+"""The number of blocks to keep observing after a fault has been repaired."""
 
 
 async def _restart_relay(drill, _victim):
-    """The restart delay of the systemd unit."""
+    """Kill the relay and restart it after the same delay as the systemd unit."""
     await asyncio.to_thread(drill.relay.kill_9)
     await asyncio.sleep(0.1)
     await asyncio.to_thread(drill.relay.start)
@@ -50,23 +50,23 @@ _NAMES = {case.name for case in CASES}
 FAULTS = {
     case.name: case
     for case in CASES
-    # The lease follows the node's connection within a second, so its holder is the replica that the node uses.
+    # Leadership follows the node's connection within a second, so the leader is the replica that the node uses.
     if (case.holder == case.at_node or f"{case.name}-at-node" not in _NAMES) and (case.holder or not case.at_node)
-    # Faults that need their own disk, or end the cluster, concern the guard of one replica and no connection.
+    # Faults that need a dedicated disk or destroy the cluster affect a guard, not a connection.
     if not case.disk_bytes and not case.final
 } | {_OF_THE_RELAY.name: _OF_THE_RELAY}
 
 
 @dataclass(slots=True)
 class Cost:
-    """The cost of one fault: blocks without our precommit, and the longest time between two with one."""
+    """The cost of one fault: missed blocks, and the longest gap between two of our precommits."""
 
     missed: int
     seconds: float
 
 
 class _Nodes:
-    """The validators. `liveness_cases` stop and start the first one, ours, as their node."""
+    """The four validators. To `liveness_cases`, this object is the node, and it controls the first one (ours)."""
 
     def __init__(self, directory, transport):
         def make(program, name, **how):
@@ -81,7 +81,7 @@ class _Nodes:
 
     @property
     def witness(self):
-        """The node that is asked about the chain, and never stopped."""
+        """A node that is never stopped and is used to query the chain."""
         return self.all[1]
 
     async def start(self):
@@ -91,7 +91,7 @@ class _Nodes:
         await asyncio.to_thread(self.ours.kill_9)
 
     async def boot(self):
-        """Do nothing: the node starts at boot."""
+        """Do nothing, because a real node performs its own startup handshake."""
 
     def close(self):
         for node in self.all:
@@ -100,7 +100,7 @@ class _Nodes:
 
 @dataclass(slots=True)
 class Stage:
-    """The cluster for `liveness_cases`. `relay` is None if the replicas connect to the node."""
+    """The environment that `liveness_cases` operates on. `relay` is None if the replicas dial the node directly."""
 
     cluster: DistantCluster
     network: Network
@@ -112,7 +112,7 @@ class Stage:
 
     @property
     def stage(self):
-        """This cluster; see `liveness_cases`."""
+        """This object, which serves `liveness_cases` as both drill and stage."""
         return self
 
     node_host = NODES
@@ -124,16 +124,16 @@ class Stage:
         return tuple(map(self.address, self.cluster.others(member)))
 
     def begin(self):
-        """Do nothing: the chain makes blocks by itself."""
+        """Do nothing, because a real chain produces blocks on its own."""
 
     async def end(self): ...
 
     def serving(self):
-        """Return the replica that answers the node."""
+        """Return the replica that is serving the node."""
         return self.cluster.connected_to(self.node.ours.laddr) if self.relay is None else self.relay.first()
 
     async def strike(self, case):
-        """Produce a fault, repair it, and count the missing precommits."""
+        """Inject a fault, repair it, and count the missed precommits."""
         await self._until(lambda: self.cluster.ready() and self.node.witness.everybody_voted())
         await self._until(lambda: self.cluster.holder() == self.serving())
         victim = await asyncio.to_thread(self.serving)
@@ -145,7 +145,7 @@ class Stage:
         await asyncio.sleep(case.seconds)
         await case.undo(self, victim)
         undone = self.node.witness.height()
-        # The precommits for the newest block are in the next one.
+        # A block's precommits are included in the next block.
         await self._until(lambda: self.node.witness.height() > undone + 1 and self.node.witness.everybody_voted())
         ended = self.node.witness.height()
         await self._until(lambda: self.node.witness.height() > ended + _BLOCKS_AFTERWARDS)
@@ -166,7 +166,7 @@ class Stage:
 
 @asynccontextmanager
 async def open_stage(directory, *, relayed):
-    """Start four nodes and a relay on one machine, and three replicas on others. Yields when all are well."""
+    """Start four nodes and an optional relay on one host and three replicas on others, and yield the stage."""
     async with AsyncExitStack() as stack:
         hosts = {f"node-{number}": Host.make(f"node-{number}", f"10.77.0.{11 + number}") for number in range(3)}
         everybody = [own_host("nodes", NODES), *hosts.values()]
@@ -198,7 +198,7 @@ async def open_stage(directory, *, relayed):
 
 
 async def _measure(names, times, *, relayed):
-    """Produce each fault this many times. Returns the costs."""
+    """Inject each fault `times` times and return the costs."""
     with TemporaryDirectory(prefix="cmkms-outages-") as directory:
         async with open_stage(Path(directory), relayed=relayed) as stage:
             costs = {}

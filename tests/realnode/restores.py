@@ -1,4 +1,4 @@
-"""A real chain whose replicas are rebooted or restored while it waits for their vote."""
+"""Scenarios that reboot or restore the replicas while a real chain is halted and waiting for their vote."""
 
 import json
 import shutil
@@ -17,7 +17,10 @@ _NOBODY = "http://127.0.0.1:9"
 
 
 class World:
-    """One of four validators signs through three replicas, which poll `rpc`: a name, or a function of the nodes."""
+    """Four validators, one of which signs through three replicas.
+
+    `rpc` selects the endpoint that the replicas poll, either by name or as a function of the nodes.
+    """
 
     def __init__(self, make_node, ended, rpc):
         self.nodes = four_validators(make_node, "forgetful-1")
@@ -35,14 +38,12 @@ class World:
         wait_until(self.first.everybody_voted, _BLOCKS_SECONDS, "every validator votes", self.cluster.logs)
 
     def forget_notes(self):
-        """The machines were switched off, and have lost their memory."""
+        """Simulate a reboot of the hosts by deleting the guards' liveness markers."""
         for data in self.cluster.guard_files().values():
             (Path("/dev/shm") / f"cmkms-{read_watermark(data).nonce.hex()}").unlink(missing_ok=True)  # noqa: S108
 
     def missed(self, blocks=8):
-        """Count the blocks without our vote from now on, for which the signer is at fault, once everything runs
-        again.
-        """
+        """Count how many of the next `blocks` blocks miss our vote through the signer's fault."""
         last = self.nodes[1]
         begin = last.height() + 1
         last.wait_for_height(begin + blocks + 1, _BLOCKS_SECONDS)
@@ -55,7 +56,7 @@ class World:
         return len(absent & self._held())
 
     def _held(self):
-        """Return the heights of votes that were not signed at once. A node that has just caught up is late itself."""
+        """Return the heights that were not signed promptly. A node that is catching up can be late on its own."""
         logs = (self.first.directory / "replicas").rglob("cmkms.log")
         events = [json.loads(line) for log in logs for line in log.read_text().splitlines() if line.startswith("{")]
         return {
@@ -64,7 +65,7 @@ class World:
 
 
 def reboot_while_the_chain_waits(world):
-    """Another validator is down, and the replicas' machines are rebooted. The chain must continue."""
+    """Reboot the replicas' hosts while another validator is down, and check that the chain resumes."""
     world.nodes[3].stop()
     kill_all(world.cluster)
     world.forget_notes()
@@ -75,7 +76,7 @@ def reboot_while_the_chain_waits(world):
 
 
 def restore_while_the_chain_waits(world, tmp_path):
-    """The node and all replicas are restored to an older state, and a sentry shows what was signed."""
+    """Restore the node and all replicas from an old backup, and check that the sentry prevents a double-sign."""
     cluster, node = world.cluster, world.first
     kill_all(cluster)
     node.stop()
@@ -87,7 +88,7 @@ def restore_while_the_chain_waits(world, tmp_path):
     world.nodes[1].wait_for_height(world.nodes[1].height() + 4, _BLOCKS_SECONDS)
     world.nodes[3].stop()
     world.nodes[2].stop()
-    time.sleep(5)  # The chain has stopped, and this key has voted there.
+    time.sleep(5)  # Let the chain halt at a height where this key has voted.
     kill_all(cluster)
     node.kill_9()
     stood = world.nodes[1].height()

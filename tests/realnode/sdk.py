@@ -1,6 +1,6 @@
-"""A real Cosmos SDK chain (`minid/`) with two validators: one with 80 % of the stake that signs by itself, and ours.
+"""Harness for a real Cosmos SDK chain (`minid/`) with two validators: ours, and one with 80% of the stake.
 
-The chain goes on without ours. The other validator's node waits for no signer, so it also serves as the sentry.
+The chain keeps advancing without ours. The other validator signs locally, so its node also serves as the sentry.
 """
 
 import base64
@@ -28,7 +28,7 @@ _STAKE = 10**8
 
 
 class Record(NamedTuple):
-    """What the chain says about a validator."""
+    """A validator's slashing state on the chain."""
 
     missed: int
     is_jailed: bool
@@ -36,7 +36,7 @@ class Record(NamedTuple):
 
 
 class SdkNode:
-    """A node of `minid` with an operator's account. It signs by itself until `use_remote_signer`."""
+    """A `minid` node with an operator account. It signs locally until `use_remote_signer` is called."""
 
     def __init__(self, directory):
         self.directory, self.chain_id = directory, CHAIN_ID
@@ -63,7 +63,7 @@ class SdkNode:
             set_value(self.home / "config" / file, table, key, value)
 
     def use_remote_signer(self):
-        """Move the key out of the node's home, as the cut-over does."""
+        """Move the key out of the node's home and listen for a remote signer, as in a cutover."""
         self.key_file = self.key_file.rename(self.directory / "priv_validator_key.json")
         self.configure("", priv_validator_laddr=self.laddr)
 
@@ -85,7 +85,7 @@ class SdkNode:
         return answer["result"]
 
     def height(self):
-        """Return the newest height that the application has committed; 0 while the node does not answer."""
+        """Return the application's last committed height, or 0 if the node is not responding."""
         try:
             return int(self.ask("abci_info")["response"].get("last_block_height", 0))
         except httpx.TransportError:
@@ -93,7 +93,7 @@ class SdkNode:
 
 
 class SdkChain:
-    """The two nodes, not yet started. `ours` is the one whose key cmkms gets."""
+    """The two nodes, initially stopped. cmkms signs for `ours`."""
 
     def __init__(self, directory, ended):
         self.other, self.ours = nodes = SdkNode(directory / "other"), SdkNode(directory / "ours")
@@ -103,7 +103,7 @@ class SdkChain:
         self.record = cache(self._record)
 
     def create_genesis(self, *gentx_flags, window=30, is_validator=True):
-        """Collect the gentxs. The chain jails a validator that misses over half of `window` blocks, for 15 s."""
+        """Create the genesis. A validator that misses more than half of `window` blocks is jailed for 15 s."""
         other, ours = self.other, self.ours
         genesis, gentxs = other.home / "config" / "genesis.json", other.home / "config" / "gentx"
         for node in (other, ours):
@@ -117,9 +117,9 @@ class SdkChain:
         config = other.home / "config" / "config.toml"
         settings = config.read_text()
         other.run("genesis", "collect-gentxs")
-        config.write_text(settings)  # That command replaces the peers with those of the gentxs.
+        config.write_text(settings)  # `collect-gentxs` overwrites the peer list.
         document = json.loads(genesis.read_text())
-        # `gentx` would have refused a jail of under a minute.
+        # Set this last, because `gentx` rejects a jail duration of less than a minute.
         document["app_state"]["slashing"]["params"] |= {
             "signed_blocks_window": str(window),
             "downtime_jail_duration": "15s",
@@ -139,7 +139,7 @@ class SdkChain:
         wait_until(lambda: self.height() >= height, BLOCKS_SECONDS, f"height {height}", self.other.logs)
 
     def send(self, *words):
-        """Send a transaction from our operator's account, and wait until it has succeeded in a block."""
+        """Send a transaction from our operator account, and wait until it is committed successfully."""
         flags = "--node", self.other.rpc, "--output=json"
         signer = "--from=operator", "--keyring-backend=test", "--chain-id", CHAIN_ID, "--gas=500000", "--yes"
         sent = json.loads(self.ours.run("tx", *words, *signer, *flags))
@@ -159,11 +159,11 @@ class SdkChain:
         return any(signature["validator_address"] == address for signature in signatures)
 
     def is_signing(self, address):
-        """Return whether the last final commit has a precommit by this key."""
+        """Return True if the last final commit includes a precommit from `address`."""
         return (height := self.height()) > 1 and self.has_signed(address, height - 1)
 
     def signing_info(self, height):
-        """Return `query slashing signing-info` for our validator's key at that height, and its staking record."""
+        """Return our validator's `query slashing signing-info` result and staking record at `height`."""
         at = "--height", height, "--node", self.other.rpc, "--output=json"
         validators = json.loads(self.ours.run("query", "grpc", "cosmos.staking.v1beta1", "Validators", *at))
         ours = min(validators["validators"], key=lambda validator: int(validator["tokens"]))
@@ -175,7 +175,7 @@ class SdkChain:
         return Record(int(info["missed_blocks_counter"]), validator["jailed"], info["tombstoned"])
 
     def report_double_sign(self, height):
-        """Submit evidence of two prevotes by our validator's first key, as a second signer would have made them."""
+        """Submit evidence of two conflicting prevotes by our validator's original key."""
         document = json.loads(self.ours.key_file.read_text())
         key = SigningKey(base64.b64decode(document["priv_key"]["value"])[:32])
         validators = self.other.ask("validators", height=str(height))["validators"]

@@ -1,4 +1,4 @@
-"""A validator moves to three replicas while its chain makes no block without it. The chain must go on."""
+"""Migration to three replicas on a chain that halts without this validator and must then resume."""
 
 import json
 
@@ -16,11 +16,11 @@ PROGRAMS = (COMETBFT_0_38, REFERENCE_SIGNER)
 
 _SECONDS = within(30.0)
 _LONG_PAUSES = AT_THE_USUAL_PACE | {"timeout_commit": "4s"}
-"""The old signer is stopped between two blocks, because only it could repeat a vote that it has signed."""
+"""Long enough to stop the old signer between blocks, since only it could repeat a vote that it has signed."""
 
 
 @pytest.mark.parametrize("rpc", ["own", "sentry"])
-def test_the_operator_confirms_the_next_height_unless_a_sentry_shows_it(make_node, tmp_path, ended, rpc):
+def test_activation_needs_confirmation_unless_a_sentry_shows_the_halt(make_node, tmp_path, ended, rpc):
     node, other = validators(make_node, CHAIN, (10, 10), _LONG_PAUSES)
     old = PrivValServer(tmp_path, node)
     ended.callback(old.stop)

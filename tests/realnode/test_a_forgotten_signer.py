@@ -1,4 +1,4 @@
-"""The old signer still runs and serves the node: no key is activated beside it, and the status names it."""
+"""Detection of a previous signer that was left running and is still serving the node."""
 
 import json
 from pathlib import Path
@@ -15,11 +15,11 @@ pytestmark = [pytest.mark.realnode, pytest.mark.timeout(400)]
 PROGRAMS = (COMETBFT_0_38, REFERENCE_SIGNER, TMKMS)
 
 _SECONDS = 150.0
-"""The node's RPC is polled once a minute, and forty blocks come first."""
+"""Allows for 40 blocks and the next RPC poll, which happens once a minute."""
 
 
 @pytest.mark.parametrize("signer", [Tmkms, PrivValServer])
-def test_a_forgotten_signer_is_reported_and_no_key_starts_beside_it(signer, tmp_path, ended):
+def test_running_old_signer_blocks_activation_and_is_reported(signer, tmp_path, ended):
     node, old = lay_out(tmp_path, signer, ended)
     node.start()
     old.start()
@@ -31,7 +31,7 @@ def test_a_forgotten_signer_is_reported_and_no_key_starts_beside_it(signer, tmp_
     replicas.start()
 
     def begin(*words):
-        # It signs above that height only after the replicas have waited long enough for the node.
+        # Pick a height that the chain reaches only after the replicas have waited long enough for the node.
         above = str(node.height() + 40)
         return run_cmkms("cluster", "begin", CHAIN, "--home", replicas.home, "--above", above, "--yes", *words)
 

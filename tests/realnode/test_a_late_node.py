@@ -1,6 +1,6 @@
-"""A validator with few votes beside one with many: its node is late at every height, and votes for nil.
+"""Nil votes from a low-power validator whose node lags behind a dominant one at every height.
 
-The chain counts such a vote as a sign of life, and jails a validator that sends none.
+The chain counts a nil vote as liveness and jails a validator that sends no vote, so these votes must be signed.
 """
 
 import pytest
@@ -15,7 +15,7 @@ _BLOCKS = 20
 _BLOCKS_SECONDS = 120.0
 
 
-def test_the_votes_of_a_late_node_are_signed(make_node, ended, figure):
+def test_votes_of_lagging_node_are_signed(make_node, ended, figure):
     slow = AT_THE_USUAL_PACE | {"peer_gossip_sleep_duration": "100ms"}
     small, large = validators(make_node, "unequal-1", powers=(10, 100), consensus=slow)
     cluster = ended.enter_context(replicas_for(small))
@@ -29,5 +29,5 @@ def test_the_votes_of_a_late_node_are_signed(make_node, ended, figure):
     counts = [flags.count(flag) for flag in (Flag.COMMIT, Flag.NIL, Flag.ABSENT)]
     figure("{} votes for a block, {} for none, {} missed".format(*counts))
     assert '"event":"refused"' not in cluster.logs()
-    # On a busy machine some votes arrive after the chain has gone on.
+    # On a busy machine, some votes arrive after the chain has moved on.
     assert counts[-1] <= _BLOCKS // 4, cluster.logs()

@@ -1,4 +1,4 @@
-"""A validator migrates without a state file while its chain continues: the steps of the README as they are written."""
+"""Migration without a state file on a live chain, using `--above now`."""
 
 import json
 import re
@@ -16,10 +16,10 @@ pytestmark = [pytest.mark.realnode, pytest.mark.timeout(900)]
 PROGRAMS = (COMETBFT_0_38, REFERENCE_SIGNER)
 
 _SECONDS = within(60.0)
-"""The time for thirty blocks by four nodes."""
+"""Time limit for four nodes to produce 30 blocks."""
 
 
-def test_above_now_starts_above_all_signatures_of_the_old_signer(make_node, tmp_path, ended):
+def test_above_now_starts_above_every_signature_of_old_signer(make_node, tmp_path, ended):
     nodes = four_validators(make_node, CHAIN)
     node, old = nodes[0], PrivValServer(tmp_path, nodes[0])
     ended.callback(old.stop)

@@ -1,4 +1,4 @@
-"""A cluster is upgraded with one command per machine, while its node makes blocks."""
+"""Rolling upgrade with `install.sh --upgrade` on each host while a real node produces blocks."""
 
 import os
 import subprocess
@@ -23,14 +23,14 @@ pytestmark = [
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 BEFORE = "3aa9721"
-"""The last commit that had to be installed by hand."""
+"""The last commit that had to be installed manually."""
 HOME = "/var/lib/cmkms"
 SECONDS = 60.0
 
 
 @pytest.fixture
 def archive(tmp_path):
-    """The unpacked archive of this commit."""
+    """The unpacked release archive of the current commit."""
     cache = {"CMKMS_TEST_CACHE": str(REPOSITORY / ".cache")} | os.environ
     subprocess.run([REPOSITORY / "release" / "build.sh", sys.executable, tmp_path / "dist"], check=True, env=cache)
     [built] = (tmp_path / "dist").glob("*.tar.gz")
@@ -40,7 +40,7 @@ def archive(tmp_path):
 
 @pytest.fixture
 def before(tmp_path):
-    """The source of that commit."""
+    """The source tree of `BEFORE`."""
     source = tmp_path / "before"
     source.mkdir()
     unpack(BEFORE, source)
@@ -61,7 +61,7 @@ def install_by_hand(machine, source, home):
     machine.run("systemctl", "enable", "--now", "cmkms")
 
 
-def test_a_rolling_upgrade_costs_no_block(make_node, archive, before, tmp_path, figure):
+def test_chain_keeps_advancing_during_rolling_upgrade(make_node, archive, before, tmp_path, figure):
     node = make_node(COMETBFT_0_38, "chain", transport=Transport.TCP, chain_id="upgraded-1", consensus={})
     names = ("node-0", "node-1", "node-2")
     homes = tmp_path / "homes"

@@ -1,7 +1,7 @@
-"""One of four validators upgrades its replicas and its relay, in either order, from a release with other messages.
+"""Rolling upgrade of the replicas and the relay, in either order, from a release with different messages.
 
-Then it restarts the replicas twice more. It waits only as long as the manual says.
-The guards of that release wait for the reports of other replicas before they sign after a restart.
+One of four validators upgrades and then restarts its replicas twice more, waiting only as long as the manual requires.
+After a restart, the guards of the old release wait for reports from other replicas before they sign.
 """
 
 import subprocess
@@ -30,7 +30,7 @@ SECONDS = 90.0
     [(("relay", *REPLICAS), True), ((*reversed(REPLICAS), "relay"), False)],
     ids=["the relay first, with a sentry", "the relay last, without a sentry"],
 )
-def test_no_vote_is_refused(make_node, ended, tmp_path, figure, order, has_sentry):
+def test_no_vote_is_refused_during_upgrade(make_node, ended, tmp_path, figure, order, has_sentry):
     own, other, *_ = nodes = four_validators(make_node, CHAIN)
     released, homes = command_of(RELEASED, tmp_path), {name: tmp_path / "homes" / name for name in REPLICAS}
     relay, running = Relay(tmp_path / "relay", own.laddr), {}
@@ -65,7 +65,7 @@ def test_no_vote_is_refused(make_node, ended, tmp_path, figure, order, has_sentr
     other.wait_for_height(other.height() + 4, SECONDS)
     wait_until(own.everybody_voted, SECONDS, "the validator votes", logs)
 
-    # On a busy machine a vote may be too late for its block, so the missed blocks are only shown.
+    # A busy machine can delay a vote past its block, so missed blocks are reported but not asserted.
     commits = other.check_commits(first, other.height() - 1)
     missed = [commit.height for commit in commits if commit.flags[own.validator_address()] is not Flag.COMMIT]
     figure(f"{len(commits)} blocks, missed: {missed}")

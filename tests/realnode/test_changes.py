@@ -1,6 +1,6 @@
-"""Interrupted membership changes: the chain of a single validator continues, and nothing is signed twice.
+"""Interrupted membership changes under a real node: the chain keeps advancing without a double-sign.
 
-A guard is lost with its disk, while the replica's identity and key survive, as in practice.
+Each change replaces a guard that was lost with its disk. As is typical, the replica's identity and key survive.
 """
 
 import random
@@ -19,12 +19,12 @@ from tests.support.timeouts import wait_until
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(600)]
 
 _BACK = 30.0
-"""The limit for a restarted replica to be connected to all others."""
+"""Time limit for a restarted replica to reconnect to all peers."""
 
 _INTERRUPTED = 3
 
 _FINISHED = 60.0
-"""The limit for completing an interrupted change, with restarts."""
+"""Time limit for completing an interrupted change, including restarts."""
 
 
 def lose_and_restart(cluster, member):
@@ -35,7 +35,7 @@ def lose_and_restart(cluster, member):
     wait_until(lambda: all_connected(cluster), _BACK, "all are connected", cluster.logs)
 
 
-def test_an_interrupted_change_finishes_and_the_chain_continues(make_chain, figure):
+def test_interrupted_change_completes_and_chain_advances(make_chain, figure):
     chain = make_chain(COMETBFT_0_38, Transport.TCP)
     cluster, rng = chain.cluster, random.Random(1)
     chain.start(height=5)
@@ -56,7 +56,7 @@ def test_an_interrupted_change_finishes_and_the_chain_continues(make_chain, figu
 
 
 def change_until_armed(cluster, member):
-    """Run an operator's command, and repeat it if it was interrupted."""
+    """Retry the membership change until every guard is active."""
     deadline = time.monotonic() + _FINISHED
     while not all_armed(cluster):
         assert time.monotonic() < deadline, cluster.logs()

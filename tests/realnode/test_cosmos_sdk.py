@@ -1,4 +1,4 @@
-"""A validator's life on a real Cosmos SDK chain, and what cmkms reports about it."""
+"""The validator lifecycle on a real Cosmos SDK chain, from genesis to tombstoning, and how cmkms reports it."""
 
 import json
 import re
@@ -24,13 +24,13 @@ pytestmark = [pytest.mark.realnode, pytest.mark.timeout(600)]
 PROGRAMS = (MINID,)
 
 _TOLERANCE = 3
-"""How many blocks a replica's figures may be behind the chain."""
+"""The number of blocks by which a replica's figures may lag behind the chain."""
 _HEALTHY = {"", "node-votes-nil"}
-"""The other validator needs no vote of ours, so on a busy machine our node may see the blocks too late."""
+"""The other validator does not need our vote, so on a busy machine our node may see blocks late and vote nil."""
 
 
 class Validator:
-    """Three replicas for our node, with the other node as their sentry."""
+    """Three replicas that sign for our node and use the other node as their sentry."""
 
     def __init__(self, chain, ended, key_file=None, homes_by=HomesBy.CLUSTER_INIT):
         self.chain = chain
@@ -67,7 +67,7 @@ class Validator:
     def wait_until_signing(self):
         self.wait_for("the validator signs", lambda: self.chain.is_signing(self.address))
 
-    def wait_until_shown(self, field, value=True):  # noqa: FBT002 - it is compared
+    def wait_until_shown(self, field, value=True):  # noqa: FBT002 - a value, not a flag
         self.wait_for(f"{field} is {value}", lambda: (self.status()["on_chain"] or {}).get(field) == value)
 
     def stop_majority(self):
@@ -96,7 +96,7 @@ def signing_validator(chain, ended, *, window=30, **how):
 
 @contextmanager
 def sampled(validator):
-    """Yield a list that grows by the chain's height and the status of each running replica, twice a second."""
+    """Yield a list that collects the chain height and each running replica's status twice a second."""
     samples, done = [], threading.Event()
 
     def sample():
@@ -116,7 +116,7 @@ def sampled(validator):
 
 
 def assert_agreement(chain, samples):
-    """Check that each status shows what the chain's own queries returned at most three blocks earlier."""
+    """Check that each sampled status matches the chain's state from at most three blocks earlier."""
     lags = []
     for height, member, status in samples:
         shown = status["on_chain"]
@@ -129,7 +129,7 @@ def assert_agreement(chain, samples):
 
 
 @pytest.mark.parametrize("homes_by", [HomesBy.CLUSTER_INIT, HomesBy.SHARES], ids=["whole-key", "shares"])
-def test_genesis_validator_signs_with_a_key_that_the_node_never_had(chain, ended, homes_by):
+def test_genesis_validator_signs_with_key_the_node_never_had(chain, ended, homes_by):
     validator = Validator(chain, ended, homes_by=homes_by)
     chain.create_genesis("--pubkey", json.dumps(validator.key["create_validator"]))
     chain.ours.configure("", priv_validator_laddr=chain.ours.laddr)
@@ -143,7 +143,7 @@ def test_genesis_validator_signs_with_a_key_that_the_node_never_had(chain, ended
     assert json.loads(chain.ours.run("comet", "show-validator")) != validator.key["create_validator"]
 
 
-def test_new_validator_joins_a_running_chain_whose_earlier_heights_are_not_counted_as_missed(chain, ended):
+def test_heights_before_a_new_validator_joins_are_not_counted_as_missed(chain, ended):
     validator = Validator(chain, ended)
     chain.create_genesis(is_validator=False)
     chain.ours.configure("", priv_validator_laddr=chain.ours.laddr)
@@ -163,7 +163,7 @@ def test_new_validator_joins_a_running_chain_whose_earlier_heights_are_not_count
     assert (status["heights_missed"] <= 1, status["on_chain"]["window"]) == (True, 30)
 
 
-def test_cut_over_is_advised_only_after_the_old_signer_has_stopped(chain, ended, figure):
+def test_cutover_advice_says_to_stop_the_old_signer_first(chain, ended, figure):
     chain.create_genesis(window=200)
     validator = Validator(chain, ended, chain.ours.key_file)
     chain.start()
@@ -216,7 +216,7 @@ def test_replicas_can_be_restarted_while_the_chain_is_halted_for_an_upgrade(chai
     validator.wait_for("a healthy status", lambda: validator.run("status", "--check").returncode == 0)
 
 
-def test_heights_missed_follows_the_chain_through_an_outage_in_a_long_window(chain, ended, figure):
+def test_heights_missed_tracks_the_chain_through_an_outage(chain, ended, figure):
     validator = signing_validator(chain, ended, window=10_000)
     before = chain.record(chain.height()).missed
     validator.stop_majority()
@@ -235,7 +235,7 @@ def test_heights_missed_follows_the_chain_through_an_outage_in_a_long_window(cha
     assert all(abs(count - missed) <= _TOLERANCE for count in counted)
 
 
-def test_replica_restored_without_its_guard_does_not_take_its_cluster_for_the_old_signer(chain, ended):
+def test_replica_without_its_guard_does_not_mistake_its_cluster_for_the_old_signer(chain, ended):
     validator = signing_validator(chain, ended)
     validator.cluster.terminate("node-0")
     home = validator.cluster.homes["node-0"]
@@ -254,7 +254,7 @@ def test_replica_restored_without_its_guard_does_not_take_its_cluster_for_the_ol
 
 
 @pytest.mark.parametrize("homes_by", [HomesBy.CLUSTER_INIT, HomesBy.SHARES], ids=["whole-key", "shares"])
-def test_status_agrees_with_the_chain_from_an_outage_to_a_tombstone(chain, ended, figure, homes_by):
+def test_status_matches_chain_through_outage_jail_rotation_and_tombstone(chain, ended, figure, homes_by):
     validator = signing_validator(chain, ended, homes_by=homes_by)
     signed_with_first_key = chain.height() - 1
     with sampled(validator) as samples:

@@ -1,4 +1,4 @@
-"""A real gno.land node, the only validator of its chain, hands its key and state over to three replicas."""
+"""Migration of a real gno.land node, the sole validator of its chain, to three replicas."""
 
 import json
 import subprocess
@@ -24,7 +24,7 @@ _BLOCKS_SECONDS = 120.0
 
 
 class GnoNode:
-    """It creates its genesis at the first start, and signs by itself until `listen_for`."""
+    """A gno.land node that creates its genesis on first start and signs locally until `listen_for` is called."""
 
     def __init__(self, directory):
         executable, data = binary(GNOLAND), directory / "data"
@@ -66,7 +66,7 @@ class GnoNode:
 
 
 @pytest.mark.parametrize("through_relay", [False, True], ids=["tcp", "relay"])
-def test_gno_node_accepts_the_votes_of_three_replicas_through_a_failover(tmp_path, ended, through_relay, figure):
+def test_gno_node_keeps_signing_through_failover(tmp_path, ended, through_relay, figure):
     try:
         node = GnoNode(tmp_path)
     except Unavailable as reason:

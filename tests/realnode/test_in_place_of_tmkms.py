@@ -1,7 +1,7 @@
-"""cmkms replaces KIRA's tmkms, with the files of configs/kira-sekin and the steps of their README.
+"""Migration from KIRA's tmkms, using the files in configs/kira-sekin and the steps in their README.
 
-tmkms, the node and WireGuard are real, and only the container engine is missing: Compose's own library reads the files,
-and each service runs with the commands, file system, network and volumes that they describe.
+tmkms, the node and WireGuard are real; only the container engine is emulated. Compose's own library parses the files,
+and each service runs with the command, file system, network and volumes that they specify.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ FILES = REPOSITORY / "configs" / "kira-sekin"
 
 
 class ComposeLibrary(Program):
-    """Docker Compose's library for its files. The program prints the result as JSON."""
+    """The compose-go command, which resolves Compose files and prints the result as JSON."""
 
     @property
     def install(self):
@@ -34,7 +34,7 @@ class ComposeLibrary(Program):
 
 COMPOSE = ComposeLibrary("cmd", "v2.9.0")
 PROGRAMS = (COMETBFT_0_38, COMPOSE, TMKMS)
-"""Builds everything before the first test. tmkms takes a quarter of an hour, once."""
+"""Binaries to build before the first test. The first build of tmkms takes about 15 minutes."""
 
 pytestmark = [
     pytest.mark.realnode,
@@ -42,7 +42,7 @@ pytestmark = [
     pytest.mark.skipif(bool(why_none() or why_not_here()), reason=why_none() or why_not_here()),
 ]
 
-# The files for `docker compose`: before the migration, beside sekaid, and after a replica has moved.
+# The Compose files in use before the migration, with all replicas next to sekaid, and after a replica has moved.
 OLD = ("dev-compose.yml",)
 BESIDE = ("dev-compose.yml", "tmkms/cmkms.yaml")
 MOVED = ("dev-compose.yml", "tmkms/validator.yaml")
@@ -52,10 +52,10 @@ SEKAI = "10.1.0.3"
 REPLICAS = ("10.1.0.20", "10.1.0.22", "10.1.0.23")
 TUNNELS = ("10.1.0.32", "10.1.0.33")
 
-# The limit for starting a container and for new blocks (s).
+# Time limit for starting a container or producing new blocks.
 _SECONDS = 90.0
 
-# The replaced service and its configuration, from KIRA's guide. The program is installed separately.
+# The tmkms service and its configuration, from KIRA's guide. The binary is mounted separately.
 DEV_COMPOSE = """
 services:
   tmkms:
@@ -97,7 +97,7 @@ Container = subprocess.Popen[str]
 
 
 class Sekaid(Node):
-    """A node that waits for its signer as sekaid does. It is the only validator of its chain."""
+    """A sole validator that listens for its signer on the same address as sekaid."""
 
     laddr = "tcp://0.0.0.0:26659"
 
@@ -108,7 +108,7 @@ class Sekaid(Node):
 
 
 class Sekin:
-    """The folder `sekin/`, and what `docker compose` does there."""
+    """The `sekin/` directory, with an emulation of `docker compose`."""
 
     def __init__(self, folder, image, ended):
         self.folder, self.tmkms = folder, folder / "tmkms"
@@ -122,7 +122,7 @@ class Sekin:
             shutil.copy(path, self.tmkms)
 
     def up(self, files, name, machine):
-        """Do `docker compose up -d NAME` on that machine."""
+        """Emulate `docker compose up -d NAME` on `machine`."""
         service = self._service(files, name)
         for key, value in service.get("sysctls", {}).items():
             subprocess.run(inside(machine, "sysctl", "-qw", f"{key}={value}"), check=True)
@@ -130,12 +130,12 @@ class Sekin:
             return self._start(service, log, inside(machine))
 
     def run(self, name, *arguments):
-        """Do `docker compose run --rm NAME`; return its output."""
+        """Emulate `docker compose run --rm NAME` and return its output."""
         service = self._service(BESIDE, name)
         return self._finish(service | {"command": list(arguments)})
 
     def execute(self, name, *command):
-        """Do `docker compose exec NAME COMMAND` in a replica beside sekaid."""
+        """Emulate `docker compose exec NAME COMMAND` for a replica on sekaid's host."""
         return self._finish(self._service(BESIDE, name) | {"entrypoint": list(command)})
 
     def _finish(self, service):
@@ -146,7 +146,7 @@ class Sekin:
         return said
 
     def _service(self, files, name):
-        """Return the configuration that Compose computes for a service."""
+        """Return a service's configuration as resolved by Compose."""
         paths = [self.folder / file for file in files]
         argv = [str(binary(COMPOSE)), "-format", "json", *map(str, paths)]
         done = subprocess.run(argv, cwd=paths[0].parent, check=True, capture_output=True, text=True)
@@ -158,7 +158,7 @@ class Sekin:
         if service.get("image") == "cmkms-wireguard":
             image = tunnel_image(image)
             volumes = self._with_files_copied(volumes) | {"/var/run": Path(tempfile.mkdtemp(dir=self.folder))}
-            # If the kernel has no WireGuard, a background process replaces it, and ends with this one.
+            # Without kernel WireGuard, a userspace daemon is started. The PID namespace kills it on exit.
             where, seconds = [*where, "unshare", "--pid", "--fork", "--kill-child"], 0.0
         volumes["/etc/hosts"] = self.folder / "hosts"
         for target, source in volumes.items():
@@ -179,7 +179,7 @@ class Sekin:
         return container
 
     def _with_files_copied(self, volumes):
-        """Mount folders with copies of the files, since the machine's own /etc has no file to mount them on."""
+        """Copy the files into directories and mount those, since the host's /etc has no matching mount points."""
         folders = {str(Path(target).parent): Path(tempfile.mkdtemp(dir=self.folder)) for target in volumes}
         for target, source in volumes.items():
             shutil.copy(source, folders[str(Path(target).parent)] / Path(target).name)
@@ -187,14 +187,14 @@ class Sekin:
 
 
 def tunnel_image(image):
-    """Do the steps of wireguard.Dockerfile with the Debian packages of this machine."""
+    """Emulate the image of wireguard.Dockerfile with this machine's Debian packages."""
     steps = parse((FILES / "wireguard.Dockerfile").read_text())
     command = next(step.argument for step in steps if step.keyword == "CMD")
     return Stage("", image.root, {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}, command=json.loads(command))
 
 
 def stop(container, seconds=10.0):
-    """Stop a container, which gets this many seconds to end by itself."""
+    """Stop a container, killing it after a grace period of `seconds`."""
     container.terminate()
     try:
         container.wait(seconds)
@@ -205,24 +205,24 @@ def stop(container, seconds=10.0):
 
 @pytest.fixture(scope="module")
 def image(tmp_path_factory):
-    """Do the steps of `docker build -t cmkms .`."""
+    """The emulated result of `docker build -t cmkms .`."""
     return build(REPOSITORY / "Dockerfile", tmp_path_factory.mktemp("image"))
 
 
 @dataclass
 class TakenOver:
-    """Three replicas sign beside sekaid in the place of tmkms."""
+    """The state after the migration: three replicas on sekaid's host have replaced tmkms."""
 
     sekin: Sekin
     node: Node
     hosts: list[int]
-    """The replicas' machines, then those for tunnels."""
+    """The replicas' network namespaces, followed by those for the tunnels."""
     replicas: list[Container]
 
 
 @pytest.fixture
 def taken_over(tmp_path, image, ended):
-    """Let tmkms sign, and then cmkms: "From tmkms to three replicas"."""
+    """Sign with tmkms, then migrate to three replicas as the README describes."""
     try:
         sekin = Sekin(tmp_path / "sekin", image, ended)
         sekai, *hosts = ended.enter_context(machines((SEKAI, *REPLICAS, *TUNNELS)))
@@ -241,8 +241,8 @@ def taken_over(tmp_path, image, ended):
     node.wait_for_height(2, _SECONDS)
 
     assert node.validator_address() in sekin.run("import")
-    # Just after a block, because a vote that tmkms has signed and not answered is lost, and there is no other
-    # validator.
+    # Stop tmkms right after a block. A vote that it had signed but not delivered would be lost, which would halt this
+    # single-validator chain.
     node.wait_for_height(node.height() + 1, _SECONDS)
     stop(old)
     last = node.height()
@@ -254,7 +254,7 @@ def taken_over(tmp_path, image, ended):
     return TakenOver(sekin, node, hosts, replicas)
 
 
-def test_tmkms_continues_after_three_replicas(taken_over, tmp_path):
+def test_migration_back_to_tmkms_resumes_signing(taken_over, tmp_path):
     sekin, node = taken_over.sekin, taken_over.node
     node.wait_for_height(node.height() + 1, _SECONDS)
     node.stop()
@@ -272,7 +272,7 @@ def test_tmkms_continues_after_three_replicas(taken_over, tmp_path):
 
 
 @pytest.mark.skipif(shutil.which("wg-quick") is None, reason="needs Debian's wireguard-tools and wireguard-go")
-def test_replicas_on_separate_machines_sign_through_their_tunnels(taken_over, ended):
+def test_replicas_on_separate_hosts_sign_through_wireguard(taken_over, ended):
     sekin, node = taken_over.sekin, taken_over.node
     subprocess.run(["sh", sekin.tmkms / "tunnel.sh", "192.0.2.1"], check=True)
     for number, name in ((1, "tmkms-2"), (2, "tmkms-3")):
@@ -280,7 +280,7 @@ def test_replicas_on_separate_machines_sign_through_their_tunnels(taken_over, en
         subprocess.run(inside(taken_over.hosts[number], "ip", "link", "delete", "eth0"), check=True)
         home = sekin.folder / f"signer-{number}"
         (sekin.tmkms / "state" / name).rename(home)
-        # Without an engine no port is published, so connect to the container.
+        # No ports are published without an engine, so connect to the container's port directly.
         config = home / "tunnel.conf"
         config.write_text(config.read_text().replace(f":5182{number + 1}", ":51820"))
         tunnel = taken_over.hosts[number + 2]
@@ -297,7 +297,7 @@ def test_replicas_on_separate_machines_sign_through_their_tunnels(taken_over, en
 
 
 def connect(machine, other, address):
-    """Give another machine an address in the network of the first."""
+    """Attach `other` to the network of `machine` with the given address."""
     for where, *words in (
         (machine, "link", "add", "cable", "type", "veth", "peer", "internet", "netns", str(other)),
         (machine, "link", "set", "cable", "master", "switch", "up"),

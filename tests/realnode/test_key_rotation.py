@@ -1,7 +1,8 @@
-"""A validator of four replaces its consensus key while it signs: no block misses its precommit.
+"""Consensus key rotation on a live four-validator chain, without missing a precommit.
 
-The application takes changes of validators as transactions. On a chain of the Cosmos SDK, MsgRotateConsPubKey leads to
-the same two updates in one block: the old key loses its power, and the new one gets it (x/staking/keeper/rotation.go).
+The test application accepts validator updates as transactions. On a Cosmos SDK chain, `MsgRotateConsPubKey` produces
+the same two updates in one block, moving the voting power from the old key to the new one
+(x/staking/keeper/rotation.go).
 """
 
 import base64
@@ -28,17 +29,17 @@ PROGRAMS = (COMETBFT_0_38, COMETBFT_0_40)
 _CHAIN = "key-rotation"
 _BLOCKS_SECONDS = 90.0
 _RETIRED_AFTER = 22
-"""Blocks after which all three replicas have retired the old key."""
+"""The number of blocks after which all three replicas have retired the old key."""
 
 
 class Validators:
-    """A chain on which one validator has these keys, one after the other. `other`: the node of another one."""
+    """A chain on which one validator uses `keys` in succession. `other` is another validator's node."""
 
     def __init__(self, other, keys, addresses):
         self.other, self.keys, self.addresses, self.begun = other, keys, addresses, 0
 
     def register(self):
-        """Let the newest key replace the one before; returns the height at which that was decided."""
+        """Replace the previous key with the newest in the validator set, and return the height of the update."""
         before = self.other.height()
         self.other.wait_for_height(before + 1, _BLOCKS_SECONDS)
         for key, power in ((self.keys[-1], 10), (self.keys[-2], 0)):
@@ -55,7 +56,7 @@ class Validators:
         ]
 
     def signed(self):
-        """Which of the keys signed each block since the start."""
+        """Return the addresses of the keys that signed each block since `begun`."""
         commits = self.other.check_commits(self.begun + 1, self.other.height() - 1)
         return {
             commit.height: [one for one in self.addresses if commit.flags.get(one) is Flag.COMMIT] for commit in commits
@@ -63,7 +64,7 @@ class Validators:
 
 
 class Rotating(Validators):
-    """Four validators; three replicas sign for the first one."""
+    """Four validators, the first of which signs through three replicas."""
 
     def __init__(self, make_node, ended, *, relay_in=None, homes_by=HomesBy.INIT, **how):
         self.nodes = four_validators(make_node, _CHAIN, **how)
@@ -77,7 +78,7 @@ class Rotating(Validators):
             ended.callback(self.relay.kill_9)
             self.relay.start()
         self.manner = lambda _path, body: body
-        """What the node's RPC makes of its answers, as the replicas see them."""
+        """A hook that can alter the node's RPC responses before the replicas see them."""
         rpc = ended.enter_context(httpx.Client(base_url=self.own.rpc, timeout=5))
 
         def answer(_method, path, _data):
@@ -100,7 +101,7 @@ class Rotating(Validators):
         self.begun = self.own.height()
 
     def make_key(self, member="node-0", *options):
-        """Run the command that the manual names, on one replica."""
+        """Run `cmkms key rotate` on one replica and record the new key."""
         home = str(self.cluster.homes[member])
         made = json.loads(run_cmkms("key", "rotate", "--home", home, "--output", "json", "--yes", *options))
         self.keys.append(base64.b64decode(made["pub_key"]["key"]))
@@ -117,7 +118,7 @@ def _shown(home):
 
 
 @pytest.mark.parametrize("killed", [False, True], ids=["all-replicas", "the-serving-one-is-killed"])
-def test_no_precommit_is_missed(make_node, ended, killed, figure):
+def test_rotation_misses_no_precommit(make_node, ended, killed, figure):
     chain = Rotating(make_node, ended)
     chain.start()
     chain.make_key()
@@ -139,8 +140,8 @@ def test_no_precommit_is_missed(make_node, ended, killed, figure):
         assert _shown(home)["rotation"] == ""
 
 
-def test_the_new_key_may_be_in_shares_and_so_is_its_successor(make_node, ended, figure):
-    # Shares go only to machines whose fingerprints are in the peer list.
+def test_rotation_to_shares_carries_over_to_the_next_key(make_node, ended, figure):
+    # Shares are dealt only to replicas whose fingerprints are in the peer list.
     chain = Rotating(make_node, ended, homes_by=HomesBy.CLUSTER_INIT)
     chain.start()
     changes = []
@@ -159,8 +160,8 @@ def test_the_new_key_may_be_in_shares_and_so_is_its_successor(make_node, ended, 
 
 
 @pytest.mark.parametrize(("fault", "most"), [("silent", 7), ("lying", 4)])
-def test_an_rpc_that_fails_at_the_change_costs_votes_and_no_more(make_node, ended, figure, fault, most):
-    """A silent RPC costs one height for the wrong key, and the new key's first vote then waits 3 s for it."""
+def test_rpc_failure_during_rotation_costs_only_a_few_votes(make_node, ended, figure, fault, most):
+    """With an unresponsive RPC, one height uses the wrong key, and the new key's first vote then waits 3 s."""
     chain = Rotating(make_node, ended)
     chain.start()
     chain.make_key()
@@ -181,7 +182,7 @@ def test_an_rpc_that_fails_at_the_change_costs_votes_and_no_more(make_node, ende
 
 
 @pytest.mark.slow
-def test_a_node_that_restarts_at_the_change_votes_with_the_new_key(make_node, ended, figure):
+def test_node_restarted_during_rotation_votes_with_new_key(make_node, ended, figure):
     chain = Rotating(make_node, ended)
     chain.start()
     chain.make_key()
@@ -196,7 +197,7 @@ def test_a_node_that_restarts_at_the_change_votes_with_the_new_key(make_node, en
     assert max(missed, default=0) < changed + 10, chain.cluster.logs()
 
 
-def test_a_relay_passes_on_the_new_key_which_its_settings_do_not_have(make_node, ended, tmp_path, figure):
+def test_relay_accepts_new_key_that_is_not_in_its_config(make_node, ended, tmp_path, figure):
     chain = Rotating(make_node, ended, relay_in=tmp_path / "relay")
     chain.start()
     chain.make_key()
@@ -211,7 +212,7 @@ def test_a_relay_passes_on_the_new_key_which_its_settings_do_not_have(make_node,
     wait_until(chain.own.everybody_voted, _BLOCKS_SECONDS, "the restarted relay knows the key", chain.relay.logs)
 
 
-def test_a_node_at_noise_knows_its_replicas_by_the_same_id_afterwards(make_node, ended, figure):
+def test_noise_id_is_unchanged_by_rotation(make_node, ended, figure):
     chain = Rotating(make_node, ended, program=COMETBFT_0_40, transport=Transport.NOISE)
     home = chain.cluster.homes["node-0"]
     chain.own.admit(json.loads(run_cmkms("key", "show", "--home", str(home), "--output", "json"))["noise_id"])
@@ -230,8 +231,8 @@ def test_a_node_at_noise_knows_its_replicas_by_the_same_id_afterwards(make_node,
     wait_until(chain.own.everybody_voted, _BLOCKS_SECONDS, "the node takes the replicas again", chain.cluster.logs)
 
 
-def test_a_validator_leaves_another_signer_by_a_new_key(make_node, ended, figure):
-    """The old key stays where it is. The replicas have the new key, at another node that does not vote yet."""
+def test_migration_from_another_signer_by_key_rotation(make_node, ended, figure):
+    """The old key stays where it is. The replicas hold the new key and serve a second, not yet voting node."""
     nodes = four_validators(make_node, _CHAIN, keeps_its_key=True)
     second = make_node(COMETBFT_0_38, "second", transport=Transport.TCP, chain_id=_CHAIN, consensus=AT_THE_USUAL_PACE)
     second.join(nodes[0].genesis(), nodes)
@@ -253,7 +254,7 @@ def test_a_validator_leaves_another_signer_by_a_new_key(make_node, ended, figure
 
 
 @pytest.mark.parametrize("name", [_CHAIN, f"{_CHAIN}#2"], ids=["chain-id", "key-id"])
-def test_a_new_machine_joins_with_the_new_key(make_node, ended, tmp_path, name):
+def test_new_host_joins_with_rotated_key(make_node, ended, tmp_path, name):
     chain = Rotating(make_node, ended)
     chain.start()
     chain.make_key()
@@ -275,7 +276,7 @@ def test_a_new_machine_joins_with_the_new_key(make_node, ended, tmp_path, name):
 
 
 @pytest.mark.slow
-def test_five_rotations_in_a_row_under_kills_miss_nothing(make_node, ended, figure):
+def test_five_consecutive_rotations_with_kills_miss_no_block(make_node, ended, figure):
     chain = Rotating(make_node, ended)
     chain.start()
     changes = []

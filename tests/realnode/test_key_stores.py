@@ -1,4 +1,4 @@
-"""A real node's key moves from store to store. All three replicas are restarted each time, and sign from there."""
+"""Moving a real validator's key through every key store, restarting all three replicas after each move."""
 
 import base64
 import json
@@ -16,7 +16,7 @@ SECRET = "a-s3cret-of-the-store"
 
 
 @pytest.mark.timeout(600)
-def test_each_store_signs_during_a_restart_of_all_replicas(make_chain, tmp_path, monkeypatch, figure):
+def test_every_store_signs_after_all_replicas_restart(make_chain, tmp_path, monkeypatch, figure):
     with closing(OpenBao()) as vault, closing(InfisicalStandIn()) as infisical:
         vault.allow({"secret/data/validator": ["create", "read"], **vault.mount_transit()})
         vault.add_role("cmkms", SECRET)
@@ -51,7 +51,7 @@ pin = "{SECRET}"
         places = ("encrypted-file:priv/key", "vault:secret/validator", "infisical:validator", "pkcs11:validator")
         for place in (*places, "vault-transit:validator"):
             if place == "vault-transit:validator":
-                # A device does not return its key, so it is imported from the backup.
+                # A key cannot be exported from an HSM, so restore it from the backup first.
                 for home in homes(cluster):
                     put_back(home, key)
             for member, home in zip(cluster.members, homes(cluster), strict=True):
@@ -68,7 +68,7 @@ pin = "{SECRET}"
 
 
 def put_back(home, key):
-    """Move the key of this home back into a file."""
+    """Restore the key file and remove the key reference from the configuration."""
     file, config = home / "priv" / "priv_validator_key.json", home / "config.toml"
     file.write_text(key)
     file.chmod(0o600)
@@ -81,7 +81,7 @@ def homes(cluster):
 
 
 def secrets_of(key_file):
-    """Return a private key in every form in which it might be written."""
+    """Return the encodings in which a private key might appear in a log."""
     value = json.loads(key_file)["priv_key"]["value"]
     seed = base64.b64decode(value)[:32]
     return [value[:40], seed.hex(), seed.hex().upper(), repr(seed)[2:20]]

@@ -1,6 +1,6 @@
-"""One validator of four at normal speed, whose leader is killed every five blocks, misses almost no block.
+"""Failover on a real four-validator chain: killing the leader every five blocks costs almost no blocks.
 
-The chain would continue without it, so the test counts the precommits that are missing in the blocks.
+The chain would advance without this validator, so the test counts its missing precommits.
 """
 
 import json
@@ -18,36 +18,35 @@ from tests.support.timeouts import wait_until
 
 pytestmark = pytest.mark.realnode
 
-# The limit for new blocks without faults (s).
+# Time limit for new blocks without faults.
 _BLOCKS_SECONDS = 90.0
 
-# The limit for a killed replica to join the cluster again (s).
+# Time limit for a killed replica to rejoin the cluster.
 _BACK = 30.0
 
-# Evidence appears in a block within this time (s).
 _BLOCKS_BETWEEN_KILLS = 5
 
-# A validator is jailed if it misses half of all precommits, on most chains.
+# The tolerated fraction of missed precommits. Most chains jail a validator only when it misses half.
 _MISSED = 0.02
 
 _LONG = 300
 
-# In a short run, one vote that a busy machine delays counts too much: the run continues, to this height at most.
+# One vote delayed by a busy machine would fail a short run, so such a run is extended up to this height.
 _SHARE_TOLD_AT = 100
 
 RESULT = Path(__file__).parents[2] / "docs" / "proof" / "precommits.json"
-"""The result of the long run."""
+"""The file that receives the result of the long run."""
 
 
 @pytest.fixture
 def nodes(make_node):
-    """Four validators: the first signs through cmkms."""
+    """Four validators, the first of which signs through cmkms."""
     return four_validators(make_node, f"usual-{COMETBFT_0_38.tag}")
 
 
 @pytest.fixture
 def cluster(nodes, ended):
-    """Three replicas that sign for the first one. Yields when all nodes run and have voted."""
+    """Three replicas that sign for the first validator, ready once every node is running and has voted."""
     cluster = ended.enter_context(replicas_for(nodes[0]))
     cluster.start_all()
     cluster.wait_ready(READY_SECONDS)
@@ -65,11 +64,11 @@ def cluster(nodes, ended):
     ],
     ids=lambda blocks: f"{blocks}-blocks",
 )
-def test_hardly_a_precommit_is_missed(nodes, cluster, blocks, figure):
+def test_leader_kills_cost_under_two_percent_of_precommits(nodes, cluster, blocks, figure):
     first, complete_at = nodes[0], nodes[0].height()
 
     def missed():
-        """Return the heights without our precommit, since all have voted."""
+        """Return the heights without our precommit, counting from the first complete commit."""
         ours, commits = first.validator_address(), first.check_commits(complete_at + 1, first.height() - 1)
         return [commit.height for commit in commits if commit.flags[ours] is not Flag.COMMIT]
 

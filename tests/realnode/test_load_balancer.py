@@ -1,4 +1,4 @@
-"""`rpc` names nginx, which balances between the validator's own node and a sentry."""
+"""Guard verification when `rpc` points to an nginx load balancer in front of the validator's node and a sentry."""
 
 import shutil
 
@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.realnode, pytest.mark.timeout(400)]
 
 
 def nginx(directory, nodes, ended):
-    """Start a load balancer for the RPC of these nodes, and return its URL."""
+    """Start a load balancer for the nodes' RPC endpoints and return its URL."""
     if (program := shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")) is None:
         pytest.skip("nginx is not installed: apt-get install nginx-light")
     address = f"127.0.0.1:{free_port()}"

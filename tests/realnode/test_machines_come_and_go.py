@@ -1,4 +1,4 @@
-"""Machines are added, replaced and removed with the commands of docs/OPERATING.md, under a real node."""
+"""Membership changes under a real node: adding, replacing and removing hosts as in docs/OPERATING.md."""
 
 import os
 import re
@@ -24,24 +24,24 @@ PAGE = (Path(__file__).parents[2] / "docs" / "OPERATING.md").read_text()
 NODE = "10.0.0.20"
 CHAIN = "testnet-1"
 RELEASED = "5953896"
-"""The last release that changed its members without elections."""
+"""The last release that changed membership without elections."""
 BLOCKS_SECONDS = within(60)
 
 
 def on_the_page(word):
-    """Return the commands of the code block that contains this text."""
+    """Return the manual's shell code block that contains `word`."""
     return next(block for block in re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL) if word in block)
 
 
 class Hosts:
-    """A host with a home that runs one replica."""
+    """A set of hosts, each with a home directory and one replica."""
 
     def __init__(self, folder, machines, key_file):
         self._folder, self._machines, self._running = folder, machines, {}
         shutil.copy(key_file, folder / key_file.name)
 
     def type(self, name, commands):
-        """Run commands in a shell on this host, with its home. Returns their output."""
+        """Run shell commands from the manual against a host's home and return their output."""
         replaced = {"/var/lib/cmkms": str(self.home(name)), "sudo systemctl enable --now cmkms": "", "-o cmkms ": ""}
         for word, here in (replaced | {"sudo -u cmkms ": "", "sudo ": ""}).items():
             commands = commands.replace(word, here)
@@ -57,14 +57,14 @@ class Hosts:
         return self._folder / name
 
     def start(self, name, *flags, source=None):
-        """Start its replica, from this release or from the source of another one."""
+        """Start a host's replica from this checkout, or from the tree at `source`."""
         release = () if source is None else ("env", f"PYTHONPATH={source}")
         command = (*release, sys.executable, "-m", "cmkms", "start", "--home", str(self.home(name)), "--allow-unsafe")
         self._running[name] = Child(inside(self._machines[name], *command, *flags), self._folder / f"{name}.log")
         self._running[name].start()
 
     def upgrade(self, name):
-        """Restart it with this release, and wait until all replicas are well."""
+        """Restart a replica with this checkout and wait until all replicas are ready."""
         self._running[name].stop()
         self.start(name)
         self.type(name, "cmkms cluster wait --all --home /var/lib/cmkms")
@@ -75,12 +75,12 @@ class Hosts:
 
     @staticmethod
     def init(name):
-        """Run the commands of the page that create a home with this name and address."""
+        """Return the manual's commands for creating a home, adapted to this host's name and address."""
         address = f"10.0.0.{10 + int(name.rpartition('-')[2])}"
         return on_the_page("cmkms init").replace("kms-2", name).replace("10.0.0.12", address)
 
     def make(self, name):
-        """Add a new machine by the page. Returns what its `init` says to type at a member."""
+        """Set up and start a new host, and return the peer line that `init` prints for `cluster add`."""
         said = self.type(name, self.init(name))
         self.start(name)
         return re.search(r"cmkms cluster add (\S+)", said)[1]
@@ -94,7 +94,7 @@ class Hosts:
 
 @pytest.fixture
 def hosts(tmp_path, make_node):
-    """A node, on whose machine this thread runs meanwhile, and five other machines."""
+    """A node and five other hosts. The test's thread runs in the node's network namespace."""
     names = [f"kms-{number}" for number in range(5)]
     with machines((NODE, *(f"10.0.0.{10 + number}" for number in range(5)))) as (at, *others), on(at):
         node = make_node(
@@ -109,7 +109,7 @@ def hosts(tmp_path, make_node):
             node.close()
 
 
-def test_the_chain_continues_through_each_row_of_the_table(hosts, figure):
+def test_chain_advances_through_every_documented_membership_change(hosts, figure):
     node, there = hosts
     there.type("kms-0", there.init("kms-0").replace("--peer kms-0=10.0.0.10:9430", "", 1))
     there.start("kms-0", "--never-signed", CHAIN)
@@ -147,7 +147,7 @@ def test_the_chain_continues_through_each_row_of_the_table(hosts, figure):
     figure(f"{len(commits)} commits verified, {sum(commit.round > 0 for commit in commits)} of them in a later round")
 
 
-def test_an_upgrade_from_the_release_before_and_then_a_lost_machine_cost_no_round(tmp_path, hosts, figure):
+def test_upgrade_followed_by_host_replacement_costs_no_round(tmp_path, hosts, figure):
     node, there = hosts
     source = tmp_path / "released"
     source.mkdir()
@@ -183,7 +183,7 @@ def test_an_upgrade_from_the_release_before_and_then_a_lost_machine_cost_no_roun
 
 
 def longest_pause(node, step):
-    """Do this while the chain continues, and wait for a few more blocks. Returns the longest pause between two."""
+    """Run `step`, wait for a few more blocks, and return the longest gap between two blocks."""
     pauses, done = [], threading.Event()
 
     def watch():

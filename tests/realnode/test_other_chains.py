@@ -1,4 +1,4 @@
-"""Chains with unusual settings: other keys, another fork of CometBFT, and `noise://`."""
+"""Less common chain setups: secp256k1 keys, CometBFT 1.0 and the `noise://` transport."""
 
 from pathlib import Path
 
@@ -22,7 +22,7 @@ _AFTER_A_CRASH = 20.0
 
 
 def goes_on_without_its_holder(chain):
-    """Blocks are made, also after the leader was killed."""
+    """Check that the chain advances before and after the leader is killed, and return a summary."""
     chain.grow(10)
     chain.cluster.kill(chain.holder())
     pause = chain.grow(10, _AFTER_A_CRASH)
@@ -30,7 +30,7 @@ def goes_on_without_its_holder(chain):
 
 
 @pytest.mark.parametrize("program", [COMETBFT_0_38, COMETBFT_0_40], ids=str)
-def test_validators_with_secp256k1_keys(make_chain, program, figure):
+def test_secp256k1_validator_survives_failover(make_chain, program, figure):
     chain = make_chain(program, Transport.TCP, key=SECP256K1)
     chain.start()
     replica = chain.cluster.replica("node-0")
@@ -40,15 +40,15 @@ def test_validators_with_secp256k1_keys(make_chain, program, figure):
 
 
 @pytest.mark.parametrize("key", [None, SECP256K1], ids=["ed25519", "secp256k1"])
-def test_a_node_of_comet_1(make_chain, key, figure):
-    """Injective's fork, with other names of answers and settings."""
+def test_cometbft_1_validator_survives_failover(make_chain, key, figure):
+    """This is Injective's fork, in which responses and settings have different names."""
     chain = make_chain(COMETBFT_1, Transport.TCP, key=key)
     chain.start()
     figure(goes_on_without_its_holder(chain))
 
 
 @pytest.mark.parametrize("homes_by", [HomesBy.INIT, HomesBy.SHARES])
-def test_a_noise_node_accepts_only_the_replicas(make_chain, homes_by, figure):
+def test_noise_validator_survives_failover(make_chain, homes_by, figure):
     chain = make_chain(COMETBFT_0_40, Transport.NOISE, homes_by=homes_by)
     chain.start()
     figure(goes_on_without_its_holder(chain))
@@ -68,7 +68,7 @@ def test_a_noise_node_accepts_only_the_replicas(make_chain, homes_by, figure):
     ],
     ids=["not admitted", "another node", "tcp at noise", "noise at tcp"],
 )
-def test_a_mismatch_of_node_and_replica_is_named(make_node, ended, transport, address, said):
+def test_transport_or_identity_mismatch_is_reported(make_node, ended, transport, address, said):
     node = make_node(COMETBFT_0_40, "node", transport=transport, chain_id="noise-1")
     if transport is Transport.NOISE:
         node.admit(STRANGER)

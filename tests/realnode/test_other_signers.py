@@ -1,7 +1,7 @@
-"""A validator's key moves from each signer that people come from to three replicas, and back.
+"""Migration from tmkms, priv_val_server and a node's local key to three replicas, and back.
 
-The node is the only validator of its chain, so the present signer has signed every block. It is stopped just after a
-block: during a vote, it might never get its answer from a signer that does not store signatures.
+The node is the sole validator, so every block proves that the current signer works. The node is stopped right after a
+block, because a signer that does not store signatures could not repeat an interrupted vote.
 """
 
 import json
@@ -25,11 +25,11 @@ from tests.support.binaries import COMETBFT_0_38, REFERENCE_SIGNER, TMKMS, Unava
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(400)]
 
 PROGRAMS = (COMETBFT_0_38, REFERENCE_SIGNER, TMKMS)
-"""Builds everything before the first test. tmkms takes a quarter of an hour, once."""
+"""Binaries to build before the first test. The first build of tmkms takes about 15 minutes."""
 
 
 class TheNodeItself:
-    """The node signs with the key in its own home."""
+    """A node that signs locally, with the key in its own home."""
 
     def __init__(self, _directory, node):
         self.home = node._home
@@ -39,15 +39,15 @@ class TheNodeItself:
         (node._home / "data" / "priv_validator_state.json").write_text('{"height": "0", "round": 0, "step": 0}')
 
     def start(self):
-        """Nothing to start: it is the node."""
+        """Do nothing, because the signer is part of the node."""
 
     def stop(self):
-        """The signer stops with the node, which from now on listens for another one."""
+        """Switch the stopped node to listening for a remote signer."""
         self._node._set("", "priv_validator_laddr", self._node.laddr)
 
 
 def stop_after_a_block(node):
-    """Stop a node while it waits for the next height. Returns its last height."""
+    """Stop a node between two blocks and return its last height."""
     height = node.height() + 1
     node.wait_for_height(height, _SECONDS)
     node.stop()
@@ -55,7 +55,7 @@ def stop_after_a_block(node):
 
 
 @pytest.mark.parametrize("signer", [Tmkms, PrivValServer, TheNodeItself])
-def test_three_replicas_continue_after_another_signer(signer, tmp_path, ended):
+def test_migration_from_another_signer(signer, tmp_path, ended):
     node, old = lay_out(tmp_path, signer, ended)
     node.start()
     old.start()
@@ -67,7 +67,7 @@ def test_three_replicas_continue_after_another_signer(signer, tmp_path, ended):
     old.stop()
     replicas.start()
     node.start()
-    # It is the only validator, so the chain cannot skip a height.
+    # With a sole validator, the chain cannot skip a height.
     words = ("--from", str(old.home), "--yes", "--chain-waits", "--confirm", CHAIN)
     run_cmkms("cluster", "begin", CHAIN, "--home", replicas.home, *words)
     node.wait_for_height(last + 5, _SECONDS)
@@ -76,7 +76,7 @@ def test_three_replicas_continue_after_another_signer(signer, tmp_path, ended):
 
 
 def sign_with_replicas(directory, node, ended):
-    """Start replicas for a node's new key, and stop the node. Returns them, and the last height."""
+    """Sign a few blocks with new replicas, stop the node, and return the replicas and the last height."""
     replicas = Replicas(directory, node.key_file, node)
     ended.callback(replicas.stop)
     replicas.start()
@@ -87,7 +87,7 @@ def sign_with_replicas(directory, node, ended):
 
 
 @pytest.mark.parametrize(("signer", "form"), [(Tmkms, "tmkms"), (PrivValServer, "cometbft")])
-def test_another_signer_continues_after_three_replicas(signer, form, tmp_path, ended):
+def test_migration_to_another_signer(signer, form, tmp_path, ended):
     node, other = lay_out(tmp_path, signer, ended)
     replicas, last = sign_with_replicas(tmp_path, node, ended)
     other.state.write_text(run_cmkms("state", "export", CHAIN, "--home", replicas.home, "--to", form))
@@ -99,7 +99,7 @@ def test_another_signer_continues_after_three_replicas(signer, form, tmp_path, e
     node.check_commits(1, last + 4)
 
 
-def test_the_node_itself_continues_after_three_replicas(tmp_path, ended):
+def test_migration_to_local_signing(tmp_path, ended):
     try:
         node = Node(tmp_path, COMETBFT_0_38, Transport.TCP, CHAIN, consensus=_HALF_A_SECOND_BETWEEN_BLOCKS)
     except Unavailable as reason:

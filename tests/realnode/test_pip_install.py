@@ -1,4 +1,4 @@
-"""A plain `pip install` of the last commit yields a working validator. This test also needs the package index."""
+"""A plain `pip install` of the last commit yields a working signer. This test needs the package index."""
 
 import sys
 

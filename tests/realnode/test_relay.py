@@ -1,6 +1,6 @@
-"""The relay under real nodes: the cost of a fault, and the way of a running cluster to a relay and back.
+"""The relay with real nodes: blocks missed during faults, and moving a live cluster to a relay and back.
 
-Three replicas sign for one validator of four: the chain continues without it, and a late precommit is missing.
+Three replicas sign for one of four validators. The chain advances without it, so a late precommit is a missed block.
 """
 
 import re
@@ -33,11 +33,11 @@ CASES = (
     "holder-cut-from-replicas-at-node",
     "relay-killed",
 )
-"""The most frequent faults of `python -m tests.realnode.outages`."""
+"""The most common of the faults in `python -m tests.realnode.outages`."""
 
 
 @pytest.mark.timeout(900)
-def test_a_failing_machine_costs_a_block_only_without_the_relay(figure):
+def test_host_failure_costs_no_block_with_relay(figure):
     if lacking := why_not(sys.executable):
         pytest.skip(lacking)
     words = [word for case in CASES for word in ("--case", case)]
@@ -51,7 +51,7 @@ def test_a_failing_machine_costs_a_block_only_without_the_relay(figure):
 
 
 @pytest.mark.timeout(900)
-def test_a_running_cluster_moves_to_the_relay_and_back_without_a_missed_block(make_node, ended, tmp_path, figure):
+def test_live_cluster_moves_to_relay_and_back_without_missing_a_block(make_node, ended, tmp_path, figure):
     nodes = four_validators(make_node, "relayed-1")
     node = nodes[0]
     cluster = ended.enter_context(replicas_for(node))
@@ -66,7 +66,7 @@ def test_a_running_cluster_moves_to_the_relay_and_back_without_a_missed_block(ma
     begun = node.height()
 
     def move(member, address):
-        """Connect a replica to another address, with the commands of docs/OPERATING.md."""
+        """Point a replica at another address, following docs/OPERATING.md."""
         replica = cluster.replica(member)
         config = replica.home / "config.toml"
         text, count = re.subn(r"(?m)^validator_addr = .*$", f'validator_addr = "{address}"', config.read_text())
@@ -77,7 +77,7 @@ def test_a_running_cluster_moves_to_the_relay_and_back_without_a_missed_block(ma
         replica.command("cluster", "wait", "--all", "--home", str(replica.home))
 
     def in_order():
-        """Return the replicas; the last one is the one that the node uses."""
+        """Return the replicas, with the one that serves the node last."""
         serving = cluster.connected_to(node.laddr)
         return [*cluster.others(serving), serving]
 
@@ -103,7 +103,7 @@ def test_a_running_cluster_moves_to_the_relay_and_back_without_a_missed_block(ma
     assert not missed, f"{relay.logs()}\n{cluster.logs()}"
 
 
-def test_a_noise_node_accepts_the_relay_by_its_own_id(make_node, ended, tmp_path, figure):
+def test_noise_node_accepts_relay_by_its_peer_id(make_node, ended, tmp_path, figure):
     node = make_node(COMETBFT_0_40, "node", transport=Transport.NOISE, chain_id="noise-1")
     relay = Relay(tmp_path / "relay", node.laddr)
     cluster = ended.enter_context(replicas_for(node, addresses=[relay.address]))

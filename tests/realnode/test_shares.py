@@ -1,6 +1,4 @@
-"""Three replicas with key shares sign for a real node, which verifies every signature and knows nothing of the
-shares.
-"""
+"""FROST threshold signing for a real node, which verifies every signature and is unaware of the shares."""
 
 import time
 
@@ -15,13 +13,13 @@ pytestmark = pytest.mark.realnode
 _BLOCKS = 200
 _BETWEEN_KILLS = 10
 _RENEWED_EVERY = 10.0
-"""Seconds between renewals; by default once a minute at most."""
+"""Seconds between share renewals. The default rate is at most one a minute."""
 _BACK = 30.0
-"""The limit for a killed replica to join the cluster again."""
+"""Time limit for a killed replica to rejoin the cluster."""
 
 
 @pytest.mark.timeout(900)
-def test_a_chain_continues_after_any_replica_is_killed(make_chain, figure):
+def test_chain_advances_through_leader_kills_and_share_renewals(make_chain, figure):
     chain = make_chain(COMETBFT_0_38, Transport.TCP, homes_by=HomesBy.SHARES)
     chain.start()
     pauses, renewals, renewed = [], 0, time.monotonic()

@@ -1,6 +1,6 @@
-"""The chain of a single validator with cmkms: blocks, crashes of the signer, restarts and crashes of the node.
+"""A standalone replica with every supported node version and transport, through signer and node crashes.
 
-Every test ends with the same check: each commit is valid, there is no evidence, and the guard on disk covers them.
+Every test ends by checking that all commits are valid, that there is no evidence and that the guard file covers them.
 """
 
 from statistics import median
@@ -13,12 +13,12 @@ from tests.support.binaries import NODES
 pytestmark = pytest.mark.realnode
 PROGRAMS = NODES
 
-# After a crash of its signer, a node may notice that only at its next ping (3.3 s); the signer needs the rest to start.
+# A node may not notice a signer crash until its next ping (3.3 s). The rest allows for the signer's startup.
 _AFTER_A_CRASH = 20.0
 
 
 @pytest.mark.timeout(300)
-def test_a_chain_continues_with_a_signer_that_is_killed_every_ten_blocks(chain, figure):
+def test_chain_advances_when_signer_is_killed_every_ten_blocks(chain, figure):
     chain.start()
     pauses = []
     for _ in range(10):
@@ -29,11 +29,11 @@ def test_a_chain_continues_with_a_signer_that_is_killed_every_ten_blocks(chain, 
 
 
 @pytest.mark.parametrize("end", [Node.stop, Node.kill_9], ids=["stopped", "killed"])
-def test_a_restarted_node_finds_its_signer_again(chain, end, figure):
+def test_restarted_node_reconnects_to_its_signer(chain, end, figure):
     chain.start(height=20)
     end(chain.node)
     chain.node.start()
-    # Its height is known when it has its signer again. Before that, it does not answer.
+    # The node does not answer RPC requests until its signer has reconnected.
     first_block = chain.node.wait_for_height(21, _AFTER_A_CRASH)
     chain.grow(20)
     figure(f"{chain.check()}; block 21 or later {first_block:.2f} s after the node's start")

@@ -1,7 +1,7 @@
-"""The chain of a single validator with three replicas that are killed, restarted and disconnected.
+"""Failover under a real sole validator, with three replicas that are killed, restarted and partitioned.
 
-Every test ends with the same check: each commit is valid, there is no evidence, and a majority of the guards on disk
-covers the last commit. Lost rounds are counted and printed.
+Every test ends by checking that all commits are valid, that there is no evidence and that a majority of the guard files
+cover the last commit. Lost rounds are counted and printed.
 """
 
 import time
@@ -19,19 +19,19 @@ pytestmark = pytest.mark.realnode
 PROGRAMS = (COMETBFT_0_38, COMETBFT_0_40)
 
 _OUTAGE = 20.0
-"""Seconds without the other replicas."""
+"""Duration of the quorum outage, in seconds."""
 
-# The limit for new blocks after a kill. The goal is half a second on an idle machine.
+# Time limit for new blocks after a kill. The target on an idle machine is half a second.
 _AFTER_A_KILL = 20.0
 
-# The limit for a restarted replica to join the cluster again (s).
+# Time limit for a restarted replica to rejoin the cluster.
 _BACK = 30.0
 
-# The longest pause between two blocks during a rolling restart (s). No round may be lost.
+# The longest acceptable gap between blocks during a rolling restart, which must not cost a round.
 _LONGEST_BLOCK = within(0.6)
 
-# The limit until a node uses another replica after its own was disconnected: one second by design, the rest
-# for busy machines. A replica that keeps the connection would cost the node's own timeout of five.
+# Time limit for a node to switch replicas after its own is partitioned: 1 s by design, plus headroom. If the replica
+# kept the connection open, the node would wait for its own 5 s timeout.
 _SERVED_AGAIN = 3.0
 
 
@@ -43,13 +43,13 @@ _SERVED_AGAIN = 3.0
         pytest.param(COMETBFT_0_40, Transport.UNIX, id="v0.40.1-unix"),
     ],
 )
-def test_the_leader_and_the_nodes_replica_are_killed_in_turn_every_ten_blocks(make_chain, program, transport, figure):
-    # A chain at full speed would take both cores, and leave none for starting a replica.
+def test_chain_survives_alternating_kills_of_leader_and_serving_replica(make_chain, program, transport, figure):
+    # At full speed the chain would use both cores and starve a restarting replica.
     chain = make_chain(program, transport, consensus={"timeout_commit": "100ms"})
     cluster = chain.cluster
     chain.start()
     pauses = []
-    # The chain also grows while a replica starts, so it reaches a hundred blocks long before the tenth kill.
+    # The chain also advances while a replica restarts, so it reaches 100 blocks well before the tenth kill.
     for victim in islice(_in_turn(chain), 10):
         cluster.kill(victim)
         pauses.append(chain.grow(2, _AFTER_A_KILL))
@@ -63,7 +63,7 @@ def test_the_leader_and_the_nodes_replica_are_killed_in_turn_every_ten_blocks(ma
     )
 
 
-def test_a_rolling_restart_of_all_three_loses_no_block(make_chain, figure):
+def test_rolling_restart_loses_no_round(make_chain, figure):
     chain = make_chain(COMETBFT_0_38, Transport.TCP, consensus=NO_ROUND_IS_LOST_BY_CHANCE)
     cluster = chain.cluster
     chain.start(height=5)
@@ -76,7 +76,7 @@ def test_a_rolling_restart_of_all_three_loses_no_block(make_chain, figure):
         home = str(cluster.replica(member).home)
         cluster.replica(member).command("cluster", "wait", "--home", home)
     chain.grow(5)
-    # The first block has the time of the genesis.
+    # Skip the first block, which carries the genesis time.
     made = chain.node.block_times(2, chain.node.height())
     longest = max(later - earlier for earlier, later in pairwise(made))
     checked = chain.check()
@@ -85,11 +85,11 @@ def test_a_rolling_restart_of_all_three_loses_no_block(make_chain, figure):
     assert longest <= _LONGEST_BLOCK
 
 
-def test_a_replica_without_a_majority_disconnects_its_node(make_chain, figure):
+def test_replica_without_quorum_disconnects_its_node(make_chain, figure):
     chain = make_chain(COMETBFT_0_40, Transport.TCP, peer_proxies=True)
     chain.start(height=10)
     server = chain.server()
-    # Started once without the proxies: then the replicas know each other's addresses, and no proxy knows who connects.
+    # Isolation works only while the replicas do not bypass the proxies by dialing each other's real addresses.
     chain.cluster.proxies.isolate(server)
     pause = chain.grow(10)
     assert chain.server() != server
@@ -99,18 +99,18 @@ def test_a_replica_without_a_majority_disconnects_its_node(make_chain, figure):
     assert pause <= _SERVED_AGAIN
 
 
-def test_chains_continue_after_a_time_without_a_majority(make_chain, figure):
+def test_chains_resume_after_quorum_is_restored(make_chain, figure):
     chains = [make_chain(COMETBFT_0_38, Transport.TCP), make_chain(COMETBFT_0_40, Transport.UNIX)]
     for chain in chains:
         chain.start(height=10)
     for chain in chains:
-        # The remaining replica keeps the node's connection, and must keep it waiting without an error.
+        # The remaining replica keeps the node's connection and must hold its request instead of refusing it.
         for member in chain.cluster.others(chain.server()):
             chain.cluster.kill(member)
     heights = [chain.node.height() for chain in chains]
     time.sleep(_OUTAGE)
     for chain, height in zip(chains, heights, strict=True):
-        # One block may have been signed but not made when the majority ended.
+        # One block may have been signed but not yet committed when quorum was lost.
         assert chain.node.height() <= height + 1, "somebody signed without a majority"
         chain.cluster.start_all()
     for chain, height in zip(chains, heights, strict=True):
@@ -121,6 +121,6 @@ def test_chains_continue_after_a_time_without_a_majority(make_chain, figure):
 
 
 def _in_turn(chain):
-    """Return the next victim: by turns the leader and the replica that the node uses."""
+    """Yield victims, alternating between the leader and the replica that serves the node."""
     for roles in cycle([chain.holder, chain.server]):
         yield roles()

@@ -1,6 +1,6 @@
-"""What a restart, a reboot, a lost node and a restored machine cost one of four validators, by the node it can ask.
+"""Blocks missed during guard verification after a restart, reboot, node outage or restore, per `rpc` setting.
 
-docs/OPERATING.md has the results. `check_commits` rejects a block with evidence, so nothing may be signed twice.
+The results are in docs/OPERATING.md. `check_commits` rejects any block with evidence of a double-sign.
 """
 
 import time
@@ -18,12 +18,12 @@ from tests.support.timeouts import wait_until
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(400)]
 
 _AWAY_SECONDS = 15.0
-"""Some blocks are made in this time."""
+"""Long enough for the chain to produce several blocks."""
 
 
 @pytest.mark.parametrize(("rpc", "most"), [("none", 2), ("own", 2), ("sentry", 2), ("silent", 8)])
 def test_few_blocks_are_missed_after_a_restart(make_node, ended, figure, rpc, most):
-    """None on an idle machine; with a silent sentry, the blocks of three times the duration of the reboot."""
+    """An idle machine misses none. With an unresponsive sentry, signing pauses for three times the downtime."""
     world = World(make_node, ended, rpc)
     cluster, costs = world.cluster, {}
     kill_all(cluster)
@@ -46,9 +46,9 @@ def test_few_blocks_are_missed_after_a_restart(make_node, ended, figure, rpc, mo
 
 
 @pytest.mark.parametrize("rpc", ["none", "own", "sentry"])
-def test_a_chain_that_waits_for_this_key_continues(make_node, ended, rpc):
+def test_halted_chain_resumes_after_a_reboot(make_node, ended, rpc):
     reboot_while_the_chain_waits(World(make_node, ended, rpc))
 
 
-def test_nothing_is_signed_twice_after_a_restore_while_the_chain_waits(make_node, ended, tmp_path):
+def test_restore_on_a_halted_chain_causes_no_double_sign(make_node, ended, tmp_path):
     restore_while_the_chain_waits(World(make_node, ended, "sentry"), tmp_path)
