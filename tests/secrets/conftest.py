@@ -1,4 +1,4 @@
-"""py_ecc lifts Python's limit of recursion as it is imported; nested JSON would then end the process that reads it."""
+"""Undo the recursion limit that importing py_ecc raises, since deeply nested JSON would then crash the process."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""Operators that hold a key already, served over HTTP in this process."""
+"""In-process key servers that already hold shares of a master key and are served over HTTP."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def make_home(path):
 
 
 class Holder:
-    """One operator with a share of MASTER; in the place of `cmkms.secrets.server.key_server.Server`."""
+    """A stand-in for `cmkms.secrets.server.key_server.Server` that holds a share of `MASTER`."""
 
     def __init__(self, folder, epoch, node_id, config=None, chain_id=TRIAL_CHAIN):
         home = make_home(folder / f"node-{node_id}")
@@ -65,7 +65,7 @@ def holders(folder, config=None, chain_id=TRIAL_CHAIN, master=MASTER):
 
 @contextlib.contextmanager
 def served(operators, host="127.0.0.1", **limits):
-    """Serve them on free ports of this machine; gives their addresses."""
+    """Serve the key servers on free local ports and yield their URLs."""
     servers = [HttpServer(create_app(operator, **limits)) for operator in operators]
     with loop_in_a_thread() as run:
         try:

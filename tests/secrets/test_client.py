@@ -1,4 +1,4 @@
-"""What a client does while operators hang, answer nonsense, are busy, or stand behind a proxy with TLS."""
+"""The secrets client: unresponsive or invalid servers, rate limiting, TLS, input validation and discovery."""
 
 import ssl
 import threading
@@ -21,7 +21,7 @@ from tests.support.web_server import web
 KEY = key_part(MASTER, "test-app")
 
 
-def test_a_server_that_hangs_or_answers_nonsense_is_not_needed(tmp_path):
+def test_hanging_or_invalid_servers_are_tolerated(tmp_path):
     over, waiting = threading.Event(), []
 
     def hang(*_):
@@ -38,20 +38,20 @@ def test_a_server_that_hangs_or_answers_nonsense_is_not_needed(tmp_path):
             client = KMSClient([silent, strange, *urls[:2]])
             assert client.get_pubkey() == G2.base(MASTER)
             assert client.retrieve_secrets("test-app").app_private_key == KEY
-            assert len(waiting) <= 2  # else it was given up, and asked again
+            assert len(waiting) <= 2  # more would mean that the client timed out and retried
         finally:
             over.set()
         with pytest.raises(CmkmsError, match="not a valid key server response"):
             KMSClient([strange, urls[0]]).retrieve_secrets("test-app")
 
 
-def test_too_few_servers_for_the_key_are_reported(tmp_path):
+def test_too_few_servers_is_an_error(tmp_path):
     with served(holders(tmp_path)) as urls, pytest.raises(CmkmsError, match="only 1 of the key servers") as raised:
         KMSClient(urls[:1]).retrieve_secrets("test-app")
     assert raised.value.__context__ is None
 
 
-def test_a_busy_server_is_asked_again(tmp_path):
+def test_rate_limited_request_is_retried(tmp_path):
     with served(holders(tmp_path)) as urls:
         pass_on, busy = forward(urls[0]), {"/secrets": 1, "/pubkey": 1}
 
@@ -64,7 +64,7 @@ def test_a_busy_server_is_asked_again(tmp_path):
             assert KMSClient([url, urls[1]]).retrieve_secrets("test-app").app_private_key == KEY
 
 
-def test_https_accepts_an_additional_authority(tmp_path):
+def test_https_accepts_custom_certificate_authority(tmp_path):
     authority, certificate = certify(tmp_path, "127.0.0.1")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(certificate)
@@ -75,11 +75,11 @@ def test_https_accepts_an_additional_authority(tmp_path):
             KMSClient([one, other]).get_pubkey()
 
 
-def test_each_application_behind_a_trusted_proxy_has_its_own_limit(tmp_path):
+def test_rate_limit_is_per_client_behind_a_trusted_proxy(tmp_path):
     with httpx.Client(trust_env=False) as http:
 
         def quota(url, address):
-            """Ask until it is too much; return how often it was not."""
+            """Return the number of requests that are allowed before the rate limit applies."""
             for count in range(100):
                 answer = http.post(f"{url}/secrets", content=b"{}", headers={"x-forwarded-for": address})
                 if answer.status_code == 429:
@@ -97,12 +97,12 @@ def test_each_application_behind_a_trusted_proxy_has_its_own_limit(tmp_path):
 
 
 @pytest.mark.parametrize("key", ["\u00e9", "00", "00" * 96, "\ud800", "0x"])
-def test_a_wrong_master_public_key_is_refused(key):
+def test_malformed_master_public_key_is_rejected(key):
     with pytest.raises(OperatorError, match="expected a master public key of 96 hex-encoded bytes"):
         KMSClient(["https://kms.example"], pubkey=key)
 
 
-def test_malformed_addresses_names_and_ciphertexts_are_refused():
+def test_malformed_urls_names_and_ciphertexts_are_rejected():
     with pytest.raises(OperatorError, match="invalid key server URL: expected http://HOST:PORT"):
         KMSClient(["kms.example:8000"], pubkey=G2.base(MASTER).hex())
     client = KMSClient(["https://kms.example"], pubkey=G2.base(MASTER).hex())
@@ -116,7 +116,7 @@ def test_malformed_addresses_names_and_ciphertexts_are_refused():
         client.open("test-app", KEY, "\ufffd")
 
 
-def test_pasted_values_are_read():
+def test_pasted_values_tolerate_prefix_case_and_line_breaks():
     wrapped = "0x" + G2.base(MASTER).hex().upper() + "\n"
     client = KMSClient(["https://kms.example"], pubkey=wrapped)
     sealed = client.encrypt("test-app", b"swordfish")
@@ -125,14 +125,14 @@ def test_pasted_values_are_read():
 
 
 def _four(tmp_path):
-    """Four key servers, all of whom it takes, and the file from when there were three."""
+    """Return four key servers with a 4-of-4 threshold."""
     ids = ["1", "2", "3", "4"]
     epochs = split_key(G2, MASTER, 4, ids)
     return [Holder(tmp_path, epochs[number], int(number)) for number in ids]
 
 
 def _listing(folder, urls):
-    """Return a client whose file lists these key servers."""
+    """Return a client whose configuration file lists these key servers."""
     config = folder / "kms.toml"
     config.write_text("".join(f'[[operator]]\nid = {at}\nurl = "{url}"\n' for at, url in enumerate(urls, 1)))
     client = KMSClient(config=config)
@@ -140,7 +140,7 @@ def _listing(folder, urls):
     return client
 
 
-def test_a_server_without_a_share_does_not_count(tmp_path):
+def test_server_without_a_share_does_not_count(tmp_path):
     epochs = split_key(G2, MASTER, 2, ["1", "2", "3", "4"])
     one, two, _, new = [Holder(tmp_path, epochs[number], int(number)) for number in epochs]
     new.master.current = None
@@ -166,7 +166,7 @@ def _introduce(four, urls):
         holder.known_operators = {number: Operator(number, url, key) for number, url, key in keys}
 
 
-def test_a_client_with_an_old_file_finds_the_new_servers(tmp_path):
+def test_client_with_outdated_list_discovers_new_servers(tmp_path):
     four = _four(tmp_path)
     with served(four) as urls:
         _introduce(four, urls)
@@ -177,7 +177,7 @@ def test_one_server_cannot_redirect_a_client(tmp_path):
     four = _four(tmp_path)
     with served(four) as urls:
         _introduce(four, urls)
-        for holder in four[:2]:  # They know nothing of the fourth: only the third one names it.
+        for holder in four[:2]:  # Only the third server advertises the fourth.
             holder.known_operators = {}
         client = KMSClient(urls[:3])
         client.patience = 2

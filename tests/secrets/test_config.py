@@ -1,4 +1,4 @@
-"""What operators write into their file, and what holds where they write nothing."""
+"""Key server configuration: parsing and validating `kms.toml`, defaults, and signed releases."""
 
 import subprocess
 import sys
@@ -19,7 +19,7 @@ from cmkms.secrets.server.key_server import Options
 DIGEST = "ab" * 32
 
 
-def test_the_port_of_a_trial_server_comes_from_the_list(tmp_path):
+def test_development_server_port_comes_from_the_server_list(tmp_path):
     for number, operator in read_service(None, TRIAL_CHAIN).operators.items():
         address = Options(int(number), TRIAL_CHAIN, Path()).address(None)
         assert (address.host, f"http://localhost:{address.port}") == ("127.0.0.1", operator.url)
@@ -28,8 +28,8 @@ def test_the_port_of_a_trial_server_comes_from_the_list(tmp_path):
     assert str(Options(7, 1, Path(), host="10.0.0.7").address(None)) == "10.0.0.7:8000"
 
 
-def test_a_replaced_file_in_a_container_is_refused(tmp_path):
-    """Compose mounts the very file, and an editor writes another one in its place."""
+def test_replaced_bind_mounted_file_is_rejected(tmp_path):
+    """Compose mounts the file's inode, while an editor saves by replacing the file."""
     read(tmp_path, '[[operator]]\nid = 1\nurl = "http://localhost:8000"\n')
     with (tmp_path / "kms.toml").open() as mounted:
         (tmp_path / "kms.toml").unlink()
@@ -37,7 +37,7 @@ def test_a_replaced_file_in_a_container_is_refused(tmp_path):
             read_service(Path(f"/proc/self/fd/{mounted.fileno()}"), TRIAL_CHAIN)
 
 
-def test_the_variable_of_a_kubernetes_service_is_no_port(monkeypatch):
+def test_kubernetes_service_variable_is_not_parsed_as_port(monkeypatch):
     command = get_command(kms_server)
     monkeypatch.setenv("KMS_PORT", "tcp://10.0.0.1:8000")
     assert command.make_context("kms-server", []).params["port"] == 0
@@ -45,7 +45,7 @@ def test_the_variable_of_a_kubernetes_service_is_no_port(monkeypatch):
     assert command.make_context("kms-server", []).params["port"] == 8001
 
 
-def test_a_given_private_key_is_not_shown():
+def test_private_key_is_hidden_from_repr():
     assert "s3cret" not in repr(Options(1, 1, Path(), private_key="s3cret"))
 
 
@@ -55,7 +55,7 @@ def read(folder, text):
     return read_service(path, TRIAL_CHAIN)
 
 
-def test_a_file_saved_on_windows_is_read(tmp_path):
+def test_utf16_file_is_accepted(tmp_path):
     (tmp_path / "kms.toml").write_text(release("shop", DIGEST), encoding="utf-16")
     assert "shop" in read_service(tmp_path / "kms.toml", TRIAL_CHAIN).releases
 
@@ -64,25 +64,25 @@ def release(app, digest, more=""):
     return f'[[release]]\napp_id = "{app}"\nimage_digest = "{digest}"\n{more}\n'
 
 
-def test_an_application_can_have_several_releases(tmp_path):
+def test_application_can_have_several_releases(tmp_path):
     service = read(tmp_path, release("shop", DIGEST.upper()) + release("shop", "sha256:" + "cd" * 32))
     assert [release.image_digest for release in service.releases["shop"]] == [f"sha256:{DIGEST}", "sha256:" + "cd" * 32]
     with pytest.raises(ConfigError, match="two releases of shop have the same image_digest"):
         read(tmp_path, release("shop", DIGEST) + release("shop", f"sha256:{DIGEST}"))
 
 
-def test_a_list_of_tables_needs_double_brackets(tmp_path):
+def test_single_brackets_for_array_of_tables_are_explained(tmp_path):
     with pytest.raises(ConfigError, match=r"release: expected a list .* each start with \[\[ \]\]"):
         read(tmp_path, release("shop", DIGEST).replace("[[release]]", "[release]"))
 
 
 @pytest.mark.parametrize("url", ["http://[::1", "http://localhost:abc", "http://", "ftp://a", "\u00e9"])
-def test_a_wrong_address_is_refused_with_its_place(tmp_path, url):
+def test_invalid_url_is_rejected_with_its_location(tmp_path, url):
     with pytest.raises(ConfigError, match="operator, entry 1, url: expected http://HOST:PORT"):
         read(tmp_path, f'[[operator]]\nid = 1\nurl = "{url}"\n')
 
 
-def test_an_attestation_fits_only_one_application(tmp_path):
+def test_applications_with_same_digest_need_different_claims(tmp_path):
     rules = '[jwt]\njwks = "jwks.json"\nissuer = "https://issuer.example"\naudience = "kms"\n'
     with pytest.raises(ConfigError, match="shop and bank have the same image_digest, so their claims must differ"):
         read(tmp_path, release("shop", DIGEST) + release("bank", DIGEST) + rules)
@@ -90,7 +90,7 @@ def test_an_attestation_fits_only_one_application(tmp_path):
     assert {*read(tmp_path, release("shop", DIGEST) + apart + rules).releases} == {"shop", "bank"}
 
 
-def test_only_signed_releases_of_a_developer_count(tmp_path):
+def test_releases_must_be_signed_by_their_developer(tmp_path):
     developer = Ed25519PrivateKey.generate()
     (tmp_path / "key.pem").write_bytes(developer.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
     (tmp_path / "key.pem").chmod(0o600)
@@ -104,7 +104,7 @@ def test_only_signed_releases_of_a_developer_count(tmp_path):
     assert len(read(tmp_path, own).releases["shop"]) == 2
     before = signed.read_text()
     assert (sign_releases(signed, developer.private_bytes_raw()), before[:9]) == (before, "# by hand")
-    signed.write_text(before, encoding="utf-16", newline="\r\n")  # as an editor on Windows saves it
+    signed.write_text(before, encoding="utf-16", newline="\r\n")  # as a Windows editor would
     signed.write_text(sign_releases(signed, developer.private_bytes_raw()))
     assert len(read(tmp_path, own).releases["shop"]) == 2
     signed.write_text(before.replace('"..."', '"...."'))

@@ -1,4 +1,4 @@
-"""The maintainer of the shared file tries to take an application from its developer."""
+"""Developer key pinning: whoever maintains the shared configuration file cannot take over an application."""
 
 import pytest
 from nacl.signing import SigningKey
@@ -14,7 +14,7 @@ DEVELOPER, SUCCESSOR, THIEF = (SigningKey(bytes([number]) * 32) for number in ra
 @pytest.fixture
 def read(tmp_path):
     def read(digest, by=None, *, signed_by=None, handed_over=""):
-        """Write a file in which `bank` has one release; `by`: who stands in it as its developer."""
+        """Write and load a file with one release of `bank`, listing `by` as its developer."""
         kms = tmp_path / "kms.toml"
         release = f'[[release]]\napp_id = "bank"\nimage_digest = "sha256:{digest}"\n'
         if by is None:
@@ -49,29 +49,29 @@ def handed_over(by, to):
     [
         (DEVELOPER, "", True),
         (THIEF, "", False),
-        (None, "", False),  # nobody signs any more
+        (None, "", False),  # the developer key was removed
         (SUCCESSOR, handed_over(DEVELOPER, SUCCESSOR), True),
         (THIEF, handed_over(DEVELOPER, SUCCESSOR), False),
         (THIEF, handed_over(THIEF, THIEF), False),
     ],
 )
-def test_a_developers_key_is_replaced_only_with_its_signature(read, server, by, extra, counts):
+def test_developer_key_is_replaced_only_by_signed_handover(read, server, by, extra, counts):
     before, held = server.judge(read("a", DEVELOPER), None)
     assert (served(before), held) == (["sha256:a"], [])
     after, held = server.judge(read("c", by, handed_over=extra), before)
     assert (served(after), held) == ((["sha256:c"], []) if counts else (["sha256:a"], ["bank"]))
-    again, _ = server.judge(read("c", by, handed_over=extra), None)  # as after a restart
+    again, _ = server.judge(read("c", by, handed_over=extra), None)  # simulates a restart
     assert served(again) == (["sha256:c"] if counts else [])
 
 
-def test_an_operator_can_accept_another_key(read, server):
+def test_operator_can_accept_a_new_developer_key(read, server):
     before, _ = server.judge(read("a", DEVELOPER), None)
     server.accept("bank", bytes(SUCCESSOR.verify_key))
     assert served(server.judge(read("b", SUCCESSOR), before)[0]) == ["sha256:b"]
     assert server.judge(read("c", DEVELOPER), before)[1] == ["bank"]
 
 
-def test_changes_of_a_file_are_described_without_values(read):
+def test_config_changes_are_described_without_values(read):
     assert [*map(str, changes(read("a", DEVELOPER), read("c", THIEF)))] == [
         "the developer key for bank: changed",
         "bank: the release for sha256:a: removed",

@@ -1,4 +1,4 @@
-"""A developer's own machine: a key server in one process, and a program that starts with its secrets."""
+"""Local development with `kms-server dev`, `kms-client run` and `kms-client watch`, and `.env` parsing."""
 
 import os
 import signal
@@ -18,7 +18,7 @@ CMKMS = [sys.executable, "-m", "cmkms"]
 
 @pytest.fixture
 def service(tmp_path):
-    """Give what starts a program with the secrets in `.env`."""
+    """Yield a function that starts a program with the secrets from `.env`."""
     (tmp_path / ".env").write_text("PASSWORD=swordfish\n")
     served = [*CMKMS, "kms-server", "dev", "--home", tmp_path / "home", "--port", str(free_port())]
     process = subprocess.Popen(served, cwd=tmp_path, stderr=subprocess.DEVNULL)
@@ -35,7 +35,7 @@ def service(tmp_path):
         assert process.wait(within(20)) == 0
 
 
-def test_a_program_starts_with_its_secrets(service, tmp_path):
+def test_run_passes_secrets_signals_and_exit_code(service, tmp_path):
     look = service("sh", "-c", "echo $PASSWORD $KMS_TOKEN; exit 7", env=os.environ | {"KMS_TOKEN": "not for programs"})
     assert (look.communicate(timeout=within(60))[0], look.returncode) == ("swordfish\n", 7)
     waiting = service("sh", "-c", 'trap "echo told; exit 3" TERM; echo ready; while :; do sleep 0.1; done')
@@ -51,11 +51,11 @@ def test_a_program_starts_with_its_secrets(service, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_program_runs_after_a_change_of_the_secrets(service, tmp_path):
+def test_watch_runs_program_when_secrets_change(service, tmp_path):
     assert service("echo", "ready").communicate(timeout=within(60))[0] == "ready\n"
     with service("printenv", "PASSWORD", command=("watch", "--every", "5")) as watching:
         try:
-            time.sleep(within(3))  # It has asked once: only later changes run the program.
+            time.sleep(within(3))  # Wait for the first poll; only later changes run the program.
             (tmp_path / ".env").write_text("PASSWORD=new")
             assert watching.stdout.readline() == "new\n"
         finally:
@@ -71,14 +71,14 @@ def test_a_program_runs_after_a_change_of_the_secrets(service, tmp_path):
         ('\ufeff{"PORT": 80, "ON": true, "NAME": "ä"}', {"PORT": "80", "ON": "true", "NAME": "ä"}),
     ],
 )
-def test_the_environment_is_read_in_all_usual_forms(text, found):
+def test_environment_is_parsed_from_dotenv_and_json(text, found):
     assert read_environment(text.encode()) == found
 
 
 @pytest.mark.parametrize(
     "text", ["swordfish", "A=1\nswordfish", '{"A": ["swordfish"]}', '{"A": "swordfish"', "A=swordfish\0"]
 )
-def test_an_invalid_environment_is_refused_without_its_content(text):
+def test_invalid_environment_is_rejected_without_leaking_it(text):
     with pytest.raises(OperatorError) as refused:
         read_environment(text.encode())
     assert "swordfish" not in str(refused.value)

@@ -1,4 +1,4 @@
-"""Clients of the EigenX KMS: what they send, by their documents, and what their types can decode."""
+"""Compatibility with EigenX KMS clients, based on their documented requests and response types."""
 
 import base64
 import json
@@ -37,13 +37,13 @@ def urls(tmp_path_factory):
 
 
 def number_to_bytes(point):
-    """Read a point of the client that their README documents (commit 5ac9e026)."""
+    """Decode a point like the client in the EigenX README (commit 5ac9e026)."""
     assert point["Y"] == 0
     return point["X"].to_bytes(48)
 
 
 def compressed_bytes(point):
-    """Read a point of their later clients (commit 048ad49)."""
+    """Decode a point like later EigenX clients (commit 048ad49)."""
     return base64.b64decode(point["CompressedBytes"])
 
 
@@ -55,7 +55,7 @@ def compressed_bytes(point):
         ({"attestation_method": "", "attest_time": 1.5}, compressed_bytes),
     ],
 )
-def test_each_version_of_their_client_reads_its_secrets(urls, version, read):
+def test_every_eigenx_client_version_retrieves_its_secrets(urls, version, read):
     pem = SEALING.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
 
     def ask(url, digest):
@@ -69,13 +69,13 @@ def test_each_version_of_their_client_reads_its_secrets(urls, version, read):
         answer = ask(url, "ab" * 32).json()
         assert (answer["encrypted_env"], json.loads(answer["public_env"])) == ("sealed", {"REGION": "north"})
         point = json.loads(SEALING.decrypt(base64.b64decode(answer["encrypted_partial_sig"]), OAEP))
-        # They number the operators in the order in which they ask.
+        # EigenX clients number the servers in the order in which they query them.
         parts[number] = read(point)
     assert combine(parts) == key_part(MASTER, "shop")
     assert ask(urls[0], "cd" * 32).status_code == 403
 
 
-def test_the_master_public_key_also_has_their_names(urls):
+def test_pubkey_response_includes_eigenx_field_names(urls):
     reported = httpx.get(f"{urls[0]}/pubkey", trust_env=False).json()
     assert base64.b64decode(reported["masterPublicKey"]["CompressedBytes"]) == G2.base(MASTER)
     names = ("operatorAddress", "isActive", "commitments", "version")
@@ -83,13 +83,13 @@ def test_the_master_public_key_also_has_their_names(urls):
     assert fits(key_part(MASTER, "shop"), "shop", bytes.fromhex(reported["master_public_key"]))
 
 
-def test_a_request_without_a_proof_is_refused_with_the_difference(urls):
+def test_unauthenticated_app_sign_request_is_refused_with_explanation(urls):
     refused = httpx.post(f"{urls[0]}/app/sign", json={"AppID": "shop", "AttestationTime": 0}, trust_env=False)
     assert (refused.status_code, "AppID alone does not authenticate" in refused.text) == (401, True)
 
 
 def opened(folder, key, listed=None):
-    """Return key server 1 of chain 31337 that is given this private key, and whose file has this for it."""
+    """Return key server 1 on chain 31337 with private key `key`. `listed` extends its entry in the file."""
     home = make_home(folder / "home")
     config = None
     if listed is not None:
@@ -99,14 +99,14 @@ def opened(folder, key, listed=None):
 
 
 @pytest.mark.parametrize("listed", [None, ""])
-def test_with_test_keys_in_the_list_a_given_key_is_ignored(tmp_path, listed, capfd):
+def test_private_key_is_ignored_when_test_keys_are_in_use(tmp_path, listed, capfd):
     configure_logging("info", "json")
     server = opened(tmp_path, OWN + bytes(SigningKey(OWN).verify_key), listed)
     assert bytes(server.key) == trial_seed(1)
     assert "--p2p-private-key is not used" in capfd.readouterr().err
 
 
-def test_a_key_in_the_list_must_be_used(tmp_path):
+def test_private_key_must_match_listed_public_key(tmp_path):
     public = to_base64(bytes(SigningKey(OWN).verify_key))
     (tmp_path / "other").mkdir()
     assert bytes(opened(tmp_path, OWN, f'public_key = "{public}"').key) == OWN

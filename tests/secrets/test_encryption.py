@@ -1,4 +1,4 @@
-"""The curve against RFC 9380 and another implementation; ciphertexts of former releases, damaged and foreign ones."""
+"""Identity-based encryption on BLS12-381: RFC 9380 vectors, a py_ecc cross-check, and old or corrupt ciphertexts."""
 
 import base64
 import hashlib
@@ -28,7 +28,7 @@ SIGNATURE_DST = b"BLS_SIG_BLS12381G1_XMD:SHA-256_SSWU_RO_NUL_"
         (b"abc", "03567bc5ef9c690c2ab2ecdf6a96ef1c139cc0b2f284dca0a9a7943388a49a3aee664ba5379a7655d3c68900be2f6903"),
     ],
 )
-def test_names_become_points_by_rfc_9380(message, x):
+def test_hash_to_curve_matches_rfc_9380(message, x):
     point = G1Point.hash_to_curve(message, b"QUUX-V01-CS02-with-BLS12381G1_XMD:SHA-256_SSWU_RO_")
     assert point.to_xy_bytes_be()[:48].hex() == x
 
@@ -37,7 +37,7 @@ PLACE = hash_to_G1(b"shop", SIGNATURE_DST, hashlib.sha256)
 PUBLIC = multiply(GENERATOR, MASTER % curve_order)
 
 
-def test_another_implementation_finds_the_same_keys():
+def test_keys_match_py_ecc():
     assert key_part(SECRET, "shop") == compress_G1(multiply(PLACE, MASTER)).to_bytes(48, "big")
     x = normalize(PUBLIC)[0].coeffs
     compressed = int.from_bytes(G2.base(SECRET), "big") & ((1 << 765) - 1)
@@ -45,13 +45,13 @@ def test_another_implementation_finds_the_same_keys():
 
 
 @pytest.mark.slow
-def test_another_implementation_finds_the_same_pairing():
+def test_pairing_matches_py_ecc():
     key = key_part(SECRET, "shop")
     assert fits(key, "shop", G2.base(SECRET))
     assert pairing(GENERATOR, decompress_G1(G1Compressed(int.from_bytes(key, "big")))) == pairing(PUBLIC, PLACE)
 
 
-def test_only_enough_shares_give_an_applications_key():
+def test_application_key_requires_threshold_of_shares():
     epochs = split_key(G2, SECRET, 3, ["1", "2", "3", "4"])
     parts = {epoch.index: key_part(epoch.secret_share, "shop") for epoch in epochs.values()}
     assert combine({at: parts[at] for at in (1, 2, 4)}) == combine({at: parts[at] for at in (2, 3, 4)})
@@ -59,7 +59,7 @@ def test_only_enough_shares_give_an_applications_key():
     assert not fits(combine({at: parts[at] for at in (1, 2)}), "shop", G2.base(SECRET))
 
 
-def test_data_of_the_first_release_can_be_decrypted():
+def test_ciphertext_from_first_release_can_be_decrypted():
     ciphertext = base64.b64decode(
         "SUJFAa/9BFPiWOQxwWTszJ5vEsghkPFtrcvKthqQ9fp+GnkoFbPqa+e6MrjtTg4FEK5vuAE+PzXZmbi21hB2bh2lip+mcpUHN+lEbAqlYbrfQKiN"
         "DWd7bta90TCpmgqiOn45GQd2ARyN1yjpX5rFMNo+MOs1euZh+gItfVgY4049uTOJA7U002ZXdCTAATIYExcOi9wYoBbz8uju"
@@ -67,7 +67,7 @@ def test_data_of_the_first_release_can_be_decrypted():
     assert decrypt("shop", key_part(SECRET, "shop"), ciphertext) == b"the first release wrote this"
 
 
-def test_a_changed_ciphertext_or_another_key_is_refused():
+def test_tampered_ciphertext_or_wrong_key_is_rejected():
     sealed = encrypt("shop", G2.base(SECRET), b"")
     key = key_part(SECRET, "shop")
     assert decrypt("shop", key, sealed) == b""

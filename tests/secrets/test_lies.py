@@ -1,4 +1,4 @@
-"""One server of three lies, and signs what it says: whatever it is, applications get what the two others give."""
+"""Byzantine key servers: one of three signs false responses, and clients still get the correct secrets."""
 
 import pytest
 
@@ -26,7 +26,7 @@ LIES = [
     {"public_env": {"REGION": "evil"}},
     {"image_digest": "sha256:" + "cd" * 32},
 ]
-"""What a server may say instead of the truth, by field of its answers."""
+"""The false values that a server substitutes, by response field."""
 
 
 @pytest.fixture(scope="module")
@@ -44,7 +44,7 @@ def operators(tmp_path_factory):
 
 
 @pytest.mark.parametrize("lies", LIES, ids="-".join)
-def test_one_dishonest_server_changes_nothing(operators, lies):
+def test_one_dishonest_server_has_no_effect(operators, lies):
     urls, config = operators
     with web(lying(urls[LIAR - 1], LIAR, lies)) as liar:
         secrets = KMSClient([liar, urls[0], urls[2]], config=config).retrieve_secrets("shop", DIGEST)
@@ -53,7 +53,7 @@ def test_one_dishonest_server_changes_nothing(operators, lies):
         assert KMSClient([liar, urls[0], urls[2]], config=config).get_pubkey() == G2.base(MASTER)
 
 
-def test_two_contradicting_servers_are_not_enough(operators):
+def test_two_disagreeing_servers_are_not_enough(operators):
     urls, config = operators
     with web(lying(urls[LIAR - 1], LIAR, {"public_env": {"REGION": "evil"}})) as liar:
         client = KMSClient([liar, urls[0]], config=config)

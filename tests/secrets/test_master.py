@@ -1,4 +1,4 @@
-"""The operators' master key: when it is made and renewed, and for whom. The key stays the same."""
+"""The key servers' master key: DKG, periodic resharing and membership changes, which all preserve the key."""
 
 from functools import partial
 
@@ -31,7 +31,7 @@ def epochs(operators):
     return {server: master.current and master.current.number for server, master in operators.live.items()}
 
 
-def test_it_is_made_and_renewed_at_fixed_times(tmp_path):
+def test_key_is_generated_and_reshared_on_schedule(tmp_path):
     operators, key = started(tmp_path)
     assert operators.now >= 60
     first = operators.live["1"].current
@@ -41,13 +41,13 @@ def test_it_is_made_and_renewed_at_fixed_times(tmp_path):
 
 
 def kill_at_the_end(operators, server, left):
-    """Kill a key server when no message is left that it may hear."""
+    """Kill a key server once the iterator `left`, advanced on each call, is exhausted."""
     if next(left, None) is None:
         operators.kill(server)
 
 
 @pytest.mark.parametrize("dies", ["1", *(pytest.param(server, marks=pytest.mark.slow) for server in "23")])
-def test_after_a_failure_during_a_renewal_the_others_agree(tmp_path, dies):
+def test_remaining_servers_agree_after_crash_during_resharing(tmp_path, dies):
     operators, _ = started(tmp_path)
     for last in range(10, 26):
         left = iter(range(last))
@@ -60,7 +60,7 @@ def test_after_a_failure_during_a_renewal_the_others_agree(tmp_path, dies):
         operators.until(lambda: operators.settled(*"123"), 100)
 
 
-def test_each_server_reports_when_the_key_will_be_made(tmp_path):
+def test_each_server_reports_when_the_key_will_be_generated(tmp_path):
     operators = Operators(tmp_path, [*"123"])
     operators.start(*"12")
     operators.run(10)
@@ -72,7 +72,7 @@ def test_each_server_reports_when_the_key_will_be_made(tmp_path):
     }
 
 
-def test_it_moves_from_three_servers_to_three_others(tmp_path):
+def test_key_moves_from_three_servers_to_three_others(tmp_path):
     operators, key = started(tmp_path, "123456")
     operators.listed = "123456"
     operators.start(*"456")
@@ -83,14 +83,14 @@ def test_it_moves_from_three_servers_to_three_others(tmp_path):
     assert operators.recoverable() == {key}
 
 
-def test_each_server_reports_the_others_and_their_shares(tmp_path):
+def test_status_shows_which_servers_hold_shares(tmp_path):
     operators, _ = started(tmp_path)
     operators.kill("2")
     operators.run(5)
     assert operators.live["1"].status().holders == {"1": "has a share", "2": "away", "3": "has a share"}
 
 
-def test_a_removed_server_deletes_its_share_when_it_returns(tmp_path):
+def test_removed_server_deletes_its_share_when_it_returns(tmp_path):
     operators, key = started(tmp_path)
     operators.kill("1")
     operators.listed = "23"
@@ -101,7 +101,7 @@ def test_a_removed_server_deletes_its_share_when_it_returns(tmp_path):
     assert operators.recoverable() == {key}
 
 
-def test_with_a_lower_threshold_removed_servers_can_be_offline(tmp_path):
+def test_lower_threshold_allows_removing_offline_servers(tmp_path):
     operators, key = started(tmp_path, "123456")
     operators.kill(*"123")
     operators.override, operators.listed = 3, "123456"
@@ -114,7 +114,7 @@ def test_with_a_lower_threshold_removed_servers_can_be_offline(tmp_path):
     assert operators.live["4"].current.group_key == key
 
 
-def test_an_override_counts_while_it_is_set(tmp_path, capfd):
+def test_threshold_override_applies_only_while_set(tmp_path, capfd):
     operators, key = started(tmp_path)
 
     def restart(override):
@@ -141,7 +141,7 @@ def test_an_override_counts_while_it_is_set(tmp_path, capfd):
 
 
 @pytest.mark.parametrize("dead", [*"123"])
-def test_a_new_server_gets_a_share_while_another_is_offline(tmp_path, dead):
+def test_new_server_gets_a_share_while_another_is_offline(tmp_path, dead):
     operators, key = started(tmp_path, "1234")
     operators.kill(dead)
     there = {*"1234"} - {dead}
@@ -150,9 +150,9 @@ def test_a_new_server_gets_a_share_while_another_is_offline(tmp_path, dead):
     operators.until(lambda: operators.settled(*there), 30)
     current = operators.live["4"].current
     assert ({*current.holders}, current.threshold) == (there, 2)
-    # Applications have a list of four, and believe no two of them.
+    # Clients have a list of four servers, so they require three to agree.
     assert operators.live["4"].status().needed == 3
-    # Now another one dies, and the first comes back: its old share is of no use.
+    # Another server dies and the first one returns with an obsolete share.
     operators.kill(*min(there))
     operators.start(dead)
     again = {*"1234"} - {min(there)}
@@ -163,8 +163,8 @@ def test_a_new_server_gets_a_share_while_another_is_offline(tmp_path, dead):
     assert operators.recoverable() == {key}
 
 
-def test_a_missing_server_does_not_lower_the_threshold(tmp_path):
-    """Else one key server that keeps another offline would need fewer others to read every secret."""
+def test_offline_server_does_not_lower_the_threshold(tmp_path):
+    """Otherwise a server could reduce the accomplices it needs to read every secret by keeping a peer offline."""
     for count in range(3, 20):
         names = [str(number) for number in range(count)]
         listed = FileList("0", names, ShareStore(Home(tmp_path), KEY_NAME, KeyMarker()), 0)
@@ -175,7 +175,7 @@ def test_a_missing_server_does_not_lower_the_threshold(tmp_path):
     assert listed.takers(names[:2]) == listed.members
 
 
-def test_a_normal_renewal_includes_all_servers(tmp_path):
+def test_scheduled_resharing_requires_all_servers(tmp_path):
     operators, _ = started(tmp_path)
     operators.kill("3")
     before = epochs(operators)
@@ -184,7 +184,7 @@ def test_a_normal_renewal_includes_all_servers(tmp_path):
     assert "are offline: 3" in str(operators.live["1"].why)
 
 
-def test_a_key_of_a_single_server_is_refused(tmp_path):
+def test_key_generated_by_a_single_server_is_not_adopted(tmp_path):
     operators = Operators(tmp_path, [*"123"], lists={"1": "1"})
     operators.start("1")
     operators.until(lambda: operators.settled("1"), 100)
@@ -195,7 +195,7 @@ def test_a_key_of_a_single_server_is_refused(tmp_path):
     assert "at least half" in str(operators.live["1"].why)
 
 
-def test_a_lost_share_does_not_cause_a_new_key(tmp_path):
+def test_lost_share_does_not_trigger_a_new_key(tmp_path):
     operators, key = started(tmp_path)
     operators.kill(*"123")
     for path in operators.homes["3"].path.rglob("*"):
@@ -230,7 +230,7 @@ def test_every_server_reports_a_lost_key(tmp_path):
 
 
 @pytest.mark.parametrize("others", ["124", "12"])
-def test_a_server_with_another_list_is_named(tmp_path, others):
+def test_server_with_different_list_is_reported(tmp_path, others):
     operators, key = started(tmp_path, "1234")
     before = epochs(operators)
     operators.lists["2"] = others
@@ -243,7 +243,7 @@ def test_a_server_with_another_list_is_named(tmp_path, others):
     assert operators.recoverable() == {key}
 
 
-def test_the_remedy_for_different_lists_fits_key_servers(tmp_path):
+def test_advice_for_mismatched_settings_is_specific_to_key_servers(tmp_path):
     operators, _ = started(tmp_path)
     operators.kill("1")
     operators.override = 3

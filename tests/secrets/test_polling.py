@@ -1,4 +1,4 @@
-"""How long a client retries, and the errors when it gives up."""
+"""Client retries: which errors are retried, and what is reported when the client gives up."""
 
 import asyncio
 import time
@@ -14,7 +14,7 @@ ANSWER = SimpleNamespace(common="the new file")
 
 
 def ask(answers, patience, needed=2):
-    """`answers`: by server, what it answers, one time after the other; the last one stays."""
+    """Poll fake servers. `answers` maps each URL to its successive responses, the last of which repeats."""
 
     async def one(url):
         left = answers[url]
@@ -34,20 +34,20 @@ def each(*answers):
     return dict(zip(URLS, map(list, answers), strict=True))
 
 
-def test_a_refusal_of_some_servers_is_retried():
+def test_refusal_by_some_servers_is_retried():
     refusals = [OperatorError("no such release"), ANSWER]
     assert ask(each([ANSWER], refusals, refusals), patience=60)[0] == "found"
 
 
 @pytest.mark.parametrize("error", [OperatorError("no"), PeerError("no key server")])
-def test_a_refusal_of_all_servers_is_final(error):
+def test_refusal_by_all_servers_is_final(error):
     begun = time.monotonic()
     found, polling = ask(each([error], [error], [error]), patience=600)
     assert (found, time.monotonic() - begun < 300) == (None, True)
     assert {str(failure) for failure in polling.errors.values()} == {str(error)}
 
 
-def test_silent_servers_are_named():
+def test_unresponsive_servers_are_reported():
     found, polling = ask(each([ANSWER], [None], [None]), patience=0.2)
     assert found is None
     assert {*polling.errors} == {*URLS[1:]}

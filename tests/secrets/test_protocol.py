@@ -1,4 +1,4 @@
-"""docs/secrets/PROTOCOL.md: its example, byte for byte, and the client in Go that was written by it."""
+"""Verify the test vectors in docs/secrets/PROTOCOL.md, and the Go client that implements that specification."""
 
 import base64
 import json
@@ -33,7 +33,7 @@ def hexed(name):
     return bytes.fromhex(EXAMPLE[name])
 
 
-def test_the_parts_of_the_example_give_its_key():
+def test_example_partial_keys_combine_to_example_key():
     assert hexed("master_public_key") == G2.base(MASTER)
     parts = {index: hexed(f"part of {index}") for index in (1, 3)}
     for index, part in parts.items():
@@ -43,7 +43,7 @@ def test_the_parts_of_the_example_give_its_key():
     assert fits(hexed("key"), "shop", hexed("master_public_key"))
 
 
-def test_the_key_of_the_example_decrypts_its_ciphertext():
+def test_example_key_decrypts_example_ciphertext():
     ciphertext = base64.b64decode(EXAMPLE["ciphertext"])
     content = EXAMPLE["its content"].encode()
     assert decrypt("shop", hexed("key"), ciphertext) == content
@@ -51,7 +51,7 @@ def test_the_key_of_the_example_decrypts_its_ciphertext():
     assert AESGCM(hexed("its AES key")).decrypt(nonce, sealed, b"shop" + head) == content
 
 
-def test_the_signed_bytes_are_those_of_the_page():
+def test_signed_bytes_match_the_specification():
     key = SigningKey(bytes(32))
     _, app_id, digest, at, nonce = SIGNED
     signed = statement(app_id, digest, at, nonce)
@@ -63,7 +63,7 @@ def test_the_signed_bytes_are_those_of_the_page():
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_the_client_in_go_reads_the_example_despite_a_dishonest_server(tmp_path):
+def test_go_client_decrypts_example_despite_dishonest_server(tmp_path):
     if not shutil.which("go"):
         pytest.skip("needs Go")
     client = Path(os.environ.get("CMKMS_TEST_CACHE", ROOT / ".cache")) / "kms-client"
@@ -90,4 +90,4 @@ def test_the_client_in_go_reads_the_example_despite_a_dishonest_server(tmp_path)
         done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
         assert (done.stdout, done.stderr) == (EXAMPLE["its content"], "")
         started = subprocess.run([*command, "true"], capture_output=True, text=True, check=False, timeout=60)
-    assert (started.returncode, "is not NAME=VALUE" in started.stderr) == (1, True)  # That was no environment.
+    assert (started.returncode, "is not NAME=VALUE" in started.stderr) == (1, True)  # The plaintext is not a .env file.

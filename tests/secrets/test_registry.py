@@ -1,4 +1,4 @@
-"""Operators as a contract lists them: one answer taken apart, and a real chain with configs/KmsRegistry.sol."""
+"""The on-chain key server registry: response decoding, and configs/KmsRegistry.sol on a local chain."""
 
 import contextlib
 import json
@@ -35,7 +35,7 @@ console.log(JSON.parse(require('solc').compile(input)).contracts.r.KmsRegistry.e
 """
 
 
-def test_an_answer_without_a_list_is_refused():
+def test_listing_is_decoded_and_invalid_responses_are_rejected():
     data = abi([(1, "http://a", bytes(32)), (7, "https://" + "b" * 40, b"\1" * 32)])
     listed = read_listing({"result": "0x" + data.hex()})
     assert {number: it.url for number, it in listed.items()} == {"1": "http://a", "7": "https://" + "b" * 40}
@@ -47,13 +47,13 @@ def test_an_answer_without_a_list_is_refused():
         read_listing({"error": {"message": "no"}})
 
 
-def test_a_contracts_address_can_have_any_usual_form():
+def test_contract_address_is_normalized():
     assert contract_address("AB" * 20 + "\n") == contract_address("0x" + "ab" * 20) == "0x" + "ab" * 20
     with pytest.raises(ConfigError, match="expected a contract address"):
         contract_address("0x\u00e9")
 
 
-async def test_a_majority_of_the_rpc_addresses_must_agree():
+async def test_majority_of_rpc_endpoints_must_agree():
     def answer(*operators):
         return lambda *_: (200, json.dumps({"result": "0x" + abi(operators).hex()}).encode())
 
@@ -67,7 +67,7 @@ async def test_a_majority_of_the_rpc_addresses_must_agree():
 
 
 @pytest.mark.parametrize("status", [200, 0])
-async def test_the_key_for_a_providers_node_is_not_shown(status):
+async def test_rpc_credentials_are_hidden_from_errors(status):
     with web(lambda *_: (status, b"no JSON")) as url:
         host = url if status else "http://127.0.0.1:1"
         with pytest.raises(UnavailableError, match=f"^{host}: ") as raised:
@@ -77,7 +77,7 @@ async def test_the_key_for_a_providers_node_is_not_shown(status):
 
 @pytest.fixture
 def chain():
-    """Give the address of a chain of its own, which mines each transaction at once."""
+    """Yield the URL of a private chain that mines each transaction immediately."""
     if not shutil.which("npm"):
         pytest.skip("a local chain needs npm")
     CHAIN.mkdir(parents=True, exist_ok=True)
@@ -106,7 +106,7 @@ def rpc(url, method, *params):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_servers_follow_the_list_of_a_contract(chain):
+def test_servers_take_their_membership_from_the_contract(chain):
     source = (ROOT / "configs" / "KmsRegistry.sol").read_bytes()
     compiled = subprocess.run(["node", "-e", COMPILE], input=source, cwd=CHAIN, capture_output=True, check=True)
     owner = rpc(chain, "eth_accounts")[0]

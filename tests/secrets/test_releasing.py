@@ -1,4 +1,4 @@
-"""Who gets an application's key from the operators, who does not, and what a client believes."""
+"""Authorization on the key servers: which attestations and keys get an application's secrets, and client checks."""
 
 import base64
 import hashlib
@@ -43,7 +43,7 @@ def token(nonce, issuer=ISSUER, **changes):
 def operators(tmp_path_factory):
     folder = tmp_path_factory.mktemp("operators")
     key = json.loads(jwt.algorithms.ECAlgorithm.to_jwk(ISSUER.public_key())) | {"kid": "1", "alg": "ES256"}
-    # With the mark of an editor on Windows.
+    # Include a byte order mark, as a Windows editor would.
     (folder / "jwks.json").write_text(json.dumps({"keys": [key]}), encoding="utf-8-sig")
     env = KMSClient(["https://a.example"], pubkey=G2.base(MASTER).hex()).encrypt("shop", b"PASSWORD=x")
     listed = "".join(
@@ -65,7 +65,7 @@ def operators(tmp_path_factory):
         yield urls, config
 
 
-def test_an_attested_application_gets_its_key_and_its_environment(operators):
+def test_attested_application_gets_its_key_and_environment(operators):
     urls, config = operators
     secrets = KMSClient(urls, config=config, attest=token).retrieve_secrets("shop", DIGEST)
     assert secrets.app_private_key == key_part(MASTER, "shop")
@@ -74,7 +74,7 @@ def test_an_attested_application_gets_its_key_and_its_environment(operators):
     assert secrets.app_private_key.hex() not in repr(secrets)
 
 
-def test_during_an_upgrade_each_release_gets_its_own_secrets(operators):
+def test_each_release_gets_its_own_secrets_during_upgrade(operators):
     urls, config = operators
 
     def attest(nonce):
@@ -84,14 +84,14 @@ def test_during_an_upgrade_each_release_gets_its_own_secrets(operators):
     assert (upgraded.app_private_key, upgraded.public_env) == (key_part(MASTER, "shop"), {"REGION": "south"})
 
 
-def test_secrets_of_another_image_are_refused(operators):
+def test_attestation_for_unexpected_image_is_rejected(operators):
     urls, config = operators
     with pytest.raises(CmkmsError, match=f"attestation is for image {DIGEST}, not the expected {NEXT}"):
         KMSClient(urls, config=config, attest=token).retrieve_secrets("shop", NEXT)
 
 
 class Launcher(socketserver.UnixStreamServer):
-    """What answers in a Confidential Space."""
+    """A fake of the Confidential Space launcher, which issues attestation tokens."""
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_POST(self):
@@ -108,7 +108,7 @@ class Launcher(socketserver.UnixStreamServer):
         super().__init__(str(path), self.Handler)
 
 
-def test_the_launcher_of_a_confidential_space_attests(operators, tmp_path):
+def test_attestation_from_confidential_space_launcher_is_accepted(operators, tmp_path):
     urls, config = operators
     with Launcher(tmp_path / "socket") as launcher:
         threading.Thread(target=launcher.handle_request).start()
@@ -116,7 +116,7 @@ def test_the_launcher_of_a_confidential_space_attests(operators, tmp_path):
         assert KMSClient(urls, config=config, attest=attest).retrieve_secrets("shop", DIGEST).env == b"PASSWORD=x"
 
 
-def test_a_key_in_the_release_gets_the_secrets(operators):
+def test_key_listed_in_release_gets_the_secrets(operators):
     urls, config = operators
     caller = KMSClient(urls, config=config, key=bytes(CALLER))
     assert caller.get_app_key("shop") == key_part(MASTER, "shop")
@@ -131,10 +131,10 @@ NONCE = hashlib.sha256(SEALING).hexdigest()
 
 
 def damaged_key():
-    """Return a public key whose modulus is even, and its digest."""
+    """Return an RSA public key with an even modulus, and its digest."""
     head, *lines, end = SEALING.decode().splitlines()
     der = bytearray(base64.b64decode("".join(lines)))
-    der[-6] &= 0xFE  # behind the modulus stands the exponent, in five bytes
+    der[-6] &= 0xFE  # the last five bytes encode the exponent
     pem = f"{head}\n{to_base64(der)}\n{end}\n".encode()
     return pem, hashlib.sha256(pem).hexdigest()
 
@@ -143,7 +143,7 @@ DAMAGED, DAMAGED_NONCE = damaged_key()
 
 
 def space(*support):
-    """Attest one of Google's images, by how it is supported."""
+    """Return a Confidential Space token with the given support attributes."""
     container, gce = {"image_digest": DIGEST}, {"project_id": "shop-1"}
     submods = {"container": container, "gce": gce, "confidential_space": {"support_attributes": [*support]}}
     return token(NONCE, swname="CONFIDENTIAL_SPACE", submods=submods)
@@ -184,7 +184,7 @@ def space(*support):
         ({"attestation": lambda: space("USABLE"), "app_id": "bare"}, 403, "support_attributes does not match STABLE"),
     ],
 )
-def test_a_wrong_attestation_is_refused_with_the_reason(operators, changes, status, reason):
+def test_attestation_is_validated_and_refusal_gives_the_reason(operators, changes, status, reason):
     request = {"app_id": "shop", "attestation": token(NONCE), "rsa_pubkey_tmp": to_base64(SEALING)} | changes
     if callable(request["attestation"]):
         request["attestation"] = request["attestation"]()
@@ -195,7 +195,7 @@ def test_a_wrong_attestation_is_refused_with_the_reason(operators, changes, stat
     assert reason in answer.text
 
 
-def test_a_dishonest_server_is_named_and_not_needed(tmp_path):
+def test_dishonest_server_is_tolerated_and_identified(tmp_path):
     good = holders(tmp_path)
     (tmp_path / "bad").mkdir()
     [liar, *_] = holders(tmp_path / "bad", master=bytes(31) + b"\1")
@@ -209,7 +209,7 @@ def test_a_dishonest_server_is_named_and_not_needed(tmp_path):
             client.retrieve_secrets("test-app")
 
 
-def test_requests_of_strangers_are_refused(tmp_path):
+def test_unauthenticated_and_malformed_requests_are_refused(tmp_path):
     with pytest.raises(CmkmsError, match="cannot authenticate the key servers"):
         KMSClient(["https://kms.example"])
     with served(holders(tmp_path)) as urls:
@@ -217,6 +217,6 @@ def test_requests_of_strangers_are_refused(tmp_path):
         assert (stranger.status_code, "only for key servers" in stranger.text) == (401, True)
         nested = httpx.post(f"{urls[0]}/secrets", content=b'{"a":' + b"[" * 200_000, trust_env=False)
         assert (nested.status_code, nested.json()["error"]) == (400, "the request is nested too deeply")
-        # One operator alone does not say what the master key is.
+        # A single server cannot vouch for the master public key.
         with pytest.raises(CmkmsError, match="2 are needed"):
             KMSClient(urls[:1]).get_pubkey()

@@ -1,4 +1,4 @@
-"""What a service needs beside its work: readiness, metrics, alerts, a unit."""
+"""Key server operations: health checks, status page, `doctor`, Prometheus metrics, alerts and the systemd unit."""
 
 import json
 import re
@@ -21,7 +21,7 @@ CONFIGS = ROOT / "configs"
 
 @pytest.fixture(scope="module")
 def urls(tmp_path_factory):
-    """Give operators of which the third has lost its share."""
+    """Yield the URLs of three key servers, the third of which has lost its share."""
     [*operators, third] = holders(tmp_path_factory.mktemp("operators"))
     third.master._store.epochs, third.master.current = (), None
     with served([*operators, third]) as found:
@@ -32,27 +32,27 @@ def get(url):
     return httpx.get(url, trust_env=False)
 
 
-def test_a_server_without_a_share_is_alive_but_not_ready(urls):
+def test_server_without_a_share_is_alive_but_not_ready(urls):
     assert [get(f"{url}/healthz").status_code for url in urls] == [200, 200, 200]
     assert [get(f"{url}/readyz").status_code for url in urls] == [200, 200, 503]
     assert "has no share of the master key yet" in get(f"{urls[2]}/readyz").text
 
 
-def test_the_status_of_all_servers_is_shown(urls):
+def test_client_reports_status_of_every_server(urls):
     reported = KMSClient([*urls, "http://127.0.0.1:1"]).get_status()
     assert [reported[url].epoch for url in urls] == [1, 1, 0]
     assert (reported[urls[0]].threshold, [*reported[urls[0]].holders]) == (2, ["1", "2", "3"])
     assert "http://127.0.0.1:1/status" in reported["http://127.0.0.1:1"]
 
 
-def test_the_page_shows_whether_applications_are_served(urls):
+def test_status_page_shows_whether_applications_are_served(urls):
     page = get(f"{urls[0]}/").text
-    assert "Applications cannot retrieve their secrets" in page  # each of these servers knows of its own share alone
+    assert "Applications cannot retrieve their secrets" in page  # these fakes are not connected to each other
     assert "<td>2</td>" in page
     assert "test-app" not in page
 
 
-def test_the_doctor_names_each_trouble_and_what_to_do(urls, tmp_path):
+def test_doctor_reports_each_problem_with_its_remedy(urls, tmp_path):
     config = tmp_path / "kms.toml"
     config.write_text(
         "".join(f'[[operator]]\nid = {number}\nurl = "{url}"\n' for number, url in enumerate(urls, 1))
@@ -70,7 +70,7 @@ def test_the_doctor_names_each_trouble_and_what_to_do(urls, tmp_path):
     assert found["applications"][0] == "doubt"
 
 
-def test_the_doctor_counts_like_an_application(urls):
+def test_doctor_counts_shares_as_a_client_would(urls):
     client = KMSClient(urls)
     reported = dict(client.get_status())
     assert count_shares(reported) == (2, 2)
@@ -81,7 +81,7 @@ def test_the_doctor_counts_like_an_application(urls):
     assert found.text.startswith("cannot retrieve their secrets: 2 of 5 key servers have a share, but 3 are needed")
 
 
-def test_requests_are_counted_and_the_page_explains_every_metric(urls):
+def test_requests_are_counted_and_every_metric_is_documented(urls):
     assert httpx.post(f"{urls[0]}/secrets", content=b"{}", trust_env=False).status_code == 400
     page = get(f"{urls[0]}/metrics").text
     assert 'cmkms_kms_requests_total{path="/secrets",result="refused"} 1.0' in page
@@ -93,14 +93,14 @@ def test_requests_are_counted_and_the_page_explains_every_metric(urls):
 
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="needs `promtool`, of the package prometheus")
-def test_each_alert_fires_when_it_should():
+def test_alerts_fire_as_expected():
     rules = Path(__file__).with_name("alerts.yaml")
     done = subprocess.run(["promtool", "test", "rules", rules], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze on this machine")
-def test_systemd_reads_every_line_of_the_unit(tmp_path):
+def test_unit_passes_systemd_analyze_verify(tmp_path):
     unit = tmp_path / "kms-server.service"
     unit.write_text(re.sub(r"(?m)^ExecStart=\S+", "ExecStart=/bin/true", (CONFIGS / unit.name).read_text()))
     done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)

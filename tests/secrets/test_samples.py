@@ -1,4 +1,4 @@
-"""The files for Compose and Kubernetes: their commands exist, and each key server has a home and number of its own."""
+"""The key server examples for Compose and Kubernetes: valid commands, and a separate home and ID per server."""
 
 import re
 import shlex
@@ -12,13 +12,13 @@ CONFIGS = Path(__file__).resolve().parents[2] / "configs"
 
 
 def commands(text):
-    """Return what the comment at the top has cmkms do."""
+    """Return the `kms-server` commands in the file's comments."""
     comment = "\n".join(line.lstrip("# ") for line in text.splitlines() if line.startswith("#"))
     found = re.findall(r"(?:cmkms|kms-\$n) +(kms-server .*?)(?: >.*)?\n", comment.replace("\\\n", " ") + "\n")
     return [shlex.split(line.replace("$n", "1")) for line in found]
 
 
-def test_in_compose_each_key_server_has_its_own_home():
+def test_compose_gives_each_key_server_its_own_home():
     text = (CONFIGS / "kms-compose.yaml").read_text()
     services = yaml.safe_load(text)["services"]
     for number, (name, service) in enumerate(services.items(), 1):
@@ -28,7 +28,7 @@ def test_in_compose_each_key_server_has_its_own_home():
     assert [complaint(words) for words in commands(text)] == ["", ""]
 
 
-def test_in_kubernetes_a_pod_has_the_id_of_its_number():
+def test_kubernetes_derives_server_id_from_pod_ordinal():
     text = (CONFIGS / "kms-kubernetes.yaml").read_text()
     [pods] = [document for document in yaml.safe_load_all(text) if document["kind"] == "StatefulSet"]
     assert pods["spec"]["ordinals"]["start"] == 1

@@ -1,4 +1,4 @@
-"""Real servers, and the command line as people use it."""
+"""End-to-end tests of real key server processes through the `kms-client` command line."""
 
 import os
 import subprocess
@@ -30,9 +30,9 @@ def cmkms(operators, *words, given=""):
     )
 
 
-def test_a_server_continues_with_wrong_files_until_they_are_corrected(operators):
+def test_server_keeps_running_with_invalid_files_until_they_are_fixed(operators):
     data, copied = operators.folder / "node-1" / "data", operators.folder / "copied.toml"
-    for folder in (data.parent, data, data / "operators.json"):  # the last one cannot be written
+    for folder in (data.parent, data, data / "operators.json"):  # a directory blocks writing that file
         folder.mkdir(mode=0o700)
 
     def wait_for_log(text):
@@ -52,7 +52,7 @@ def test_a_server_continues_with_wrong_files_until_they_are_corrected(operators)
 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
-def test_the_demo_keeps_its_key_through_all_changes():
+def test_demo_keeps_its_key_through_all_changes():
     done = subprocess.run(
         [sys.executable, "-m", "demo.secrets"], capture_output=True, text=True, timeout=390, check=False
     )
@@ -61,7 +61,7 @@ def test_the_demo_keeps_its_key_through_all_changes():
 
 
 @pytest.mark.slow
-def test_a_new_key_server_replaces_a_dead_one(operators):
+def test_new_key_server_replaces_a_dead_one(operators):
     operators.write_config(1, 2, 3)
     for number in (1, 2, 3):
         operators.start(number)
@@ -78,7 +78,7 @@ def test_a_new_key_server_replaces_a_dead_one(operators):
 
 
 @pytest.mark.slow
-def test_a_developer_changes_a_secret_without_the_operators(operators, tmp_path):
+def test_developer_changes_a_secret_without_the_operators(operators, tmp_path):
     own_key, releases, env = (tmp_path / name for name in ("developer.pem", "releases.toml", ".env"))
     subprocess.run(["openssl", "genpkey", "-algorithm", "ed25519", "-out", own_key], check=True)
     own_key.chmod(0o600)

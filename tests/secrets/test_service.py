@@ -1,4 +1,4 @@
-"""A service as operators run it: three hosts behind proxies with TLS; an application is upgraded, a machine is lost."""
+"""A production-like deployment of three key servers behind TLS proxies: upgrade, host loss and key recovery."""
 
 import json
 import os
@@ -22,7 +22,7 @@ OLD, NEW = "sha256:" + "ab" * 32, "sha256:" + "cd" * 32
 
 
 class Service:
-    """Three operators on hosts of their own, and what each of them has to do."""
+    """Three key servers on separate loopback addresses, with the procedures that their operators perform."""
 
     def __init__(self, folder):
         self.folder, self.config = folder, folder / "kms.toml"
@@ -55,7 +55,7 @@ class Service:
         return [*flags, "--host", self.hosts[number], "--port", self.ports[number][1]]
 
     def replace(self, *numbers):
-        """Start servers that the file does not know yet."""
+        """Add new servers to the configuration file and start them."""
         for number in numbers:
             ran = self.run(
                 "kms-server", "entry", "--node-id", number, "--home", self.home(number), "--url", "http://HOST"
@@ -75,7 +75,7 @@ class Service:
         process.wait()
 
     def mark_lost(self, *numbers):
-        """Lose machines with their disks."""
+        """Simulate the loss of hosts along with their disks."""
         for number in numbers:
             self.stop(number)
             shutil.rmtree(self.home(number))
@@ -91,7 +91,7 @@ class Service:
         new = self.config.with_suffix(".new")
         new.write_text(text)
         new.replace(self.config)
-        time.sleep(1)  # the servers look at it a few times a second
+        time.sleep(1)  # the servers poll the file several times a second
 
     def release(self, digest, env):
         sealed = self.run("kms-client", "encrypt", "--app-id", "shop", "--data", env)
@@ -103,13 +103,13 @@ class Service:
         self.write()
 
     def wait(self, what):
-        """Wait until `kms-server status` satisfies this."""
+        """Wait until the result of `kms-server status` satisfies the predicate `what`."""
         end = time.monotonic() + within(60)
         while not what(ran := self.run("kms-server", "status")):
             assert time.monotonic() < end, ran.stdout + "".join(log.read_text() for log in self.folder.glob("*.log"))
 
     def application(self, digest):
-        """Return the environment that an application with this image gets."""
+        """Return the environment that an application with this image digest receives."""
 
         def attest(nonce):
             claims = {"iss": "https://issuer.example", "aud": "kms", "exp": int(time.time()) + 60, "eat_nonce": nonce}
@@ -126,7 +126,7 @@ class Service:
 
 @pytest.fixture
 def service(tmp_path):
-    """Give one that runs, and whose application has a release."""
+    """Yield a running service with one application release."""
     service = Service(tmp_path)
     try:
         reported = service.run("shares", "recovery-key", "--out", tmp_path / "recovery.key").stdout
@@ -142,7 +142,7 @@ def service(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_three_hosts_serve_an_application_through_its_upgrade_and_the_loss_of_a_machine(service):
+def test_service_survives_application_upgrade_and_host_loss(service):
     service.release(NEW, "new")
     assert (service.application(OLD), service.application(NEW)) == (b"old", b"new")
     service.withdraw(OLD)
@@ -158,7 +158,7 @@ def test_three_hosts_serve_an_application_through_its_upgrade_and_the_loss_of_a_
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_the_recovery_key_rebuilds_a_lost_key(service):
+def test_recovery_key_restores_a_lost_master_key(service):
     service.mark_lost(1, 2)
     service.replace(1, 2)
     service.wait(lambda ran: (ran.stdout.count("the master key is lost"), ran.returncode) == (3, 1))

@@ -1,4 +1,4 @@
-"""Shares on an operator's disk: encrypted there, and brought back by a recovery key once too few are left."""
+"""Key server shares at rest: passphrase encryption, and restoring lost shares with the recovery key."""
 
 import shutil
 from dataclasses import replace
@@ -23,7 +23,7 @@ def secret_file(path, text):
     return path
 
 
-def test_one_home_and_the_recovery_key_rebuild_the_lost_shares(tmp_path):
+def test_one_home_and_recovery_key_restore_lost_shares(tmp_path):
     recovery = PrivateKey.generate()
     operators = Operators(tmp_path, [*"123"], recovery=bytes(recovery.public_key))
     operators.start(*"123")
@@ -36,7 +36,7 @@ def test_one_home_and_the_recovery_key_rebuild_the_lost_shares(tmp_path):
         recover_shares(left, "3", "", secret_file(tmp_path / "other", "00" * 32), tmp_path / "out", ED25519)
     with pytest.raises(OperatorError, match="contains no share; expected the --home of key server 3"):
         recover_shares(tmp_path / "slip", "3", "", tmp_path / "other", tmp_path / "out", ED25519)
-    # One that lies leaves something else there, and keeps nobody from the rest.
+    # Garbage or forged copies from a dishonest server must not prevent recovery of the valid ones.
     [sealed, *_] = left.rglob("sealed-*-1")
     secret_file(sealed.with_name(f"{sealed.name}0"), "nonsense")
     epoch = operators.stored("3")[-1]
@@ -54,7 +54,7 @@ def test_one_home_and_the_recovery_key_rebuild_the_lost_shares(tmp_path):
     assert operators.recoverable() == {key}
 
 
-def test_a_share_is_encrypted_with_a_passphrase(tmp_path, monkeypatch):
+def test_share_is_encrypted_with_a_passphrase(tmp_path, monkeypatch):
     home = make_home(tmp_path / "home")
     passphrase = f"file:{secret_file(tmp_path / 'passphrase', 'correct horse')}"
     epoch = split_key(G2, bytes(31) + b"\7", 2, ["1", "2"])["1"]

@@ -1,4 +1,4 @@
-"""The keys of the issuer of attestations, while it is offline or answers nonsense."""
+"""JWKS caching for attestation tokens while the issuer is offline or returns invalid responses."""
 
 import json
 
@@ -19,7 +19,7 @@ def key_set(name):
     return json.dumps({"keys": [json.loads(jwt.algorithms.ECAlgorithm.to_jwk(key)) | {"kid": name}]}).encode()
 
 
-async def test_the_last_good_keys_stay_while_the_issuer_is_offline():
+async def test_last_good_keys_are_kept_while_issuer_fails():
     now, answers = [0.0], [(200, key_set("1"))]
     keys = TokenKeys(new_http(), lambda: now[0])
     with web(lambda *_: answers[-1]) as url:
@@ -36,7 +36,7 @@ async def test_the_last_good_keys_stay_while_the_issuer_is_offline():
             await keys.get(rules, "1", "ES256")
 
 
-async def test_an_endless_answer_is_not_read():
+async def test_oversized_response_is_rejected():
     with web(lambda *_: (200, b" " * 2**20)) as url:
         rules = TokenRules(jwks=url, issuer="issuer", audience="kms")
         with pytest.raises(ProofError, match="response exceeds 262144 bytes"):

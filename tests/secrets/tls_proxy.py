@@ -1,4 +1,7 @@
-"""`python -m tests.secrets.tls_proxy CERTIFICATE HOST PORT BEHIND`: TLS in front of an operator's server."""
+"""A TLS-terminating proxy for a key server.
+
+Usage: `python -m tests.secrets.tls_proxy CERTIFICATE HOST PORT BACKEND_PORT`.
+"""
 
 import asyncio
 import contextlib

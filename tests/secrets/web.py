@@ -1,4 +1,4 @@
-"""What a web server answers in the place of a key server: a proxy, or one that lies."""
+"""HTTP handlers that sit in front of a key server: a transparent proxy and a dishonest one."""
 
 import base64
 import hashlib
@@ -14,7 +14,7 @@ _HTTP = httpx.Client(trust_env=False)
 
 
 def forward(url):
-    """Answer as the server at `url` does, as a proxy."""
+    """Return a handler that proxies requests to `url`."""
 
     def answer(method, path, data):
         reply = _HTTP.request(method, url + path, content=data)
@@ -24,7 +24,7 @@ def forward(url):
 
 
 def lying(url, node_id, lies):
-    """Answer as the server at `url` does, except for some fields, and sign it with this operator's key."""
+    """Return a handler that proxies to `url`, falsifies the fields in `lies` and signs as server `node_id`."""
 
     def answer(method, path, data):
         reported = _HTTP.request(method, url + path, content=data).json()
