@@ -1,4 +1,4 @@
-"""The formal model is checked, and can fail. Owns the runs of docs/spec/check.py; what is checked stands there."""
+"""Model checking with Spin: docs/spec/check.py verifies the formal model and fails when it should."""
 
 import os
 import re
@@ -11,7 +11,7 @@ import pytest
 
 SPEC = Path(__file__).resolve().parents[2] / "docs" / "spec"
 CHECK = SPEC / "check.py"
-QUICK_SECONDS = 280  # on a busy machine; a quiet one needs a few
+QUICK_SECONDS = 280  # for a busy machine; an idle one needs a few seconds
 
 needs_spin = pytest.mark.skipif(
     shutil.which("cc") is None or not (shutil.which("spin") or shutil.which("apt-get")),
@@ -32,25 +32,25 @@ def check(*arguments, seconds=QUICK_SECONDS, script=CHECK, **variables):
 
 
 def names(section, page):
-    """The first column of the table under a heading."""
+    """Return the first column of the table in a section."""
     text = page.split(f"## {section}\n", 1)[1].split("\n## ", 1)[0]
     return [row.split(" | ")[0].removeprefix("| ") for row in text.splitlines() if re.match(r"\| (?!Case )\w", row)]
 
 
-def test_without_a_compiler_the_check_fails(tmp_path):
+def test_check_fails_without_a_compiler(tmp_path):
     done = check("--quick", PATH=str(tmp_path))
     assert done.returncode == 2
     assert "the model was not checked: there is no C compiler" in done.stderr
 
 
-def test_without_spin_and_apt_the_check_fails(tmp_path):
+def test_check_fails_without_spin_or_apt(tmp_path):
     (tmp_path / "cc").symlink_to("/bin/true")
     done = check("--quick", PATH=str(tmp_path), CMKMS_TEST_CACHE=str(tmp_path))
     assert done.returncode == 2
     assert "the model was not checked: there is no `spin`" in done.stderr
 
 
-def test_the_page_of_results_shows_every_case_as_expected():
+def test_results_page_lists_every_case_as_expected():
     page = (SPEC / "results.md").read_text()
     listed = re.findall(r'^    _(?:quorum|takeover)\("([^"]+)"', (SPEC / "cases.py").read_text(), re.MULTILINE)
     shown = names("Invariant checks", page) + names("Reachability checks", page) + names("Counterexamples", page)
@@ -58,7 +58,7 @@ def test_the_page_of_results_shows_every_case_as_expected():
     assert "not as expected" not in page
 
 
-def test_every_rule_that_can_be_left_out_is_left_out_by_a_case():
+def test_every_model_switch_is_used_by_a_case():
     cases = (SPEC / "cases.py").read_text()
     models = "".join((SPEC / name).read_text() for name in ("quorum.pml", "takeover.pml"))
     switches = set(re.findall(r"\b(?:BREAK|WITNESS)_[A-Z_]*[A-Z]\b", models))
@@ -69,7 +69,7 @@ def test_every_rule_that_can_be_left_out_is_left_out_by_a_case():
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @needs_spin
-def test_the_small_cases_hold_and_the_broken_ones_break(tmp_path):
+def test_quick_cases_hold_and_broken_variants_yield_counterexamples(tmp_path):
     done = check("--quick", "--results", tmp_path / "results.md")
     assert done.returncode == 0, done.stdout + done.stderr
     page = (tmp_path / "results.md").read_text()
@@ -81,8 +81,8 @@ def test_the_small_cases_hold_and_the_broken_ones_break(tmp_path):
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @needs_spin
-def test_an_unexpected_violation_fails_the_run(tmp_path):
-    # A copy whose seal is not strict, whatever the case says.
+def test_unexpected_violation_fails_the_run(tmp_path):
+    # Copy the model and force `BREAK_STRICT` on for every case.
     for file in SPEC.iterdir():
         if file.suffix in {".py", ".pml"}:
             shutil.copy(file, tmp_path)
