@@ -1,4 +1,4 @@
-"""What test code may import: shared code lives in `tests/support/`, and the simulator in `tests/sim/`."""
+"""Import rules for test code: suites may share only `tests/support/` and the simulator in `tests/sim/`."""
 
 import re
 from functools import cache
@@ -10,7 +10,7 @@ _IMPORT = re.compile(r"(?m)^ *from (tests[\w.]*) import \(?\s*(\w+)")
 
 @cache
 def imports():
-    """Return each module of the tests and benchmarks with each test module that it imports, as tuples of names."""
+    """Return an `(importer, imported)` pair of name tuples for each import of test code by a test or benchmark."""
     root = repository()
     return [
         (

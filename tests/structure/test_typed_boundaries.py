@@ -1,4 +1,4 @@
-"""The product passes typed values between its parts: no sentences, loose dicts or callbacks that nobody has to set."""
+"""Lint rules that keep module boundaries typed: no errors as strings, untyped dicts or optional callbacks."""
 
 import ast
 import re
@@ -28,7 +28,7 @@ FORMATTERS = {
     "cmkms/monitoring/on_chain.py: describe_missed",
     "cmkms/problems/problem.py: text_of",
 }
-"""Functions that build part of a text, and return an empty string if they have nothing to add."""
+"""Functions that build part of a message and return an empty string if they have nothing to add."""
 EMPTY_VALUES = {
     "cmkms/cluster/elections.py: gone",
     "cmkms/config/settings.py: flag",
@@ -39,18 +39,18 @@ EMPTY_VALUES = {
     "cmkms/monitoring/history.py: maintained_until",
     "cmkms/secrets/server/app.py: _address",
 }
-"""Functions for which the empty string is a valid value, such as a host that stands for every interface."""
+"""Functions for which the empty string is a valid value, such as a host that means all interfaces."""
 FOREIGN_TEXT = {
     "cmkms/cli/migration/sources.py",
     "cmkms/config/toml_mistakes.py",
     "cmkms/replica/control/compat.py",
     "cmkms/secrets/toml_tables.py",
 }
-"""Modules that have to recognise the messages of a library, or of an earlier release."""
+"""Modules that must recognize the messages of a library or an earlier release."""
 FIXED_SYNTAX = {"cmkms/keys/sealed.py"}
-"""Modules that match several words which are not a message, such as the header of a file."""
+"""Modules that match multi-word text that is not a message, such as a file header."""
 DISPLAY = {"cmkms/cli/terminal.py"}
-"""The terminal adds `--home` to the commands in a message, unless the next words point to another machine."""
+"""The terminal adds `--home` to the commands in a message, unless the following words name another host."""
 OPTIONAL_STRATEGIES = {
     "cmkms/cli/commands/secrets/options.py: attest",
     "cmkms/common/binary.py: check",
@@ -61,7 +61,7 @@ OPTIONAL_STRATEGIES = {
     "cmkms/core/json_text.py: object_pairs_hook",
     "cmkms/secrets/client.py: attest",
 }
-"""Callable parameters whose absence selects another behaviour, as opposed to losing an event."""
+"""Callable parameters whose absence selects a different behavior rather than dropping an event."""
 
 _DIAGNOSIS = re.compile(r"(^|_)(why|troubles?|objections?|problem|refusal|mismatch|unusable|unfit|fault)(_|$)")
 _SENTENCE = re.compile(r"[A-Za-z] [a-z]")
@@ -78,7 +78,7 @@ def found_in(check, code):
 
 
 def failure_strings(nodes):
-    """Yield the functions that return an empty string as a sentinel, or a sentence as their diagnosis."""
+    """Yield the functions that return an empty string as a sentinel, or report a problem as a string."""
     for function in (node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)):
         kinds = {*ast.unparse(function.returns).split(" | ")} if function.returns else set()
         returns = [node.value for node in ast.walk(function) if isinstance(node, ast.Return) and node.value]
@@ -101,7 +101,7 @@ def _may_be_empty(value):
 
 
 def text_inspections(nodes):
-    """Yield the sentences that are compared with a text, or searched for in one."""
+    """Yield the multi-word strings that code compares against or searches for."""
     constants = {
         ast.unparse(node.target): node.value for node in nodes if isinstance(node, ast.AnnAssign) and node.value
     }
@@ -121,7 +121,7 @@ def text_inspections(nodes):
 
 
 def optional_callbacks(nodes):
-    """Yield the callable parameters, fields and attributes that default to None or to a function without effect."""
+    """Yield the callable parameters, fields and attributes that default to None or a no-op."""
     for node in nodes:
         if isinstance(node, ast.arguments):
             positional = zip(reversed([*node.posonlyargs, *node.args]), reversed(node.defaults), strict=False)
@@ -197,5 +197,5 @@ def test_only_the_core_assigns_to_the_state_of_a_guard():
         (untyped, "request: dict[str, Any]"),
     ],
 )
-def test_each_check_finds_what_it_forbids(check, code):
+def test_each_check_detects_its_violation(check, code):
     assert len(found_in(check, code)) == 1
