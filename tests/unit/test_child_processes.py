@@ -1,4 +1,4 @@
-"""What a test has started ends with it, also when a time limit or a signal ends the test."""
+"""Child processes are killed along with a test run, even when a timeout or signal terminates it."""
 
 import subprocess
 import sys
@@ -20,7 +20,7 @@ signal.pause()
 
 
 @pytest.mark.parametrize("end", ["os._exit(1)", "os.kill(os.getpid(), signal.SIGTERM)"])
-def test_nothing_runs_on(end):
+def test_no_child_process_outlives_the_run(end):
     command = [sys.executable, "-c", PROGRAM.format(end=end)]
-    # This returns when no process has the output open any more.
+    # This returns only once every process has closed the output pipes.
     subprocess.run(command, cwd=repository(), capture_output=True, check=False, timeout=within(20))

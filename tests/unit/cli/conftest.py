@@ -1,4 +1,4 @@
-"""The command line as an operator has it: no settings from elsewhere, and a home of its own."""
+"""Fixtures for CLI tests: a clean environment and a temporary home directory."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def served():
 
 @pytest.fixture
 def ready(operator):
-    """An operator whose home has the configuration of the only signer, and a key."""
+    """An operator whose home is configured as a standalone replica and has a key."""
     assert operator.init("--alone").code == 0
     assert operator.at_home("key", "generate").code == 0
     return operator

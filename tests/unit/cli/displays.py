@@ -1,4 +1,4 @@
-"""Render a status as the page and the terminal show it."""
+"""Helpers that capture the status page and the terminal output of `cmkms status`."""
 
 import io
 import re
@@ -17,7 +17,7 @@ def page(served, path):
 
 
 def terminal(monkeypatch, status, height):
-    """What `cmkms status` prints on a terminal of 80 columns."""
+    """Return the lines that `cmkms status` prints on an 80-column terminal."""
     monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setenv("LINES", str(height))
     monkeypatch.setattr(CommandPrefix, "after", "")

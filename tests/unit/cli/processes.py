@@ -1,4 +1,4 @@
-"""Run cmkms as a process of its own, also as another user."""
+"""Helpers that run cmkms in a subprocess or as another user."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""Values and listings that several tests of the commands compare."""
+"""Sample values and helpers shared by the CLI tests."""
 
 ADDRESS = "4905C02ED60034A6497FEFE7883C047EC1154640"
 
@@ -6,7 +6,7 @@ NODES = ("--node", "a=10.0.0.10:9430", "--node", "b=10.0.0.11:9430", "--node", "
 
 
 def tree(directory):
-    """Every path below a directory, with the content of files."""
+    """Map every path under a directory to the file's contents, or to None for a directory."""
     return {
         str(path.relative_to(directory)): path.read_bytes() if path.is_file() else None
         for path in sorted(directory.rglob("*"))

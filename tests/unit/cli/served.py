@@ -1,4 +1,4 @@
-"""A replica's HTTP side without the replica: the real server, with a status that the test sets."""
+"""A fake replica: the real HTTP and control servers, serving a status that the test sets."""
 
 from pathlib import Path
 
@@ -23,7 +23,7 @@ from tests.support.web_server import loop_in_a_thread
 
 
 class Served:
-    """Serves `status` from its start to the end of the block, in a thread of its own."""
+    """A context manager that serves `status` from a background thread."""
 
     def __init__(self, home=None):
         self.status = STATUS

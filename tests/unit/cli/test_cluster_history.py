@@ -1,4 +1,4 @@
-"""`cmkms cluster history`: all rosters that a home keeps, and the check of their proofs without any replica."""
+"""`cmkms cluster history`: listing a home's membership history and verifying its proofs offline."""
 
 import json
 import shutil
@@ -15,14 +15,14 @@ MEMBERS = ("node-0", "node-1", "node-2")
 
 
 def keys(**others):
-    """`--verify` for each member, in the two forms that are taken."""
+    """Return `--verify` options for all members, using both accepted formats."""
     lines = [f"{name}=10.0.0.1:9430#{others.get(name[-1:], key_of(name).public_key.hex())}" for name in MEMBERS]
     return "--verify", lines[0].replace("10.0.0.1:9430#", ""), "--verify", "\n".join(lines[1:])
 
 
 @pytest.fixture(scope="module")
 def rosters(tmp_path_factory):
-    """What a replica keeps that has seen one guard replaced, with the approval of node-0."""
+    """The membership files of a replica after one guard replacement that was approved on node-0."""
     cluster = Cluster(tmp_path_factory.mktemp("sim")).up()
     renew_guard(cluster, "node-1")
     change(cluster, "node-0")
@@ -37,7 +37,7 @@ def kept(operator, rosters):
     return operator
 
 
-def test_it_shows_each_member_list_with_time_and_approvals(kept):
+def test_shows_each_membership_version_with_time_and_approvals(kept):
     shown = kept.at_home("cluster", "history")
     assert (shown.code, shown.err) == (0, "")
     assert "version 1  node-0, node-1, node-2 (quorum 2 of 3)\n  initial membership" in shown.out
@@ -47,7 +47,7 @@ def test_it_shows_each_member_list_with_time_and_approvals(kept):
     assert (first["roster"], first["approved_by"], second["approved_by"]) == (1, [], ["node-0"])
 
 
-def test_the_proofs_are_checked_with_the_first_members_keys(kept):
+def test_proofs_are_verified_against_founding_members_keys(kept):
     checked = kept.at_home("cluster", "history", *keys())
     assert (checked.code, checked.out.count("ok: ")) == (0, 2)
     wrong = kept.at_home("cluster", "history", *keys(**{"2": "ab" * 32}))
@@ -57,7 +57,7 @@ def test_the_proofs_are_checked_with_the_first_members_keys(kept):
     assert "expected ID=KEY" in kept.at_home("cluster", "history", "--verify", "node-0=abc").err
 
 
-def test_a_member_list_without_enough_votes_has_no_proof(kept):
+def test_membership_with_too_few_votes_fails_verification(kept):
     (path,) = (kept.home / "priv" / "born").glob("*.rosters")
     content = json.loads(path.read_text())
     content["rosters"][0]["votes"] = content["rosters"][0]["votes"][:1]
@@ -66,14 +66,14 @@ def test_a_member_list_without_enough_votes_has_no_proof(kept):
     assert (wrong.code, wrong.out.count("ok: "), "has too few votes" in wrong.out) == (2, 1, True)
 
 
-def test_a_single_replica_proves_its_new_guard_with_its_signature(ready):
+def test_standalone_replica_signs_its_own_guard_replacement(ready):
     ready.activate()
     assert ready.at_home("guard", "replace", "testnet-1", "--above", "100", "--confirm", "testnet-1").code == 0
     line = ready.at_home("identity", "show").out
     checked = ready.at_home("cluster", "history", "--verify", line)
     assert (checked.code, checked.out.count("ok: ")) == (0, 2)
     assert "was replaced (cmkms guard replace)" in checked.out
-    # The marker of its activation is lost, and the rosters are not.
+    # Lose the activation marker but keep the rosters.
     for path in (ready.home / "priv" / "born").glob("*.json"):
         path.unlink()
     assert ready.at_home("guard", "replace", "testnet-1", "--above", "200", "--confirm", "testnet-1").code == 0

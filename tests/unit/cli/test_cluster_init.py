@@ -1,4 +1,4 @@
-"""`cmkms cluster init`: the homes of all replicas, made at once, each ready for its machine."""
+"""`cmkms cluster init`: generating a ready-to-copy home directory for each replica."""
 
 import json
 import tomllib
@@ -37,7 +37,7 @@ def make(operator, out, *words, nodes=NODES):
 
 
 class TestTheHomes:
-    def test_all_have_the_same_peer_list_with_fingerprints_and_no_guard(self, operator, out):
+    def test_homes_share_a_pinned_peer_list_and_have_no_guard(self, operator, out):
         assert make(operator, out, *SETTINGS).code == 0
         identities = [load_identity(out / name / "priv" / "identity_key.json") for name in "abc"]
         expected = [
@@ -52,17 +52,17 @@ class TestTheHomes:
             assert config_of(out / name).warnings == ()
             check_own_pin(config_of(out / name))
 
-    def test_the_key_is_in_every_home(self, operator, out, key_file):
+    def test_key_is_copied_to_every_home(self, operator, out, key_file):
         ran = make(operator, out, *SETTINGS, "--key", str(key_file))
         address = load_key_file(key_file).address
         assert f"Each contains the key for validator {address}." in ran.out
         assert {load_key_file(config_of(out / name).chains[0].key.path).address for name in "abc"} == {address}
 
-    def test_a_new_key_has_the_type_that_was_given(self, operator, out):
+    def test_generated_key_has_the_requested_type(self, operator, out):
         assert make(operator, out, *SETTINGS, "--generate-key", "--type", "secp256k1").code == 0
         assert {load_key_file(config_of(out / name).chains[0].key.path).type_name for name in "abc"} == {"secp256k1"}
 
-    def test_the_state_is_in_every_home(self, operator, out, key_file, tmp_path):
+    def test_state_is_copied_to_every_home(self, operator, out, key_file, tmp_path):
         state = tmp_path / "state.json"
         state.write_text(json.dumps({"height": "100", "round": 0, "step": 3}))
         ran = make(operator, out, *SETTINGS, "--key", str(key_file), "--state", str(state))
@@ -70,7 +70,7 @@ class TestTheHomes:
         for name in "abc":
             assert config_of(out / name).chains[0].state_file.read_bytes() == state.read_bytes()
 
-    def test_replicas_with_key_shares_have_one_identity_for_a_node(self, operator, out):
+    def test_replicas_with_key_shares_use_one_noise_identity(self, operator, out):
         node = "noise://12D3KooWBtg3aaRMjxwedh83aGiUkwSxDwUZkzuJcfaqUmo7R3pq@10.0.0.20:26659"
         assert make(operator, out, "--chain-id", CHAIN, "--validator-addr", node, "--shares").code == 0
         assert len({Home(out / name).noise_key_file(CHAIN).read_bytes() for name in "abc"}) == 1
@@ -83,7 +83,7 @@ class TestItsOutput:
             secret = json.loads(path.read_text())["priv_key"]["value"]
             assert secret[:20] not in ran.out + ran.err
 
-    def test_probable_mistakes_are_reported_before_the_homes_are_copied(self, operator, out):
+    def test_likely_mistakes_produce_warnings(self, operator, out):
         ran = make(operator, out, "--chain-id", CHAIN, "--validator-addr", "tcp://0.0.0.0:26659", nodes=NODES[:4])
         assert "2 replicas are less available than one" in ran.err
         assert "refers to this host" in ran.err
@@ -95,25 +95,25 @@ class TestRefusals:
         assert (ran.code, ran.out) == (2, "")
         return ran.err
 
-    def test_an_existing_home_is_not_changed(self, operator, out):
+    def test_existing_home_is_not_changed(self, operator, out):
         (out / "b").mkdir(parents=True)
         (out / "b" / "mine").write_text("mine")
         assert f"already exists: {out}/b. Nothing was changed" in self.refused(operator, out, *SETTINGS)
         assert list(tree(out)) == ["b", "b/mine"]
 
-    def test_an_address_that_others_cannot_reach(self, operator, out):
+    def test_unreachable_replica_address_is_refused(self, operator, out):
         nodes = ("--node", "a=0.0.0.0:9430", *NODES[2:])
         assert "at which the other replicas can reach it" in self.refused(operator, out, *SETTINGS, nodes=nodes)
 
-    def test_settings_that_a_replica_would_refuse(self, operator, out):
+    def test_invalid_settings_are_refused(self, operator, out):
         twice = ("--validator-addr", "tcp://10.0.0.20:26659") * 2
         assert "lists tcp://10.0.0.20:26659 twice" in self.refused(operator, out, "--chain-id", "c-1", *twice)
         assert not out.exists()
 
-    def test_a_type_without_a_new_key(self, operator, out):
+    def test_type_without_generate_key_is_refused(self, operator, out):
         assert "requires --generate-key" in self.refused(operator, out, *SETTINGS, "--shares", "--type", "secp256k1")
 
-    def test_a_state_of_another_key(self, operator, out, key_file, tmp_path):
+    def test_state_of_another_key_is_refused(self, operator, out, key_file, tmp_path):
         (tmp_path / "state.json").write_bytes(render_state(signed(precommit(7, chain=CHAIN), OTHER_KEY)))
         words = ("--key", str(key_file), "--state", str(tmp_path / "state.json"))
         assert "its signature was not made by this chain's key" in self.refused(operator, out, *SETTINGS, *words)
@@ -129,13 +129,13 @@ class TestRefusals:
     ],
     ids=["far apart", "given by a flag", "near", "made on a machine of its own"],
 )
-def test_default_ttl_fits_the_round_trip_time_to_the_replicas(
+def test_default_ttl_is_scaled_to_measured_round_trip_time(
     operator, tmp_path, monkeypatch, nodes, seconds, given, written
 ):
     now = [0.0]
 
     async def connect(_host, _port):
-        """Stands in the place of the network, which takes its time by a clock of its own."""
+        """Simulate a refused connection that takes `seconds` on a fake clock."""
         now[0] += seconds
         raise ConnectionRefusedError
 

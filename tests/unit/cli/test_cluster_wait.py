@@ -1,4 +1,4 @@
-"""`cmkms cluster wait`: what a rolling restart waits for before it goes on."""
+"""`cmkms cluster wait`: the readiness conditions that gate a rolling restart."""
 
 import threading
 import time
@@ -21,7 +21,7 @@ def wait(operator, served, *words):
     return operator.run("cluster", "wait", "--http-addr", str(served.address), *words)
 
 
-def test_it_waits_until_the_cluster_can_sign(operator, served):
+def test_waits_until_the_cluster_can_sign(operator, served):
     served.status = UNABLE
     timer = threading.Timer(0.5, lambda: setattr(served, "status", STATUS))
     timer.start()
@@ -31,21 +31,21 @@ def test_it_waits_until_the_cluster_can_sign(operator, served):
     timer.join()
 
 
-def test_it_ends_after_the_timeout_with_the_reason(operator, served):
+def test_timeout_error_includes_the_reason(operator, served):
     served.status = UNABLE
     ran = wait(operator, served, "--timeout", "0.5")
     assert (ran.code, ran.out) == (1, "")
     assert ran.err.splitlines() == ["cmkms: timed out after 0.5 s: testnet-1: c (never seen)"]
 
 
-def test_it_reports_what_it_waits_for(operator, served):
+def test_prints_what_it_is_waiting_for(operator, served):
     served.status = UNABLE
     why = "testnet-1: c (never seen)"
     ran = wait(operator, served, "--timeout", "1.5")
     assert ran.err.splitlines() == [why, f"cmkms: timed out after 1.5 s: {why}"]
 
 
-def test_all_includes_the_first_block_of_a_restarted_guard(operator, served):
+def test_all_waits_for_first_block_after_a_guard_restart(operator, served):
     served.status = replace(STATUS, chains=(replace(CHAIN, awaits_block=True),))
     assert wait(operator, served).code == 0
     assert "is waiting for the first block since it started" in wait(operator, served, "--all", "--timeout", "0.5").err
@@ -70,8 +70,8 @@ def test_all_waits_until_every_replica_is_connected_and_ready(operator, served, 
     assert (ran.code, ran.err.splitlines()) == (1, [f"cmkms: timed out after 0.2 s: {why}"])
 
 
-def test_it_waits_for_a_state_file_that_no_guard_has_applied(operator, served):
-    """Its signer has signed where the guards would sign again: no node may be started yet."""
+def test_waits_for_state_file_that_no_guard_has_applied(operator, served):
+    """The guards could sign heights that this file's signer already has, so it is not safe to start a node."""
     operator.init("--alone")
     left = operator.home / "priv" / "priv_validator_state.json"
     left.write_text('{"height": "10')
@@ -81,7 +81,7 @@ def test_it_waits_for_a_state_file_that_no_guard_has_applied(operator, served):
     assert operator.at_home("cluster", "wait", "--http-addr", str(served.address)).code == 0
 
 
-def test_it_accepts_the_state_file_of_a_chain_whose_id_ends_in_a_key_number(operator, served):
+def test_accepts_state_file_of_chain_whose_id_ends_in_a_key_number(operator, served):
     operator.init("--alone")
     replace_in(operator.home / "config.toml", CHAIN.chain_id, "net#2")
     hrs, sign_bytes = hrs_and_sign_bytes(replace(precommit(1), chain_id="net#2"))

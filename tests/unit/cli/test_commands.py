@@ -1,4 +1,4 @@
-"""The command line as a whole: its tree, its exit codes, its speed, and the secrets that it never shows."""
+"""CLI-wide behavior: the command tree, aliases, suggestions, exit codes, lazy imports and secret redaction."""
 
 import base64
 import json
@@ -13,8 +13,8 @@ from tests.support.operator import CHAIN
 from tests.unit.cli.processes import environment, process
 
 
-def test_a_misspelt_signer_is_not_a_file_name_for_the_export(ready):
-    """Its content would be in another signer's form."""
+def test_misspelled_signer_is_not_treated_as_export_file_name(ready):
+    """The file would otherwise be written in the wrong signer's format."""
     ready.activate()
     for word, meant in (("tmmks", "tmkms"), ("Horcrux", "horcrux"), ("cosmoskms", "cosmos-kms")):
         assert f"did you mean {meant}?" in ready.refused("state", "export", "--to", word)
@@ -41,7 +41,7 @@ def test_every_flag_reaches_the_configuration(ready):
         ("endpoint health", "etcdctl; use this instead: cmkms status --check"),
     ],
 )
-def test_a_command_of_another_program_shows_ours(operator, typed, ours):
+def test_command_from_another_tool_suggests_the_equivalent(operator, typed, ours):
     assert f"is a command from {ours}" in operator.run(*typed.split()).refused
 
 
@@ -58,7 +58,7 @@ def test_a_command_of_another_program_shows_ours(operator, typed, ours):
         ("cluster help", "cluster --help"),
     ],
 )
-def test_usual_aliases_work(operator, typed, same):
+def test_help_and_version_aliases_work(operator, typed, same):
     ran = operator.run(*typed.split())
     assert ran.code == 0
     assert ran.out == operator.run(*same.split()).out
@@ -68,13 +68,13 @@ def test_usual_aliases_work(operator, typed, same):
     ("typed", "right"),
     [("wait --all", "cluster wait"), ("cluster status", "status"), ("verify", "guard verify")],
 )
-def test_a_command_in_the_wrong_group_shows_the_right_one(operator, typed, right):
+def test_command_in_wrong_group_suggests_the_right_one(operator, typed, right):
     ran = operator.run(*typed.split())
     assert (ran.code, ran.err.endswith(f"; did you mean cmkms {right}?\n")) == (2, True)
 
 
 @pytest.mark.parametrize("command", ["config show", "guard show", "state show", "key show", "history"])
-def test_every_command_with_json_output_has_the_flag_json(ready, command):
+def test_json_flag_is_equivalent_to_output_json(ready, command):
     ready.activate()
     assert json.loads(ready.at_home(*command.split(), "--json").out) == json.loads(
         ready.at_home(*command.split(), "-o", "json").out
@@ -82,7 +82,7 @@ def test_every_command_with_json_output_has_the_flag_json(ready, command):
 
 
 @pytest.mark.parametrize("command", ["kms-server", "kms-client"])
-def test_a_command_without_its_packages_names_them(operator, monkeypatch, command):
+def test_missing_extra_is_reported_with_install_command(operator, monkeypatch, command):
     for name in [name for name in sys.modules if name.startswith(("cmkms.secrets", "cmkms.cli.commands.secrets"))]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "httpx", None)
@@ -92,12 +92,12 @@ def test_a_command_without_its_packages_names_them(operator, monkeypatch, comman
     assert (ran.code, missing in ran.err) == (2, True)
 
 
-def test_home_can_come_before_the_command(ready, monkeypatch):
+def test_home_can_precede_the_command(ready, monkeypatch):
     monkeypatch.setenv("CMKMS_HOME", "")
     assert ready.run("--home", str(ready.home), "config", "check").code == 0
 
 
-def test_the_default_is_the_home_of_the_service(ready, monkeypatch, tmp_path):
+def test_home_defaults_to_the_service_home(ready, monkeypatch, tmp_path):
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr("cmkms.config.value_sources.SERVICE_HOME", str(ready.home))
     ready.activate()
@@ -106,21 +106,21 @@ def test_the_default_is_the_home_of_the_service(ready, monkeypatch, tmp_path):
     assert "there is no home directory at" in ready.run("guard", "verify", "--home", str(tmp_path / "slip")).err
 
 
-def test_never_signed_for_an_unknown_chain_is_refused(ready):
-    # In a process of its own: starting changes what this process may do.
+def test_never_signed_for_unknown_chain_is_refused(ready):
+    # Use a subprocess, because `start` hardens the process that runs it.
     ran = process("start", "--home", str(ready.home), "--never-signed", "other", "--allow-unsafe")
     assert (ran.returncode, "--never-signed other: no such chain" in ran.stderr) == (2, True)
 
 
 class TestTheProcess:
-    def test_an_error_is_one_line_on_standard_error_and_2(self, tmp_path):
+    def test_error_is_one_line_on_stderr_with_exit_code_2(self, tmp_path):
         (tmp_path / "priv").mkdir()
         ran = process("key", "show", "--home", str(tmp_path))
         assert (ran.returncode, ran.stdout) == (2, "")
         assert ran.stderr == f"cmkms: {tmp_path}/priv/priv_validator_key.json: no such file\n"
 
     @pytest.mark.parametrize(("words", "code"), [(("explain", "disabled"), 0), (("init", "--alone"), 1)])
-    def test_a_closed_pipe_is_no_failure_of_a_read_only_command(self, tmp_path, words, code):
+    def test_closed_pipe_fails_only_commands_that_change_state(self, tmp_path, words, code):
         reading, writing = os.pipe()
         os.close(reading)
         command, home = [sys.executable, "-m", "cmkms", *words], environment(CMKMS_HOME=str(tmp_path / "home"))
@@ -128,7 +128,7 @@ class TestTheProcess:
             done = subprocess.run(command, stdout=output, stderr=subprocess.PIPE, check=False, timeout=60, env=home)
         assert (done.returncode, done.stderr) == (code, b"")
 
-    def test_settings_come_from_the_environment(self, tmp_path):
+    def test_settings_are_read_from_the_environment(self, tmp_path):
         home = str(tmp_path / "h")
         assert process("init", "--id", "kms-1", "--alone", CMKMS_HOME=home).returncode == 0
         assert process("key", "generate", CMKMS_HOME=home).returncode == 0
@@ -137,7 +137,7 @@ class TestTheProcess:
         )
         assert "kms-1 is the standalone signer for c-1." in ran.stdout
 
-    def test_help_loads_no_signer(self):
+    def test_help_does_not_import_the_signer(self):
         script = (
             "import sys; from cmkms.cli import app\n"
             "try: app(['--help'])\n"
@@ -150,7 +150,7 @@ class TestTheProcess:
 
 class TestSecrets:
     @pytest.mark.parametrize("damage", ["truncate", "expanded", "type", "base64", "pub_key", "address"])
-    def test_errors_about_a_key_file_do_not_show_the_key(self, ready, damage):
+    def test_key_file_errors_do_not_leak_the_key(self, ready, damage):
         secrets = self.forms(ready)
         document = json.loads(ready.key_file.read_text())
         value = document["priv_key"]["value"]
@@ -175,7 +175,7 @@ class TestSecrets:
             assert secret not in ran.out + ran.err
 
     def forms(self, operator):
-        """The ways in which a part of a private key of this home could show."""
+        """Return fragments of this home's private keys in the encodings in which they could leak."""
         found = []
         for name in ("priv_validator_key.json", "identity_key.json"):
             value = json.loads((operator.home / "priv" / name).read_text())["priv_key"]["value"]
@@ -185,6 +185,6 @@ class TestSecrets:
 
 
 @pytest.mark.parametrize("old", ["--yes {chain}", "--yes={chain}", "--confirm {chain}", "--yes"])
-def test_yes_is_a_switch_and_also_accepts_the_chain_id(ready, old):
+def test_yes_works_with_or_without_a_chain_id(ready, old):
     words = ["guard", "replace", CHAIN, "--above", "5", *old.format(chain=CHAIN).split()]
     assert "blocked up to 5" in ready.at_home(*words).out

@@ -1,4 +1,4 @@
-"""`cmkms config`: what is wrong, and what is in force."""
+"""`cmkms config check` and `config show`: validation errors, and the effective settings with their sources."""
 
 import json
 from shlex import quote
@@ -9,12 +9,12 @@ from cmkms.keys.identity import load_identity
 from tests.support.operator import CHAIN
 
 
-def test_a_good_configuration_is_reported(ready):
+def test_valid_configuration_is_summarized(ready):
     ran = ready.at_home("config", "check")
     assert (ran.code, ran.out) == (0, f"The configuration is valid: node-0 is the standalone signer for {CHAIN}.\n")
 
 
-def test_problems_are_listed_on_standard_error(ready):
+def test_problems_are_listed_on_stderr(ready):
     ready.append('log_levl = "debug"\n"\\u001b[2J" = 1\n')
     ran = ready.at_home("config", "check", "--default-ttl", "x")
     assert (ran.code, ran.out) == (2, "")
@@ -25,7 +25,7 @@ def test_problems_are_listed_on_standard_error(ready):
     assert "\\x1b[2J: unknown key" in ran.err
 
 
-def test_the_home_of_another_replica_is_refused(ready):
+def test_home_of_another_replica_is_refused(ready):
     own = load_identity(ready.home / "priv" / "identity_key.json").public_key.hex()
     listed = f"node-0=127.0.0.1:9430,node-1=127.0.0.1:9431#{own}"
     ran = ready.at_home("config", "check", "--peer", listed)
@@ -33,7 +33,7 @@ def test_the_home_of_another_replica_is_refused(ready):
     assert ready.at_home("config", "check", "--id", "node-1", "--peer", listed).code == 0
 
 
-def test_a_configured_state_file_must_exist_until_the_activation(ready):
+def test_configured_state_file_must_exist_until_activation(ready):
     ready.append('state = "~/data/state.json"\n')
     assert "~/data/state.json does not exist" in ready.refused("config", "check")
     ready.activate()
@@ -51,7 +51,7 @@ def test_values_are_shown_with_their_sources(ready, monkeypatch):
     assert rows["home"] == (f'"{ready.home}"', "--home")
 
 
-def test_config_check_finds_what_a_start_refuses(ready):
+def test_config_check_detects_errors_that_would_prevent_startup(ready):
     ready.key_file.chmod(0o644)
     assert f"run: chmod 600 {quote(str(ready.key_file))}" in ready.at_home("config", "check").err
     ready.key_file.unlink()
@@ -60,7 +60,7 @@ def test_config_check_finds_what_a_start_refuses(ready):
     assert "identity_key.json: no such file" in ready.refused("config", "check")
 
 
-def test_json_also_has_the_names_of_earlier_releases(ready):
+def test_json_includes_key_names_of_earlier_releases(ready):
     config = ready.config_file
     one = 'validator_addr = "tcp://127.0.0.1:{0}"\nrpc = "http://127.0.0.1:9"\nkey = "priv/{0}/key.json"\n'
     table = '[[chain]]\nid = "{1}"\n' + one

@@ -1,4 +1,4 @@
-"""All commands and pages report the same troubles of a cluster."""
+"""Consistency of health reporting across `status`, `cluster wait`, `doctor`, the status page and `/readyz`."""
 
 import re
 from html import unescape
@@ -43,7 +43,7 @@ COMMANDS = {
 
 
 @pytest.mark.parametrize(("changed", "codes"), TROUBLES.values(), ids=TROUBLES)
-def test_all_commands_and_pages_report_the_same_trouble(ready, changed, codes):
+def test_all_commands_and_pages_report_the_same_problem(ready, changed, codes):
     [text] = [value for name, value in changed.items() if name in {"alarm", "waiting_for", "notice"}]
     text = text.partition("(")[0]
     with Served(home=ready.home) as served:
@@ -68,8 +68,8 @@ def test_jail_on_one_chain_leaves_the_other_signing(ready):
     assert codes == [1, 0, 1]
 
 
-def test_the_health_check_of_an_image_finds_each_kind_of_process(ready, tmp_path, monkeypatch):
-    """By its home, which the command or a variable names; a relay or key server by its address."""
+def test_container_health_check_finds_each_kind_of_process(ready, tmp_path, monkeypatch):
+    """A replica is found through its home, from a flag or variable; a relay or key server through its address."""
     monkeypatch.setattr(alive, "_FIRST", tmp_path / "cmdline")
     with Served(home=ready.home) as served:
         url = f"http://{served.address}/healthz"

@@ -1,4 +1,4 @@
-"""`cmkms doctor`: what is missing, and what to do about it."""
+"""`cmkms doctor`: diagnosing a stopped or running replica and suggesting remedies."""
 
 import json
 import socket
@@ -20,7 +20,7 @@ from tests.unit.cli.served import Served
 
 
 def findings(operator, *words):
-    """Exit code, and kind and text of what was found last of each thing."""
+    """Return the exit code, and the kind and text of the last finding for each subject."""
     ran = operator.at_home("doctor", "--allow-unsafe-disk", "-o", "json", *words)
     return ran.code, {finding["about"]: (finding["kind"], finding["text"]) for finding in json.loads(ran.out)}
 
@@ -37,7 +37,7 @@ def rpc(network, *validators):
         yield client.name
 
 
-def test_before_a_start_it_names_a_used_port_and_a_missing_node(ready):
+def test_reports_port_in_use_and_missing_node_before_startup(ready):
     node = f"tcp://127.0.0.1:{free_port()}"
     with closing(socket.create_server(("127.0.0.1", 0))) as taken:
         http_addr = f"127.0.0.1:{taken.getsockname()[1]}"
@@ -50,14 +50,14 @@ def test_before_a_start_it_names_a_used_port_and_a_missing_node(ready):
     assert found[CHAIN] == ("doubt", "guard: not activated yet")
 
 
-def test_it_and_config_check_find_a_home_that_others_can_change(ready):
+def test_doctor_and_config_check_report_world_writable_home(ready):
     (ready.home / "priv").chmod(0o777)
     code, found = findings(ready)
     assert (code, found["home"][0]) == (1, "bad")
     assert found["home"][1] in ready.at_home("config", "check", "--allow-unsafe-disk").err
 
 
-def test_it_warns_of_a_python_without_optimisation(ready, monkeypatch):
+def test_warns_about_unoptimized_python(ready, monkeypatch):
     arguments = ["'--prefix=/opt/python' '--enable-shared'"]
     monkeypatch.setattr("sysconfig.get_config_var", lambda _name: arguments[0])
     assert findings(ready)[1]["python"][0] == "doubt"
@@ -65,14 +65,14 @@ def test_it_warns_of_a_python_without_optimisation(ready, monkeypatch):
     assert "python" not in findings(ready)[1]
 
 
-def test_it_shows_the_other_replicas_and_their_releases(ready):
+def test_reports_peers_and_version_mismatch(ready):
     found = findings_while_running(ready, replace(STATUS, peers=(peer("b", release="0.1.0"), peer("c"))))
     assert found["signing"] == ("good", "can sign, and 1 more replica can fail")
     assert found["b"] == ("doubt", "runs cmkms 0.1.0, while a runs 0.2.0; upgrade the older one")
     assert found["c"][0] == "good"
 
 
-def test_it_does_not_report_the_ports_of_a_replica_that_hangs(ready, monkeypatch):
+def test_hung_replica_is_reported_instead_of_its_ports(ready, monkeypatch):
     monkeypatch.setattr("cmkms.replica.control.client.TIMEOUT_SECONDS", 0.1)
     path = Home(ready.home).control_socket
     path.parent.mkdir(mode=0o700, exist_ok=True)
@@ -85,7 +85,7 @@ def test_it_does_not_report_the_ports_of_a_replica_that_hangs(ready, monkeypatch
     assert "http_addr" not in found
 
 
-def test_a_single_replica_with_a_disabled_guard_gets_the_command(ready):
+def test_disabled_guard_of_standalone_replica_suggests_guard_replace(ready):
     guard = open_alone(ready.loaded().files, Disk(), never_signed=True)
     guard.disable("EIO")
     guard.close()
@@ -96,7 +96,7 @@ def test_a_single_replica_with_a_disabled_guard_gets_the_command(ready):
     assert f"cmkms guard replace --home {quote(str(ready.home))} {CHAIN} --above HEIGHT" in found[CHAIN][1]
 
 
-def test_it_reports_each_trouble_once_with_its_remedy(ready):
+def test_reports_each_problem_once_with_its_remedy(ready):
     why = f"its guard is disabled: no space; run `cmkms cluster renew-guard b --home {ready.home}`"
     fused, gone = STATUS.peers
     fused = replace(fused, guards=(replace(fused.guards[0], state="fused", reason="no space"),))
@@ -115,7 +115,7 @@ def test_it_reports_each_trouble_once_with_its_remedy(ready):
     ]
 
 
-def test_it_looks_for_the_key_in_the_validator_set(ready):
+def test_checks_that_key_is_in_the_validator_set(ready):
     address = ready.loaded().key.address
     with rpc(CHAIN, "00" * 20, address) as url:
         assert findings(ready, "--rpc", url)[1]["validator"] == (
@@ -130,7 +130,7 @@ def test_it_looks_for_the_key_in_the_validator_set(ready):
         ][1]
 
 
-def test_it_reports_a_node_that_uses_another_signer(ready):
+def test_reports_node_that_uses_another_signer(ready):
     waits = ConnectionStatus("tcp://10.0.0.20:26659", "waiting", "")
     [chain] = STATUS.chains
     for elsewhere, kind in (("", "doubt"), (waits.address, "bad")):

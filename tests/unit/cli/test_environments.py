@@ -1,4 +1,4 @@
-"""Odd surroundings of a command: they end it with a message, and never with a traceback."""
+"""The CLI in unusual environments: errors are reported as messages, without tracebacks or leaked keys."""
 
 import json
 import subprocess
@@ -28,7 +28,7 @@ CMKMS = f"{sys.executable} -m cmkms"
         (f"{CMKMS} relay --home r --log-format json", 2, "node is missing"),
     ],
 )
-def test_an_unusual_environment_ends_a_command_with_a_message(tmp_path, typed, code, message):
+def test_unusual_environment_produces_a_message_not_a_traceback(tmp_path, typed, code, message):
     more = environment(PYTHONIOENCODING="ascii", LANG="C")
     how = {"capture_output": True, "text": True, "timeout": 60, "cwd": tmp_path, "env": more}
     ran = subprocess.run(["bash", "-c", typed], check=False, **how)
@@ -37,27 +37,27 @@ def test_an_unusual_environment_ends_a_command_with_a_message(tmp_path, typed, c
 
 @pytest.mark.parametrize("mistake", ["", "id = ", "log_level = 'loud'"])
 @pytest.mark.parametrize("home", ["home", "home/slip"])
-def test_the_last_line_of_a_json_log_is_json(operator, mistake, home):
+def test_startup_error_is_logged_as_json(operator, mistake, home):
     operator.init("--log-format", "json")
     operator.prepend(mistake)
     ran = operator.run("start", "--home", str(operator.home.with_name("home") / home.removeprefix("home").strip("/")))
     assert (ran.code, json.loads(ran.err)["level"]) == (2, "critical")
 
 
-def test_a_flag_with_a_typographic_dash_is_accepted(ready):
+def test_flag_with_typographic_dash_is_accepted(ready):
     for dash in ("\u2014", "\u2013", "\u2013\u2013", "\u2212\u2212"):
         assert ready.run("config", "check", f"{dash}home", str(ready.home)).code == 0
         assert ready.run("config", "check", f"{dash}home={ready.home}").code == 0
 
 
-def test_a_key_on_the_command_line_is_not_repeated(tmp_path):
+def test_key_on_the_command_line_is_not_echoed(tmp_path):
     key = "PVfGCQx1jSRYmYP0vSLCFg8R9cCMuvxPyg0LXcNVpyU="
     for line in (f"import {key}", f"key move --to file:{key}", f"status --home {key}", f"cluster activate {key}"):
         ran = process(*line.split())
         assert (ran.returncode, key in ran.stdout + ran.stderr) == (2, False), ran
 
 
-def test_a_relay_makes_no_folder_with_a_key_as_its_name(operator):
+def test_relay_creates_no_path_named_after_a_key(operator):
     key = "PVfGCQx1jSRYmYP0vSLCFg8R9cCMuvxPyg0LXcNVpyU="
     more = ("--node", "unix:///n.sock", "--listen", "127.0.0.1:1", "--replica", "5f" * 32, "--pub-key", key)
     ran = operator.at_home("relay", *more, "--identity", f"{key}", "--save")

@@ -1,4 +1,4 @@
-"""What a folder is: every command asks that before it does anything."""
+"""Home directory detection: every command classifies its directory before it does anything else."""
 
 import os
 import shutil
@@ -29,17 +29,17 @@ RELAY = ("--node", "unix:///n.sock", "--listen", "127.0.0.1:1", "--replica", PIN
         ("none", Kind.MISSING, ""),
     ],
 )
-def test_homes_of_other_signers_are_recognised(source, kind, signer):
+def test_homes_of_other_signers_are_recognized(source, kind, signer):
     found = classify_folder(SIGNERS / source)
     assert (found.kind, found.signer) == (kind, signer)
 
 
-def test_a_new_disk_is_empty(tmp_path):
+def test_directory_with_only_lost_and_found_is_empty(tmp_path):
     (tmp_path / "lost+found").mkdir()
     assert classify_folder(tmp_path).kind is Kind.EMPTY
 
 
-def test_a_home_with_a_wrong_configuration_is_recognised(ready):
+def test_home_with_invalid_configuration_is_recognized(ready):
     config = Home(ready.home).config_file
     for content in ("id = ", "```toml\nid = 1", b"\xff\xfe".decode("latin-1"), ""):
         config.write_text(content)
@@ -48,7 +48,7 @@ def test_a_home_with_a_wrong_configuration_is_recognised(ready):
     assert classify_folder(ready.home).kind is Kind.REPLICA
 
 
-def test_the_home_of_a_relay_or_key_server_is_refused(operator, tmp_path):
+def test_relay_or_key_server_home_is_refused(operator, tmp_path):
     key = "11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo="
     assert operator.at_home("relay", *RELAY, "--pub-key", key, "--save").code == 0
     entry(Options(1, 1, tmp_path / "keys"), "http://127.0.0.1:1")
@@ -60,8 +60,8 @@ def test_the_home_of_a_relay_or_key_server_is_refused(operator, tmp_path):
             assert (ran.code, f"is a {what}'s home" in ran.err, ran.out) == (2, True, "")
 
 
-def test_import_refuses_homes_of_cmkms(ready, tmp_path):
-    """Else the homes of a cluster became new ones, which know nothing of what was signed."""
+def test_import_refuses_cmkms_homes(ready, tmp_path):
+    """Importing a cluster's homes would create new ones with no record of what has been signed."""
     shutil.copytree(ready.home, tmp_path / "homes" / "a")
     for path in (ready.home, tmp_path / "homes"):
         ran = ready.run("import", str(path), "--out", str(tmp_path / "new"))
@@ -70,7 +70,7 @@ def test_import_refuses_homes_of_cmkms(ready, tmp_path):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
-def test_the_home_of_another_user_is_recognised(ready):
+def test_home_of_another_user_is_recognized(ready):
     for parent in list(ready.home.parents)[:4]:
         parent.chmod(parent.stat().st_mode | 0o055)
     os.chown(ready.home, SERVICE + 1, -1)
@@ -81,8 +81,8 @@ def test_the_home_of_another_user_is_recognised(ready):
     assert (ran.code, f"Run `sudo -u '#{SERVICE + 1}' cmkms " in ran.err) == (2, True)
 
 
-def test_a_path_inside_a_home_leads_to_the_home(ready, tmp_path):
-    """One folder too deep, or a file in it: never a home of its own, nor another signer's."""
+def test_path_inside_a_home_is_refused_and_names_the_home(ready, tmp_path):
+    """A subdirectory or file of a home must not be mistaken for a separate home or for another signer's."""
     for part in ("priv", "data", "config.toml", "data/testnet-1", "homes"):
         path = str(ready.home / part)
         for words in (("status",), ("key", "generate"), ("relay",), ("init",)):

@@ -1,4 +1,4 @@
-"""`cmkms import`: the homes of other signers, as the real programs left them, become homes of replicas."""
+"""`cmkms import`: migrating from other signers, using home directories written by the real programs."""
 
 import json
 import os
@@ -22,7 +22,7 @@ from tests.unit.cli.samples import ADDRESS, NODES, tree
 @pytest.mark.parametrize(
     "source", ["tmkms", "tmkms/tmkms.toml", "cosmos-kms", "cometkms", "horcrux-single", "horcrux-2of3"]
 )
-def test_every_signer_is_recognised_and_taken_over(operator, tmp_path, source):
+def test_every_signer_is_recognized_and_imported(operator, tmp_path, source):
     ran = operator.run("import", str(SIGNERS / source), *NODES, "--out", str(tmp_path / "homes"))
     assert (ran.code, ran.err) == (0, "")
     assert all(text in ran.out for text in (GOLDEN_CHAIN, ADDRESS, "precommit at 31/0", "cmkms cluster activate"))
@@ -38,25 +38,25 @@ def test_every_signer_is_recognised_and_taken_over(operator, tmp_path, source):
 
 
 @pytest.mark.parametrize("key", ["priv_validator_key.json", "tmkms/consensus.key"])
-def test_a_key_file_becomes_a_single_replica(operator, tmp_path, key):
+def test_bare_key_file_becomes_a_standalone_replica(operator, tmp_path, key):
     words = ("--chain-id", GOLDEN_CHAIN, "--validator-addr", "tcp://127.0.0.1:26659", "--out", str(tmp_path / "homes"))
     assert operator.run("import", str(SIGNERS / key), *words).code == 0
     assert len(config_of(tmp_path / "homes" / "node-0").peers) == 1
 
 
-def test_a_given_address_is_not_missing(operator):
+def test_node_address_can_be_given_as_a_flag(operator):
     ran = operator.run("import", str(SIGNERS / "priv_validator_key.json"), "--validator-addr", "tcp://10.0.0.20:26659")
     assert "node         tcp://10.0.0.20:26659\n" in ran.out
 
 
-def test_a_key_in_hex_is_read(operator, tmp_path):
+def test_hex_key_is_read(operator, tmp_path):
     document = json.loads((SIGNERS / "priv_validator_key.json").read_text())
     (tmp_path / "key.hex").write_text(b64decode(document["priv_key"]["value"]).hex() + "\n")
     assert ADDRESS in operator.run("import", str(tmp_path / "key.hex")).out
 
 
-def test_a_state_in_an_old_key_file_counts(operator, tmp_path):
-    """Before Tendermint 0.28 both were one file."""
+def test_state_in_legacy_key_file_is_read(operator, tmp_path):
+    """Before Tendermint 0.28, the key and the state were stored in one file."""
     document = json.loads((SIGNERS / "priv_validator_key.json").read_text())
     old = tmp_path / "priv_validator.json"
     old.write_text(json.dumps(document | {"last_height": "812345", "last_round": "0", "last_step": 2}))
@@ -65,7 +65,7 @@ def test_a_state_in_an_old_key_file_counts(operator, tmp_path):
     assert f"--from {quote(str(old))}" in ran.out
 
 
-def test_a_cometkms_with_flags_is_taken_over(operator, tmp_path):
+def test_cometkms_configured_by_flags_is_imported(operator, tmp_path):
     shutil.copytree(SIGNERS / "cometkms", tmp_path / "old")
     for config in (tmp_path / "old").glob("*/config.toml"):
         config.write_text(re.sub(r"(?m)^(chain_id|peer) = .*", r'\1 = ""', config.read_text()))
@@ -82,7 +82,7 @@ def test_a_cometkms_with_flags_is_taken_over(operator, tmp_path):
         ("a=10.0.0.1 b=10.0.0.2 c=10.0.0.3 d=10.0.0.4 e=10.0.0.5", (), ["127.0.0.1:21061"] * 5),
     ],
 )
-def test_new_replicas_keep_the_http_addresses_of_the_go_cometkms(operator, tmp_path, hosts, given, expected):
+def test_cometkms_http_addresses_are_preserved(operator, tmp_path, hosts, given, expected):
     shutil.copytree(SIGNERS / "cometkms", tmp_path / "old")
     for name, addr in (("node-2", ":8081"), ("node-3", "10.0.0.13:21063" if "n3" in hosts else "127.0.0.1:21063")):
         config = tmp_path / "old" / name / "config.toml"
@@ -98,7 +98,7 @@ def test_new_replicas_keep_the_http_addresses_of_the_go_cometkms(operator, tmp_p
     assert {(config.log_level, config.log_format) for config in configs} == {("error" if given else "debug", "plain")}
 
 
-def test_an_invalid_log_setting_is_left_out(operator, tmp_path):
+def test_invalid_log_level_is_not_imported(operator, tmp_path):
     shutil.copytree(SIGNERS / "cometkms", tmp_path / "old")
     for config in (tmp_path / "old").glob("*/config.toml"):
         replace_in(config, '"info"', '"trace"')
@@ -106,8 +106,8 @@ def test_an_invalid_log_setting_is_left_out(operator, tmp_path):
     assert (ran.code, "not imported allow_unsafe, log_level\n" in ran.out) == (0, True), ran.err
 
 
-def test_one_home_of_a_cometkms_with_flags_is_not_enough(tmp_path):
-    """Its state may be of long ago: another replica has signed since."""
+def test_single_home_of_cometkms_configured_by_flags_is_refused(tmp_path):
+    """Its state may be stale, because another replica may have signed since."""
     shutil.copytree(SIGNERS / "cometkms" / "node-1", tmp_path / "old")
     config = tmp_path / "old" / "config.toml"
     config.write_text(re.sub(r"(?m)^peer = .*", "", config.read_text()))
@@ -115,7 +115,7 @@ def test_one_home_of_a_cometkms_with_flags_is_not_enough(tmp_path):
         read_last_signature([tmp_path / "old"], GOLDEN_CHAIN, GOLDEN_PUB_KEY)
 
 
-def test_a_node_of_tendermint_035_is_read(operator, tmp_path):
+def test_tendermint_035_node_is_read(operator, tmp_path):
     for name in ("config", "data"):
         (tmp_path / name).mkdir()
     (tmp_path / "config" / "config.toml").write_text(
@@ -128,7 +128,7 @@ def test_a_node_of_tendermint_035_is_read(operator, tmp_path):
     assert all(text in ran.out for text in ("golden-1", ADDRESS, "precommit at 77/0")), ran
 
 
-def test_one_share_needs_more_cosigners_or_the_whole_key(operator, tmp_path):
+def test_single_horcrux_share_needs_more_cosigners_or_the_whole_key(operator, tmp_path):
     words = ("import", str(SIGNERS / "horcrux-2of3" / "cosigner_1"))
     out = ("--out", str(tmp_path / "homes"))
     assert "add more cosigners' homes" in operator.run(*words, *out).refused
@@ -136,7 +136,7 @@ def test_one_share_needs_more_cosigners_or_the_whole_key(operator, tmp_path):
     assert operator.run(*words, str(SIGNERS / "priv_validator_key.json"), *out).code == 0
 
 
-def test_all_chains_are_imported_and_unknown_settings_named(operator, tmp_path):
+def test_all_chains_are_imported_and_skipped_settings_are_listed(operator, tmp_path):
     shutil.copytree(SIGNERS / "tmkms", tmp_path / "old")
     config = tmp_path / "old" / "tmkms.toml"
     config.write_text(
@@ -154,7 +154,7 @@ def test_all_chains_are_imported_and_unknown_settings_named(operator, tmp_path):
     ]
 
 
-def test_each_chain_has_a_row_and_troubles_come_first(operator, tmp_path):
+def test_table_has_a_row_per_chain_with_problems_first(operator, tmp_path):
     shutil.copytree(SIGNERS / "tmkms", tmp_path / "old")
     config = tmp_path / "old" / "tmkms.toml"
     nodes = {"osmosis-1": "tcp://10.0.0.21:26659", "no-node-1": "", "no-key-1": "tcp://10.0.0.22:26659"}
@@ -201,7 +201,7 @@ keys: [{chain_ids: [one], backend: pkcs11, module: /hsm.so, token_label: cmkms, 
         ("kms.yaml", COSMOS.replace("token_label: cmkms", "slot: 0"), "validator", None),
     ],
 )
-def test_a_key_in_a_supported_device_stays_there(operator, tmp_path, name, text, key, token):
+def test_key_in_supported_hsm_stays_there(operator, tmp_path, name, text, key, token):
     (tmp_path / name).write_text(text)
     nodes = [word for number in range(3) for word in ("--node", f"kms-{number}=10.0.0.1{number}:9430")]
     ran = operator.run("import", str(tmp_path / name), *nodes, "--out", str(tmp_path / "homes"))
@@ -214,14 +214,14 @@ def test_a_key_in_a_supported_device_stays_there(operator, tmp_path, name, text,
     assert (refused.code, "cannot be exported" in refused.err) == (2, True)
 
 
-def test_a_damaged_state_ends_the_import(operator, tmp_path):
+def test_corrupt_state_aborts_the_import(operator, tmp_path):
     shutil.copytree(SIGNERS / "tmkms", tmp_path / "old")
     (tmp_path / "old" / "tmkms-state.json").write_text('{"height":"3')
     ran = operator.run("import", str(tmp_path / "old"), "--out", str(tmp_path / "homes"))
     assert (ran.code, "truncated" in ran.err, (tmp_path / "homes").exists()) == (2, True, False)
 
 
-def test_a_numeric_chain_id_stays_a_text(operator, tmp_path):
+def test_numeric_chain_id_is_kept_as_a_string(operator, tmp_path):
     shutil.copytree(SIGNERS / "cosmos-kms", tmp_path / "old")
     config = tmp_path / "old" / "kms.yaml"
     replace_in(config, "golden-1", "0100")
@@ -258,7 +258,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize(("files", "why"), REFUSED.values(), ids=REFUSED)
-def test_a_home_without_a_usable_key_is_refused_without_its_secrets(operator, tmp_path, files, why):
+def test_home_without_usable_key_is_refused_without_leaking_secrets(operator, tmp_path, files, why):
     for name, text in files.items():
         (tmp_path / "old" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "old" / name).write_text(text)
@@ -267,8 +267,8 @@ def test_a_home_without_a_usable_key_is_refused_without_its_secrets(operator, tm
 
 
 @pytest.mark.parametrize("source", ["tmkms/tmkms.toml", "cosmos-kms/kms.yaml"])
-def test_an_invalid_configuration_is_not_ignored(operator, tmp_path, source):
-    """The key and state beside it look like all that there is."""
+def test_invalid_configuration_is_not_ignored(operator, tmp_path, source):
+    """Without the configuration, the adjacent key and state would look like a complete import."""
     shutil.copytree((SIGNERS / source).parent, tmp_path / "old")
     config = tmp_path / "old" / (SIGNERS / source).name
     config.write_text(f"# mine\n```\n{config.read_text()}")
@@ -277,8 +277,8 @@ def test_an_invalid_configuration_is_not_ignored(operator, tmp_path, source):
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
 @pytest.mark.parametrize("closed", ["tmkms-state.json", "consensus.key", "tmkms.toml", "."])
-def test_files_of_another_user_must_be_copied(operator, tmp_path, closed):
-    """They belong to its user, and nobody should change that while it signs."""
+def test_unreadable_files_suggest_copying_instead_of_chown(operator, tmp_path, closed):
+    """The files belong to the old signer's user, and changing their owner could break it while it is signing."""
     shutil.copytree(SIGNERS / "tmkms", tmp_path / "old")
     for parent in list(tmp_path.parents)[:3]:
         parent.chmod(parent.stat().st_mode | 0o055)
@@ -292,8 +292,8 @@ def test_files_of_another_user_must_be_copied(operator, tmp_path, closed):
     ), ran
 
 
-def test_a_secp256k1_key_of_tmkms_cannot_be_split(operator, tmp_path):
-    """tmkms calls it an account's, and its file does not tell it from an Ed25519 key's."""
+def test_secp256k1_key_from_tmkms_is_imported_but_cannot_be_split(operator, tmp_path):
+    """tmkms calls this an account key, and its file is indistinguishable from that of an Ed25519 key."""
     shutil.copytree(SIGNERS / "tmkms", tmp_path / "old")
     config, key = tmp_path / "old" / "tmkms.toml", json.loads((KEYS / "secp256k1.json").read_text())
     replace_in(config, '"consensus"', '"account"')

@@ -1,4 +1,4 @@
-"""`cmkms init`: a home, made once, with nothing overwritten and no key."""
+"""`cmkms init`: creating a home directory without generating a key or overwriting anything."""
 
 from pathlib import Path
 
@@ -12,14 +12,14 @@ from tests.support.votes import KEY
 from tests.unit.cli.samples import tree
 
 
-def test_a_new_home_has_no_key_and_only_its_owner_can_read_it(operator):
+def test_new_home_has_no_key_and_is_private(operator):
     assert operator.init().code == 0
     assert list(tree(operator.home)) == ["config.toml", "data", "priv", "priv/identity_key.json"]
     for path in (operator.home, *operator.home.rglob("*")):
         assert path.stat().st_mode & 0o777 == (0o700 if path.is_dir() else 0o600)
 
 
-def test_a_second_init_changes_nothing(operator):
+def test_second_init_changes_nothing(operator):
     operator.init()
     before = tree(operator.home)
     ran = operator.init("--id", "other")
@@ -28,12 +28,12 @@ def test_a_second_init_changes_nothing(operator):
     assert tree(operator.home) == before
 
 
-def test_a_file_is_no_place_for_a_home(operator):
+def test_home_path_that_is_a_file_is_refused(operator):
     operator.home.write_text("mine")
     assert f"{operator.home} exists but is not a directory" in operator.init("--alone").failed
 
 
-def test_an_interrupted_init_can_be_repeated(operator):
+def test_interrupted_init_can_be_repeated(operator):
     operator.init()
     identity = (operator.home / "priv" / "identity_key.json").read_bytes()
     operator.config_file.unlink()
@@ -41,7 +41,7 @@ def test_an_interrupted_init_can_be_repeated(operator):
     assert (operator.home / "priv" / "identity_key.json").read_bytes() == identity
 
 
-def test_malformed_values_are_refused_first(operator):
+def test_malformed_values_are_refused_before_anything_is_created(operator):
     ran = operator.init("--id", "no de", "--raft-addr", "1")
     assert ran.code == 2
     assert "the configuration has 2 problems" in ran.err
@@ -49,16 +49,16 @@ def test_malformed_values_are_refused_first(operator):
 
 
 class TestWithoutAList:
-    """Three homes that each took themselves for the only signer would be three signers of one key."""
+    """Standalone is never the default, since three homes that each assumed it would be three signers of one key."""
 
     @pytest.mark.parametrize("command", [("start", "--never-signed", CHAIN), ("config", "check"), ("guard", "show")])
-    def test_a_home_without_a_peer_list_does_not_start(self, operator, command):
+    def test_home_without_peer_list_does_not_start(self, operator, command):
         operator.init()
         operator.at_home("key", "generate")
         ran = operator.at_home(*command)
         file = operator.config_file
         assert (ran.code, ran.out, ran.err.count("\n")) == (2, "", 1)
-        message = ran.err.replace('\\"', '"')  # in the log of `start` it is JSON
+        message = ran.err.replace('\\"', '"')  # `start` logs the error as JSON
         assert "peer is missing. For a cluster" in message
         assert f'as "id=host:port" under peer in {file}, or pass each with --peer' in message
         assert f'For a standalone replica, set peer = ["node-0=127.0.0.1:9430"] in {file}' in message
@@ -76,20 +76,20 @@ class TestAlone:
             (["--peer", "node-0=10.0.0.10:9430"], "node-0=10.0.0.10:9430"),
         ],
     )
-    def test_the_list_names_only_itself(self, operator, more, listed):
+    def test_peer_list_contains_only_this_replica(self, operator, more, listed):
         ran = operator.init("--alone", *more)
         assert (ran.code, "the home directory for a standalone replica" in ran.out) == (0, True)
         assert [str(peer) for peer in operator.config().peers] == [listed]
 
 
 class TestOneOfSeveral:
-    def test_a_peer_list_with_fingerprints_is_valid(self, operator):
+    def test_peer_list_with_fingerprints_is_valid(self, operator):
         listed = f"a=10.0.0.10:9430#{'01' * 32},b=10.0.0.11:9430,c=10.0.0.12:9430#{'03' * 32}"
         assert operator.init("--id", "b", "--peer", listed, "--raft-addr", ":9430").code == 0
         config = operator.config()
         assert (len(config.peers), str(config.raft_addr), config.warnings) == (3, ":9430", ())
 
-    def test_a_wrong_fingerprint_of_its_own_is_refused(self, operator):
+    def test_wrong_fingerprint_for_this_replica_is_refused(self, operator):
         ran = operator.init("--id", "b", "--peer", f"a=10.0.0.10:9430,b=10.0.0.11:9430#{'ab' * 32}")
         assert f"peer lists the fingerprint {'ab' * 32} for b, but this home's identity key has" in ran.refused
         assert not operator.config_file.exists()
@@ -109,7 +109,7 @@ class TestAHomeOfTheGoCometKMS:
             (home / name).chmod(0o600)
         return home
 
-    def test_it_is_completed(self, operator, theirs):
+    def test_only_the_identity_key_is_added(self, operator, theirs):
         before = tree(theirs)
         ran = operator.at_home("init")
         assert (ran.code, "added priv/identity_key.json. Nothing else was changed" in ran.out) == (0, True)
@@ -120,13 +120,13 @@ class TestAHomeOfTheGoCometKMS:
         assert "nothing is missing" in operator.at_home("init").out
 
     @pytest.mark.usefixtures("theirs")
-    def test_its_allow_unsafe_does_not_affect_the_guard(self, operator):
+    def test_cometkms_allow_unsafe_does_not_enable_allow_unsafe_disk(self, operator):
         operator.edit("allow_unsafe = false", "allow_unsafe = true")
         assert "identity_key.json, allow_unsafe_disk = false in config.toml. Nothing" in operator.at_home("init").out
         assert not operator.config(COMETKMS_ALLOW_UNSAFE="true").allow_unsafe_disk
 
 
-def test_the_old_name_of_allow_unsafe_disk_still_works(operator):
+def test_old_name_of_allow_unsafe_disk_still_works(operator):
     operator.init("--alone")
     operator.edit("# allow_unsafe_disk = false", "allow_unsafe = true")
     operator.at_home("init")
@@ -137,7 +137,7 @@ def test_the_old_name_of_allow_unsafe_disk_still_works(operator):
 class TestAKeyInShares:
     WORDS = ("--shares", "--public-key", KEY.pub_key.hex())
 
-    def test_can_be_added_later_but_not_changed(self, operator):
+    def test_public_key_can_be_added_later_but_not_changed(self, operator):
         operator.init("--shares")
         again = ("init", "--chain-id", CHAIN)
         assert operator.at_home(*again, *self.WORDS).code == 0
@@ -145,7 +145,7 @@ class TestAKeyInShares:
         other = Ed25519Key(bytes(32)).pub_key.hex()
         assert "has a share of a different key" in operator.at_home(*again, "--shares", "--public-key", other).err
 
-    def test_is_refused_if_malformed_or_not_expected(self, operator):
+    def test_malformed_or_unexpected_public_key_is_refused(self, operator):
         assert "expected the 64 hex digits" in operator.init("--shares", "--public-key", "ab").err
         operator.init()
         assert "is not expecting a key share" in operator.at_home("init", "--chain-id", CHAIN, *self.WORDS).err

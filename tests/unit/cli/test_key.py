@@ -1,4 +1,4 @@
-"""`cmkms key`: a new key on demand, and what may be shown of one."""
+"""`cmkms key`: generating, showing, checking and moving the consensus key."""
 
 import base64
 import fcntl
@@ -16,10 +16,10 @@ from cmkms.keys.identity import create_identity, load_identity
 from cmkms.privval.noise import parse_peer_id, peer_id
 
 BIP_173 = "abcdef1qpzry9x8gf2tvdw0s3jn54khce6mua7lmqqqxw"
-"""One of its test vectors."""
+"""A bech32 test vector from BIP 173."""
 
 
-def test_a_new_key_must_be_registered(operator):
+def test_generate_advises_registering_the_key(operator):
     operator.init()
     ran = operator.at_home("key", "generate")
     assert ran.code == 0
@@ -27,13 +27,13 @@ def test_a_new_key_must_be_registered(operator):
     assert "Register this new key on the chain" in ran.out
 
 
-def test_a_key_is_never_overwritten(ready):
+def test_key_is_never_overwritten(ready):
     before = ready.key_file.read_bytes()
     assert "will not be overwritten" in ready.refused("key", "generate")
     assert ready.key_file.read_bytes() == before
 
 
-def test_the_public_key_is_shown_in_all_forms(ready):
+def test_public_key_is_shown_in_all_formats(ready):
     key = load_key_file(ready.key_file)
     ran, osmosis = ready.at_home("key", "show"), ready.at_home("key", "show", "--prefix", "osmo").out
     value = base64.b64encode(key.pub_key).decode()
@@ -46,7 +46,7 @@ def test_the_public_key_is_shown_in_all_forms(ready):
         assert words in ran.out
 
 
-def test_a_key_moves_into_an_encrypted_file(ready):
+def test_key_is_moved_to_an_encrypted_file(ready):
     key = load_key_file(ready.key_file)
     ready.write_secret("passphrase", "correct horse\n")
     config = ready.config_file
@@ -66,7 +66,7 @@ def test_a_key_moves_into_an_encrypted_file(ready):
     assert ready.loaded().key.sign(b"vote") == key.sign(b"vote")
     assert key.expose_secret() not in (ready.home / "priv" / "validator.key").read_bytes()
 
-    # As it would be after a power cut at each step: the key is there, and the same command goes on.
+    # Simulate a power failure at each step: the key survives, and rerunning the command completes the move.
     for text in (config.read_text(), before):
         config.write_text(text)
         ready.key_file.write_bytes(plain)
@@ -77,8 +77,8 @@ def test_a_key_moves_into_an_encrypted_file(ready):
         assert ready.at_home("key", "check").code == 0
 
 
-def test_the_new_line_is_printed_if_the_configuration_is_read_only(ready, monkeypatch):
-    """As a file of a ConfigMap: somebody else writes it, and the same command ends what it began."""
+def test_move_prints_new_setting_if_configuration_is_read_only(ready, monkeypatch):
+    """As with a ConfigMap, the operator updates the file and reruns the command to complete the move."""
     ready.write_secret("passphrase", "correct horse\n")
     config = ready.config_file
     ready.append('[encrypted-file]\npassphrase = "file:priv/passphrase"\n')
@@ -95,13 +95,13 @@ def test_the_new_line_is_printed_if_the_configuration_is_read_only(ready, monkey
     assert (ready.at_home(*move).code, ready.key_file.exists()) == (0, False)
 
 
-def test_a_key_with_another_public_key_is_refused(ready):
+def test_key_that_does_not_match_pinned_public_key_is_refused(ready):
     ready.prepend(f'key = "priv/priv_validator_key.json#{"ab" * 32}"')
     for command in (("key", "check"), ("config", "check"), ("start",)):
         assert "holds the wrong key" in ready.refused(*command)
 
 
-def test_with_several_chains_a_move_needs_the_chain(ready):
+def test_move_requires_chain_id_with_several_chains(ready):
     tables = "".join(
         f'[[chain]]\nid = "{chain_id}"\nvalidator_addr = "unix:///{chain_id}"\n' for chain_id in ("one", "two")
     )
@@ -111,7 +111,7 @@ def test_with_several_chains_a_move_needs_the_chain(ready):
     assert ready.at_home("key", "show", "--chain-id", "two").code == 0
 
 
-def test_a_remaining_copy_of_the_key_is_named(ready):
+def test_move_reports_remaining_copy_of_the_key(ready):
     elsewhere = ready.home.parent / "key.json"
     ready.key_file.rename(elsewhere)
     ready.prepend(f'key = "{elsewhere}"')
@@ -120,7 +120,7 @@ def test_a_remaining_copy_of_the_key_is_named(ready):
     assert 'state = "' in ready.config_file.read_text()
 
 
-def test_a_move_never_removes_the_identity(ready):
+def test_move_never_deletes_the_identity_key(ready):
     identity = ready.home / "priv" / "identity_key.json"
     ready.key_file.write_bytes(encode_key(Ed25519Key(load_identity(identity).seed)))
     assert ready.at_home("key", "check").code == 0
@@ -128,7 +128,7 @@ def test_a_move_never_removes_the_identity(ready):
     assert (identity.exists(), ready.key_file.exists()) == (True, False)
 
 
-def test_a_key_of_another_type_can_be_made(operator):
+def test_generate_supports_secp256k1(operator):
     operator.init()
     assert "expected ed25519 or secp256k1" in operator.at_home("key", "generate", "--type", "sr25519").refused
     assert operator.at_home("key", "generate", "--type", "secp256k1").code == 0
@@ -138,7 +138,7 @@ def test_a_key_of_another_type_can_be_made(operator):
     assert f'{{"@type": "/cosmos.crypto.secp256k1.PubKey", "key": "{value}"}}' in shown
 
 
-def test_a_move_with_a_closed_pipe_is_completed(ready):
+def test_move_completes_despite_closed_pipe(ready):
     reads, writes = os.pipe()
     os.close(reads)
     move = ("key", "move", "--to", "priv/elsewhere.json", "--home", str(ready.home))
@@ -147,7 +147,7 @@ def test_a_move_with_a_closed_pipe_is_completed(ready):
     assert (ready.key_file.exists(), ready.at_home("key", "check").code) == (False, 0)
 
 
-def test_two_moves_cannot_run_at_the_same_time(ready):
+def test_concurrent_moves_are_refused(ready):
     other = os.open(ready.home, os.O_RDONLY)
     fcntl.flock(other, fcntl.LOCK_EX)
     ran = ready.at_home("key", "move", "--to", "priv/elsewhere.json")
@@ -155,7 +155,7 @@ def test_two_moves_cannot_run_at_the_same_time(ready):
     os.close(other)
 
 
-def test_all_replicas_have_one_id_for_noise(ready):
+def test_noise_id_is_derived_from_key_unless_a_noise_key_exists(ready):
     def noise_id():
         return json.loads(ready.at_home("key", "show", "--output", "json").out)["noise_id"]
 

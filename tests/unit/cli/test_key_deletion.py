@@ -1,4 +1,4 @@
-"""No command deletes a key, or advises deleting it, while a chain still signs with it."""
+"""Safe key deletion: no command deletes a key, or advises deleting it, while a chain still signs with it."""
 
 import ast
 import shutil
@@ -121,7 +121,7 @@ def test_only_known_modules_delete_files():
     assert found == {
         "cmkms/replica/home/key_deletion.py",
         "cmkms/cli/commands/identity.py",  # A peer's fingerprint.
-        "cmkms/cluster/peers/trust_on_first_use.py",  # Only a parameter of that name.
+        "cmkms/cluster/peers/trust_on_first_use.py",  # Just a parameter name.
         "cmkms/core/files.py",  # Temporary files.
         "cmkms/core/membership/files.py",  # Ballots.
         "cmkms/keys/loading.py",  # A chain's fallback cache, while it is being replaced.

@@ -1,4 +1,4 @@
-"""The next key of a validator in a home: where it is stored, and that no key gets two guards."""
+"""Storage of rotated keys in a home directory, and the rule that a key never has two guards."""
 
 import pytest
 from msgspec.structs import replace
@@ -14,9 +14,9 @@ from tests.support.operator import CHAIN
 NEXT = f"{CHAIN}#2"
 
 
-def test_the_next_key_is_served_beside_the_first_one_with_the_same_settings(ready):
+def test_next_key_is_served_alongside_the_first_with_the_same_settings(ready):
     key = generate_key()
-    for _ in range(2):  # It may come twice.
+    for _ in range(2):  # The key may be delivered twice.
         store_key(ready.config(), NEXT, key, RotatedKey())
     first, new = ready.config().chains
     assert (first.id, new.id) == (CHAIN, NEXT)
@@ -25,14 +25,14 @@ def test_the_next_key_is_served_beside_the_first_one_with_the_same_settings(read
     assert new.state_file != first.state_file
 
 
-def test_a_key_has_one_guard_also_under_another_name(ready):
+def test_same_key_cannot_get_second_guard_under_another_key_id(ready):
     files = ready.loaded().files
     open_offline(files, Disk()).close()
     with pytest.raises(GuardRefusedError, match=f"{NEXT} uses the same key as {CHAIN}"):
         open_offline(replace(files, key_id=NEXT), Disk())
 
 
-def test_the_next_key_moves_to_another_place_as_the_first_one_does(ready):
+def test_next_key_can_be_moved_to_a_key_store(ready):
     key = generate_key()
     store_key(ready.config(), NEXT, key, RotatedKey())
     former = ready.config().chains[1].key.path
@@ -44,7 +44,7 @@ def test_the_next_key_moves_to_another_place_as_the_first_one_does(ready):
     assert not former.exists()
 
 
-def test_a_retired_key_is_deleted_and_served_no_more(ready):
+def test_retired_key_is_no_longer_served_and_can_be_deleted(ready):
     config = ready.config()
     first = load_key_file(ready.key_file)
     store_key(config, NEXT, generate_key(), RotatedKey())

@@ -1,4 +1,4 @@
-"""Keys in Vault and Infisical: moved there, read from there, and the errors."""
+"""Key stores through the CLI (Vault, OpenBao, Infisical, Vault Transit, PKCS#11): moves, logins and errors."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from tests.support.ports import free_port
 from tests.unit.cli.samples import NODES
 
 REAL = os.environ.get("CMKMS_TEST_KEY_STORE", "")
-"""A store of yours, such as `vault:secret/test`, and a file with its table."""
+"""An optional real key store to test, such as `vault:secret/test`. `REAL_TABLE` is a file with its settings."""
 REAL_TABLE = os.environ.get("CMKMS_TEST_KEY_STORE_TABLE", "")
 
 SECRET = "s3cret-id"
@@ -42,7 +42,7 @@ SECRET = "s3cret-id"
 
 @dataclass
 class Used:
-    """A store, and what an operator writes to use it."""
+    """A key store under test, with its configuration and hooks that revoke access or delete the key."""
 
     reference: str
     table: str
@@ -59,7 +59,7 @@ def server():
 
 @pytest.fixture
 def bao(server):
-    """OpenBao as docs/KEYS.md sets it up, with nothing in it yet."""
+    """An empty OpenBao, set up as in docs/KEYS.md."""
     server.ask("DELETE", "sys/mounts/secret")
     server.do("POST", "sys/mounts/secret", {"type": "kv", "options": {"version": "2"}})
     server.allow({"secret/data/validator": ["create", "read"], "secret/data/passphrase": ["read"]})
@@ -112,26 +112,26 @@ def moved(operator, table, reference="vault:secret/validator"):
     assert ran.code == 0, ran.err
 
 
-def test_a_key_moves_to_a_store_and_signs(ready, used):
+def test_key_moved_to_a_store_signs(ready, used):
     key = load_key_file(ready.key_file)
     moved(ready, used.table, used.reference)
     assert not ready.key_file.exists()
     assert ready.loaded().key.sign(b"vote") == key.sign(b"vote")
-    # The next replica has the same key: it is there already.
+    # Moving the same key from the next replica succeeds, because it is already there.
     assert move(ready, used.reference).code == 0
     assert "still holds the key" in move(ready, "priv/here.json").out
     shown = ready.at_home("config", "show").out
     assert (SECRET in shown, "(not shown)" in shown) == (False, True)
 
 
-def test_a_passphrase_in_a_store_opens_an_encrypted_file(ready, used):
+def test_passphrase_from_a_store_unlocks_an_encrypted_file(ready, used):
     key = load_key_file(ready.key_file)
     table = f'{used.table}[encrypted-file]\npassphrase = "{used.passphrase}"\n'
     moved(ready, table, "encrypted-file:priv/key")
     assert ready.loaded().key.sign(b"vote") == key.sign(b"vote")
 
 
-def test_a_refusal_can_pass_but_a_missing_key_cannot(ready, used):
+def test_access_denied_is_transient_but_missing_key_is_permanent(ready, used):
     moved(ready, used.table, used.reference)
     used.forget()
     assert "no such secret" in ready.refused("key", "check")
@@ -139,18 +139,18 @@ def test_a_refusal_can_pass_but_a_missing_key_cannot(ready, used):
     assert "was denied" in ready.at_home("key", "check").failed
 
 
-def test_a_secret_is_not_sent_unencrypted_or_readable_by_others(ready, used):
-    # This is no loopback address, but a connection to it would stay on this machine.
-    ready.append(used.table.replace("127.0.0.1", "0.0.0.0"))  # noqa: S104 - nobody listens there
+def test_plaintext_transport_and_readable_credentials_are_refused(ready, used):
+    # 0.0.0.0 is not a loopback address, but a connection to it would stay on this machine.
+    ready.append(used.table.replace("127.0.0.1", "0.0.0.0"))  # noqa: S104 - nothing listens there
     assert "over the network in plaintext" in move(ready, used.reference).refused
     ready.config_file.chmod(0o644)
     assert f"run: chmod 600 {quote(str(ready.config_file))}" in move(ready, used.reference).refused
 
 
-# ----------------------------------------------------------------------------------------------------- what may happen
+# ------------------------------------------------------------------------------------------ connection and login errors
 
 
-def test_an_outage_is_not_a_refusal(ready, infisical):
+def test_outage_is_reported_as_transient(ready, infisical):
     moved(ready, lux(infisical), "lux-kms:validator")
     for trouble in ("reset", "cut", "early", "busy", "broken", "page", "long"):
         infisical.trouble = [trouble]
@@ -161,13 +161,13 @@ def test_an_outage_is_not_a_refusal(ready, infisical):
     assert "and whether the identity is locked out" in ready.at_home("key", "show").failed
     infisical.close()
     with socket() as kept:
-        # Or another test's server may come to listen there.
+        # Reserve the port so that another test's server cannot take it.
         kept.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)
         kept.bind(("127.0.0.1", urlsplit(infisical.url).port))
         assert "cannot connect: Connection refused" in ready.at_home("key", "show").failed
 
 
-def test_credentials_are_sent_only_to_a_trusted_certificate(ready, infisical):
+def test_credentials_are_sent_only_to_a_trusted_server(ready, infisical):
     infisical.encrypt(ready.home)
     ready.append(lux(infisical).replace("http://", "https://"))
     ran = move(ready, "lux-kms:validator")
@@ -176,7 +176,7 @@ def test_credentials_are_sent_only_to_a_trusted_certificate(ready, infisical):
     assert move(ready, "lux-kms:validator").code == 0
 
 
-def test_a_client_certificate_is_sent(ready, infisical):
+def test_client_certificate_is_sent(ready, infisical):
     infisical.encrypt(ready.home, both_ways=True)
     ready.append(lux(infisical).replace("http://", "https://") + 'ca_file = "ca.pem"\n')
     ran = move(ready, "lux-kms:validator")
@@ -187,13 +187,13 @@ def test_a_client_certificate_is_sent(ready, infisical):
     assert move(ready, "lux-kms:validator").code == 0
 
 
-def test_a_store_is_reached_through_a_proxy(ready, infisical, monkeypatch):
+def test_store_is_reached_through_http_proxy(ready, infisical, monkeypatch):
     monkeypatch.setenv("http_proxy", infisical.url)
     table = lux(infisical).replace(infisical.url, "http://infisical.test") + "plain_http = true\n"
     moved(ready, table, "lux-kms:validator")
 
 
-def test_a_locked_role_is_not_a_wrong_secret(ready, bao):
+def test_locked_role_is_distinguished_from_wrong_secret(ready, bao):
     moved(ready, vault(bao))
     ready.edit(SECRET, "wrong")
     wrong = ready.at_home("key", "check")
@@ -207,7 +207,7 @@ def test_a_locked_role_is_not_a_wrong_secret(ready, bao):
     assert "the role is temporarily locked out" in ready.at_home("key", "check").failed
 
 
-def test_an_offline_store_hides_no_fault_of_another_chain(ready, bao):
+def test_unavailable_store_does_not_hide_error_of_another_chain(ready, bao):
     chains = "".join(
         f'[[chain]]\nid = "{name}"\nkey = "{key}"\nvalidator_addr = "unix:///{name}"\n'
         for name, key in (("one", "vault:secret/validator"), ("two", "priv/missing.json"))
@@ -218,16 +218,16 @@ def test_an_offline_store_hides_no_fault_of_another_chain(ready, bao):
     assert (ran.code, "one: vault at" in ran.err, "two: " in ran.err) == (2, True, True)
 
 
-def test_the_next_address_is_asked_if_one_is_offline(ready, bao):
+def test_next_address_is_tried_if_one_is_offline(ready, bao):
     moved(ready, vault(bao, f'["http://127.0.0.1:{free_port()}", "{bao.url}/v1/"]'))
 
 
-def test_a_wrong_port_is_not_an_offline_store(ready):
+def test_malformed_port_is_a_configuration_error(ready):
     ready.append('[vault]\naddr = "https://127.0.0.1:82OO"\n')
     assert "[vault] addr: expected https://HOST:PORT" in move(ready).refused
 
 
-def test_the_token_file_of_an_agent_must_be_private(ready, bao):
+def test_agent_token_file_must_be_private(ready, bao):
     login = bao.do("POST", "auth/token/create", {"policies": ["cmkms"]})
     token = ready.write_secret("token", login["auth"]["client_token"])
     token.chmod(0o640)
@@ -237,7 +237,7 @@ def test_the_token_file_of_an_agent_must_be_private(ready, bao):
     assert move(ready).code == 0
 
 
-def test_a_token_that_an_agent_renews_is_read_again(ready, bao):
+def test_token_renewed_by_agent_is_reread(ready, bao):
     def renew():
         token = bao.do("POST", "auth/token/create", {"policies": ["cmkms"]})["auth"]["client_token"]
         ready.write_secret("token", token)
@@ -252,7 +252,7 @@ def test_a_token_that_an_agent_renews_is_read_again(ready, bao):
 
 
 @pytest.mark.parametrize("at_socket", [False, True])
-def test_an_agent_with_auto_auth_needs_no_token(ready, bao, tmp_path, at_socket):
+def test_agent_with_auto_auth_needs_no_token(ready, bao, tmp_path, at_socket):
     ready.append(vault(bao, login=""))
     assert "[vault] has no token, role or role_id" in move(ready).failed
     with bao.agent(tmp_path, "cmkms", SECRET, tmp_path / "agent.sock" if at_socket else None) as url:
@@ -261,14 +261,14 @@ def test_an_agent_with_auto_auth_needs_no_token(ready, bao, tmp_path, at_socket)
 
 
 @pytest.mark.parametrize("token", ["hvs.first\nhvs.second", "hvs.\u2019second"])
-def test_a_malformed_token_is_not_shown(ready, bao, token):
+def test_malformed_token_is_not_echoed(ready, bao, token):
     ready.append(vault(bao, login='token = "file:priv/token"'))
     ready.write_secret("token", token)
     ran = move(ready)
     assert (ran.code, "the token is not a single line of ASCII" in ran.err, "second" in ran.err) == (2, True, False)
 
 
-def test_a_fallback_in_the_same_store_is_refused(ready, bao):
+def test_fallback_that_depends_on_the_same_store_is_refused(ready, bao):
     moved(ready, vault(bao))
     bao.do("POST", "secret/data/passphrase", {"data": {"passphrase": "correct horse"}})
     ready.append('fallback = "encrypted-file"\n[encrypted-file]\npassphrase = "openbao:secret/passphrase"\n')
@@ -276,10 +276,10 @@ def test_a_fallback_in_the_same_store_is_refused(ready, bao):
     assert "the fallback copy's passphrase is in openbao:secret/passphrase" in ran.refused
 
 
-# ------------------------------------------------------------------------------------------- what is there, or was once
+# ------------------------------------------------------------------------------------------- paths and existing secrets
 
 
-def test_a_key_is_not_written_to_an_engine_that_cannot_return_it(ready, bao):
+def test_key_is_not_written_to_kv_version_1_engine(ready, bao):
     bao.ask("POST", "sys/mounts/old", {"type": "kv", "options": {"version": "1"}})
     bao.allow({"old/*": ["create", "read", "update", "list"]})
     ready.append(vault(bao))
@@ -289,7 +289,7 @@ def test_a_key_is_not_written_to_an_engine_that_cannot_return_it(ready, bao):
     assert (bao.ask("GET", "old/data/validator")[0], ready.key_file.exists()) == (404, True)
 
 
-def test_another_secret_is_not_overwritten(ready, bao):
+def test_existing_secret_is_not_overwritten(ready, bao):
     bao.do("POST", "secret/data/validator", {"data": {"user": "a", "password": "b"}})
     ready.append(vault(bao))
     assert "already exists and will not be overwritten" in move(ready).refused
@@ -301,7 +301,7 @@ def test_another_secret_is_not_overwritten(ready, bao):
     )
 
 
-def test_a_deleted_secret_is_not_another_key(ready, bao):
+def test_deleted_and_destroyed_secrets_get_different_advice(ready, bao):
     moved(ready, vault(bao))
     bao.do("DELETE", "secret/data/validator")
     assert "vault kv undelete -versions=1 secret/validator" in ready.refused("key", "check")
@@ -310,7 +310,7 @@ def test_a_deleted_secret_is_not_another_key(ready, bao):
     assert (ran.code, "vault kv put secret/validator @" in ran.err, "undelete" in ran.err) == (2, True, False)
 
 
-def test_the_path_of_a_policy_is_corrected(ready, bao):
+def test_policy_style_path_suggests_the_correct_reference(ready, bao):
     moved(ready, vault(bao))
     ready.edit("vault:secret/", "vault:secret/data/")
     assert "without data/: vault:secret/validator" in ready.at_home("key", "check").err
@@ -318,23 +318,23 @@ def test_the_path_of_a_policy_is_corrected(ready, bao):
     assert "without data/: vault:secret/validator" in ready.at_home("key", "check").err
 
 
-def test_an_invalid_name_is_not_an_existing_secret(ready, infisical):
+def test_invalid_name_is_not_reported_as_existing_secret(ready, infisical):
     infisical.capitals = True
     ready.append(lux(infisical))
     assert "if it requires uppercase names, try infisical:VALIDATOR" in move(ready, "lux-kms:validator").refused
     assert move(ready, "lux-kms:VALIDATOR").code == 0
 
 
-def test_a_mount_can_contain_slashes(ready, bao):
+def test_mount_can_contain_slashes(ready, bao):
     bao.ask("POST", "sys/mounts/teams/validators", {"type": "kv", "options": {"version": "2"}})
     bao.allow({"teams/validators/data/one": ["create", "read"]})
     moved(ready, f'{vault(bao)}mount = "teams/validators/"\n', "vault:teams/validators/one")
 
 
-# ------------------------------------------------------------------------------------------------- other ways to log in
+# ------------------------------------------------------------------------------------------------------------ JWT login
 
 
-def test_a_kubernetes_token_logs_in_without_a_secret(ready, bao):
+def test_jwt_login_needs_no_stored_secret(ready, bao):
     issuer = Ed25519PrivateKey.generate()
     public = issuer.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
     bao.ask("POST", "sys/auth/nomad", {"type": "jwt"})
@@ -351,18 +351,18 @@ def test_a_kubernetes_token_logs_in_without_a_secret(ready, bao):
     assert move(ready).code == 0
 
 
-# ------------------------------------------------------------------------------------------------ keys that never leave
+# -------------------------------------------------------------------------------------------------------- Vault Transit
 
 
 @pytest.fixture
 def transit(bao):
-    """Vault's transit engine. The first key that is brought there waits for an RSA key: half a minute, if unlucky."""
+    """Vault's Transit engine. The first import waits for an RSA wrapping key, which can take 30 s."""
     bao.allow(bao.mount_transit())
     return bao
 
 
 @pytest.mark.slow
-def test_a_key_moves_to_a_device_and_never_leaves(ready, transit):
+def test_key_moved_to_transit_cannot_be_exported(ready, transit):
     key = load_key_file(ready.key_file)
     moved(ready, vault(transit), "vault-transit:validator")
     assert not ready.key_file.exists()
@@ -372,13 +372,13 @@ def test_a_key_moves_to_a_device_and_never_leaves(ready, transit):
 
 
 @pytest.mark.slow
-def test_a_new_key_in_a_device_has_no_copy(ready, transit):
+def test_key_generated_in_transit_warns_that_it_cannot_be_exported(ready, transit):
     ready.append(vault(transit))
     ready.prepend('key = "vault-transit:new"')
     assert "This key cannot be exported" in ready.at_home("key", "generate").out
 
 
-def test_after_a_rotation_the_version_of_the_chain_signs(ready, transit):
+def test_pinned_key_version_signs_after_transit_rotation(ready, transit):
     transit.do("POST", "transit/keys/made-there", {"type": "ed25519"})
     ready.append(vault(transit))
     ready.prepend('key = "vault-transit:made-there"')
@@ -389,7 +389,7 @@ def test_after_a_rotation_the_version_of_the_chain_signs(ready, transit):
 
 
 @pytest.mark.parametrize("least", [{"min_encryption_version": 2}, {"min_decryption_version": 2}])
-def test_a_blocked_key_version_is_reported_with_the_command(ready, transit, least):
+def test_disallowed_key_version_is_reported_with_its_remedy(ready, transit, least):
     name = f"old-{next(iter(least))}"
     path = f"transit/keys/{name}"
     transit.do("POST", path, {"type": "ed25519"})
@@ -409,17 +409,17 @@ def test_a_blocked_key_version_is_reported_with_the_command(ready, transit, leas
     assert signed_by(key.pub_key, b"vote", key.sign(b"vote"))
 
 
-# ---------------------------------------------------------------------------------------------------------- devices
+# -------------------------------------------------------------------------------------------------------------- PKCS#11
 
 
 @pytest.fixture
 def softhsm(tmp_path, monkeypatch):
-    """SoftHSM with a token that is called cmkms, and two that cannot be told apart."""
+    """SoftHSM with a token labeled `cmkms` and two tokens that share a label."""
     for name, value in make_token(tmp_path, SECRET, "twin", "twin").items():
         monkeypatch.setenv(name, value)
 
 
-def test_missing_settings_of_a_device_are_named(ready, softhsm):
+def test_missing_or_wrong_pkcs11_settings_are_reported(ready, softhsm):
     ready.append(f'[pkcs11]\nmodule = "{SOFTHSM}"\ntoken = "cmkms"\n')
     move = ("key", "move", "--to", "pkcs11:validator")
     assert "[pkcs11] pin is missing" in ready.refused(*move)
@@ -437,14 +437,14 @@ def test_missing_settings_of_a_device_are_named(ready, softhsm):
 
 
 @pytest.mark.skipif(not REAL, reason="CMKMS_TEST_KEY_STORE and CMKMS_TEST_KEY_STORE_TABLE name no store")
-def test_a_real_store_works(ready):
+def test_real_store_signs(ready):
     key = load_key_file(ready.key_file)
     moved(ready, Path(REAL_TABLE).read_text(), f"{REAL}-{key.address}")
     assert ready.loaded().key.sign(b"vote") == key.sign(b"vote")
 
 
-def test_shares_are_encrypted_with_a_secret_of_their_replica(operator, bao, tmp_path):
-    """A thief of the disk has no share after the access is revoked."""
+def test_shares_are_encrypted_with_a_per_replica_secret(operator, bao, tmp_path):
+    """Once access to the secret is revoked, a stolen disk does not reveal the share."""
     homes = tmp_path / "homes"
     assert operator.run("import", str(SIGNERS / "tmkms"), "--shares", *NODES, "--out", str(homes)).code == 0
     replica = Operator(homes / "a")
@@ -468,7 +468,7 @@ def test_shares_are_encrypted_with_a_secret_of_their_replica(operator, bao, tmp_
     out = tmp_path / "key.json"
     combine = ("shares", "combine", str(home), str(homes / "b"), "--out", str(out))
 
-    # By another secret, and interrupted before config.toml was written: the same command continues.
+    # Reseal with another secret and simulate a crash before config.toml is written. Rerunning completes it.
     replica.write_secret("passphrase", "correct horse")
     before = config.read_text()
     assert sealed_by("file:priv/passphrase").code == 0
@@ -492,6 +492,6 @@ def test_shares_are_encrypted_with_a_secret_of_their_replica(operator, bao, tmp_
     assert not errors
     assert keys.shares["golden-1"].epochs
     unsealing.join()
-    # One that opens all again, as for another peer list, needs no store.
+    # Reopening the shares, as after a peer list change, does not need the store.
     bao.seal()
     assert open_shares(loaded, "golden-1").epochs

@@ -1,9 +1,9 @@
-"""What cannot be read is not "nothing there", and what has not begun is no damage."""
+"""A lost guard or corrupt history file is reported as an error, never as new or empty."""
 
 import json
 
 
-def test_a_lost_guard_is_not_shown_as_new(ready):
+def test_lost_guard_is_not_shown_as_new(ready):
     ready.activate().files.path.unlink()
     for command in (("state", "show"), ("guard", "show")):
         for form in ("text", "json"):
@@ -12,7 +12,7 @@ def test_a_lost_guard_is_not_shown_as_new(ready):
     assert "guard replace" in ready.refused("config", "check")
 
 
-def test_a_damaged_history_is_not_shown_as_empty(ready):
+def test_corrupt_history_is_not_shown_as_empty(ready):
     file = ready.home / "data" / "@history"
     assert json.loads(ready.at_home("history", "-o", "json").out) == []
     file.write_bytes(b"\x00" * 100)

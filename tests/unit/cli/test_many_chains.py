@@ -1,4 +1,4 @@
-"""One cluster for many chains: an operator finds the one in trouble at once, and a program asks for one by name."""
+"""Status reporting for a cluster with many chains: problems come first, and one chain can be selected by name."""
 
 import io
 from contextlib import redirect_stdout
@@ -35,7 +35,7 @@ def served(served):
     return served
 
 
-def test_troubles_come_first_and_each_chain_has_a_line(monkeypatch):
+def test_problems_come_first_and_each_chain_has_a_line(monkeypatch):
     lines = terminal(monkeypatch, chains(TROUBLE), 100)
     assert max(map(len, lines)) <= 80
     assert lines[0] == "CAN SIGN for 28 of 30 chains, and 1 more replica can fail"
@@ -49,14 +49,14 @@ def test_troubles_come_first_and_each_chain_has_a_line(monkeypatch):
     assert named[:4] == ["osmosis-1", "juno-1", "a-chain-with-a-name-of-\u2026", "good-0"]
 
 
-def test_a_low_terminal_shows_fewer_chains(monkeypatch):
+def test_short_terminal_shows_fewer_chains(monkeypatch):
     whole, low = (terminal(monkeypatch, chains(TROUBLE), height) for height in (100, 40))
     assert (len(low), low[:20]) == (39, whole[:20])
     assert f"{len(whole) + 1 - len(low)} more chains; run `cmkms chain list` to see them all." in low
     assert any(line.startswith("osmosis-1") for line in terminal(monkeypatch, chains(TROUBLE), 5))
 
 
-def test_a_common_trouble_is_shown_once():
+def test_problem_shared_by_all_chains_is_shown_once():
     shown = io.StringIO()
     with redirect_stdout(shown):
         print_status(chains({f"bad-{number}": {"can_sign": False, "waiting_for": "too few"} for number in range(30)}))
@@ -65,7 +65,7 @@ def test_a_common_trouble_is_shown_once():
     assert sum("too few" in line for line in lines) == 1
 
 
-def test_similar_troubles_are_merged():
+def test_similar_problems_are_merged():
     below = "signing starts at height {}, as you set with `--above`; the node is at {}"
     few = {f"new-{number}": {"can_sign": False, "waiting_for": below.format(121, 90 + number)} for number in range(3)}
     assert len(headline(chains(few)).lines) == 3
@@ -75,7 +75,7 @@ def test_similar_troubles_are_merged():
     )
 
 
-def test_different_states_of_guards_are_counted():
+def test_guard_states_are_counted_per_replica():
     status = chains(TROUBLE)
     first, _, *others = status.peers[0].guards
     guards = (replace(first, state="refused", reason="its disk is full"), *others)
@@ -83,7 +83,7 @@ def test_different_states_of_guards_are_counted():
     assert [row.guard for row in rows] == ["ready", "28 ready, 1 unusable, 1 missing", "ready"]
 
 
-def test_a_chain_without_a_spare_replica_is_named():
+def test_chain_without_fault_tolerance_is_named():
     shown = headline(chains({"juno-1": {"spare": 0, "code": Code.NO_SPARE}}))
     assert (shown.count, shown.prospects) == (
         "for 30 of 30 chains",
@@ -91,7 +91,7 @@ def test_a_chain_without_a_spare_replica_is_named():
     )
 
 
-def test_the_doctor_shows_mistakes_first_and_merges_similar_findings(ready):
+def test_doctor_lists_config_errors_first_and_merges_similar_findings(ready):
     for number in range(9):
         ready.append(f'[[chain]]\nid = "new-{number}"\nvalidator_addr = "unix:///none/{number}"\n')
     ready.append('on_outage = "hodl"\n')
@@ -122,7 +122,7 @@ def test_commands_and_probes_accept_a_chain(operator, served):
     assert "unknown chain" in page(served, "/readyz?chain=nope")[1]
 
 
-def test_the_page_has_a_line_for_each_chain_and_details_of_one(served):
+def test_status_page_lists_all_chains_and_details_one(served):
     shown = page(served, "/")[1]
     assert "Can sign for 28 of 30 chains" in shown
     assert shown.index('<a href="?chain=osmosis-1">') < shown.index('<a href="?chain=good-0">')

@@ -1,4 +1,4 @@
-"""Commands on a stopped replica take the members from its activated guard, not from an outdated peer list."""
+"""Commands on a stopped replica take the membership from its active guard, not from an outdated peer list."""
 
 import hashlib
 
@@ -16,7 +16,7 @@ KEYS = {"b": bytes([1]) * 32, "c": bytes([2]) * 32}
 
 @pytest.fixture
 def joined(operator):
-    """The home of `a`, whose members are a, b and c. Its peer list has a machine that b has replaced, and lacks c."""
+    """The home of `a`, with members a, b and c. Its peer list has an outdated entry for b and none for c."""
     peers = ("--peer", "a=10.0.0.1:9430", "--peer", f"b=10.0.0.9:9430#{'ab' * 32}")
     node = ("--chain-id", CHAIN, "--validator-addr", "tcp://10.0.0.20:26659")
     assert operator.at_home("init", "--id", "a", *node, *peers).code == 0
@@ -33,11 +33,11 @@ def joined(operator):
     return operator
 
 
-def test_relay_command_has_the_fingerprints_of_the_members(joined):
+def test_relay_command_uses_the_members_fingerprints(joined):
     replicas = " ".join(f"--replica {name}#{key.hex()}" for name, key in KEYS.items())
     assert joined.at_home("identity", "show").err.rstrip().endswith(replicas)
 
 
-def test_warning_about_two_replicas_counts_the_members(joined):
+def test_two_replica_warning_counts_members_not_peers(joined):
     assert any("2 replicas" in str(warning) for warning in joined.config().warnings)
     assert not any("2 replicas" in warning for warning in check_home(joined.config()))

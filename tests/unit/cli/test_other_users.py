@@ -1,4 +1,4 @@
-"""A home with files of another user, or of root: no restart fixes that, so the exit code is 2."""
+"""Wrong file ownership and symlinks in a home: a restart cannot fix these, so the exit code is 2."""
 
 import os
 
@@ -14,9 +14,9 @@ COMMAND = ("chain", "allow-height", CHAIN, "500")
 @pytest.mark.parametrize(
     "roots", ["data", "data/@lock", f"data/{CHAIN}", f"data/{CHAIN}/guard", "priv", "priv/priv_validator_key.json"]
 )
-def test_a_file_that_only_root_can_open_ends_a_command_with_2(ready, roots):
+def test_root_owned_file_exits_with_code_2(ready, roots):
     ready.activate()
-    # What both ways load, the other user may not read.
+    # Import what both code paths need now, because the other user may not be able to read the modules.
     assert (ready.at_home(*COMMAND).code, ready.at_home("chain", "allow-height", "other", "500").code) == (0, 2)
     for parent in list(ready.home.parents)[:4]:
         parent.chmod(parent.stat().st_mode | 0o055)
@@ -32,7 +32,7 @@ def test_a_file_that_only_root_can_open_ends_a_command_with_2(ready, roots):
     assert "owned by" in ran.err or "start cmkms as the user that owns the home directory" in ran.err
 
 
-def test_a_link_instead_of_a_guard_ends_a_start_with_2(ready):
+def test_symlinked_guard_exits_with_code_2(ready):
     guard = ready.activate().files.path
     guard.rename(guard.with_name("elsewhere"))
     guard.symlink_to(guard.with_name("elsewhere"))

@@ -1,4 +1,4 @@
-"""Whatever trouble a guard is in, the command that a message recommends is accepted, and then the replica starts."""
+"""Recovery advice: for every guard problem, following the suggested commands makes the replica start again."""
 
 from __future__ import annotations
 
@@ -38,11 +38,11 @@ DISK = Disk()
 ALONE, TOGETHER = ("node-0",), ("node-0", "node-1", "node-2")
 OTHERS = (Member("node-1", b"1" * 32, b"1" * 16), Member("node-2", b"2" * 32, b"2" * 16))
 MOST_STEPS = 4
-"""Commands that an operator types until a replica starts: two, where a peer list has to be put back as well."""
+"""Upper bound on recovery steps, which detects circular advice. Restoring a peer list takes an extra step."""
 
 
 def set_peers(operator, members):
-    """Write this peer list into the configuration."""
+    """Write a peer list of `members` to the configuration."""
     file = operator.config_file
     peers = ", ".join(f'"{member}=127.0.0.1:943{member[-1]}"' for member in members)
     file.write_text(re.sub(r"(?ms)^peer = \[.*?\]$", f"peer = [{peers}]", file.read_text()))
@@ -58,7 +58,7 @@ def start(operator):
 
 
 def write_alone(files):
-    """Write a guard that was begun for a replica that signs alone, and not armed."""
+    """Write a standalone replica's guard whose activation was started but not completed."""
     record = new_record(files)
     roster_id = first_roster(CHAIN, files.key_hash, files.member(record))
     GuardFile.create(DISK, files.path, replace(record, roster_id=roster_id))
@@ -70,7 +70,7 @@ def activated_alone(operator):
 
 
 def begun_alone(operator):
-    """Killed before the guard was armed."""
+    """Simulate a standalone replica that was killed before its guard became active."""
     files = set_peers(operator, ALONE)
     files.path.parent.mkdir(mode=0o700)
     write_alone(files)
@@ -99,7 +99,7 @@ def activated_together(operator):
 
 
 def left_for_others(operator):
-    """It was alone, and two others have taken its place."""
+    """Simulate a standalone replica that has been replaced by two others."""
     activated_alone(operator)
     files = set_peers(operator, TOGETHER)
     opened = open_offline(files, DISK)
@@ -109,7 +109,7 @@ def left_for_others(operator):
 
 
 def about_to_share(operator):
-    """It was alone, and had recorded its next members. No other guard ever answered."""
+    """Simulate a standalone replica that proposed new members, none of which ever responded."""
     activated_alone(operator)
     files = set_peers(operator, TOGETHER)
     marker = read_expected_guard(files.home.activation_marker(CHAIN))
@@ -129,7 +129,7 @@ def lost(operator):
 
 
 def markers_lost(operator):
-    """Only the guard itself still records with which members it was activated."""
+    """Delete the markers, so that only the guard itself records its membership."""
     files = operator.loaded().files
     files.home.activation_marker(CHAIN).unlink()
     files.founders_file.unlink(missing_ok=True)
@@ -144,14 +144,14 @@ def disabled(operator):
 
 
 def exchanged(operator):
-    """Another guard is in the place of the activated one."""
+    """Put a different guard in place of the activated one."""
     files = operator.loaded().files
     files.path.unlink()
     write_alone(files)
 
 
 def superseded(operator):
-    """Another signer has continued with the key, and its state was copied into the home."""
+    """Copy in the state file of another signer that has since used the key."""
     operator.loaded().files.state_file.write_bytes(render_state(SignState(HRS(70, 0, Step.PRECOMMIT))))
 
 
@@ -195,7 +195,7 @@ TROUBLES = {
     (given_up, lost, shortened): JOINS,
     (given_up, disabled, shortened): JOINS,
 }
-"""What has happened to a home, and as what its guard is opened after its operator followed the messages."""
+"""Maps a sequence of events to the kind of guard that opens once the operator has followed the advice."""
 
 
 def named(happened):
@@ -204,15 +204,15 @@ def named(happened):
 
 @dataclass(frozen=True)
 class Advice:
-    """The instructions in a message for this replica."""
+    """The instructions in an error message."""
 
     message: str
 
     @property
     def command(self):
-        """The first command that it names for this home; empty where the peer list is all that is wrong.
+        """The first command suggested for this home, or an empty list if there is none.
 
-        `cluster renew-guard` has a running replica do what `guard replace` does in the home of a stopped one.
+        `cluster renew-guard` is translated to `guard replace`, its equivalent for a stopped replica.
         """
         if found := re.search(r"cmkms cluster renew-guard --home (\S+) ", self.message):
             return ["guard", "replace", "--home", found[1], CHAIN]
@@ -224,7 +224,7 @@ class Advice:
     def follow(self, operator):
         words = self.command
         lists = re.search(r"[Rr]estore the (?:old )?peer list", self.message) is not None
-        # The start then says what is wrong, and is asked in its turn.
+        # Starting again reports the next problem, whose advice is followed in turn.
         starts = re.search(r"the next start|start (?:the|all) replicas", self.message) is not None
         assert words or lists or starts, f"nothing to do in: {self.message}"
         if lists and "--restart" not in words:
@@ -233,13 +233,13 @@ class Advice:
             confirmed = () if "import" in words else ("--confirm", CHAIN)
             ran = operator.run(*words, *confirmed)
             if ran.code:
-                # The command knows more than the message, and says it.
+                # The command has more information than the original message and gives new advice.
                 assert ran.err != self.message, f"{self.message}\n\n{' '.join(words)}"
                 Advice(ran.err).follow(operator)
 
 
 def trouble(operator):
-    """Return the error that a start logs, or None."""
+    """Start the replica and return the advice in its error, or None if it starts."""
     try:
         opened = start(operator)
     except OperatorError as error:
@@ -248,7 +248,7 @@ def trouble(operator):
 
 
 @pytest.mark.parametrize("happened", TROUBLES, ids=named)
-def test_the_recommended_commands_make_a_replica_start(ready, happened):
+def test_following_the_advice_makes_the_replica_start(ready, happened):
     for event in happened:
         event(ready)
     steps = 0
@@ -261,14 +261,14 @@ def test_the_recommended_commands_make_a_replica_start(ready, happened):
 
 
 @pytest.mark.parametrize("happened", [events for events, ends in TROUBLES.items() if ends is not ACTIVATED], ids=named)
-def test_a_member_never_gets_a_guard_that_signs_alone(ready, happened):
+def test_cluster_member_never_gets_a_standalone_guard(ready, happened):
     for event in happened:
         event(ready)
     ran = ready.at_home("guard", "replace", CHAIN, "--above", "1000", "--confirm", CHAIN)
     assert (ran.code, "only for a standalone replica" in ran.err) == (2, True)
 
 
-def test_a_new_key_needs_a_new_home(ready):
+def test_new_key_needs_a_new_home(ready):
     ready.activate()
     ready.key_file.unlink()
     assert ready.at_home("key", "generate").code == 0
@@ -280,8 +280,8 @@ def test_a_new_key_needs_a_new_home(ready):
     new.activate()
 
 
-def test_no_guard_is_replaced_below_the_height_of_the_chain(ready):
-    """The disk was lost, and the height was read wrong."""
+def test_guard_is_not_replaced_below_the_chain_height(ready):
+    """The disk was lost, and the operator misread the height."""
     ready.activate()
     (ready.home / "data" / CHAIN / "guard").unlink()
     with rpc_of_a_node(chain=CHAIN) as rpc:

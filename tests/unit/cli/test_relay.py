@@ -1,4 +1,4 @@
-"""`cmkms relay`: its settings, their sources, and wrong values."""
+"""`cmkms relay` configuration: precedence, validation and `--save`."""
 
 import re
 import shlex
@@ -18,7 +18,7 @@ def load(home, environ=None, **flags):
     return load_relay_config(RelayFlags(home=str(home), **flags), environ or {})
 
 
-def test_flags_win_over_variables_and_variables_over_the_file(tmp_path):
+def test_flags_override_variables_which_override_the_file(tmp_path):
     tmp_path.joinpath("config.toml").write_text(
         f'node = "unix:///file"\nlisten = "10.0.0.1:1"\npub_key = "{KEY}"\nreplica = ["{PINS[0]}"]\n'
     )
@@ -26,13 +26,13 @@ def test_flags_win_over_variables_and_variables_over_the_file(tmp_path):
     assert (str(config.node), str(config.listen)) == ("unix:///variable", "10.0.0.3:3")
 
 
-def test_a_replica_has_the_name_before_its_fingerprint(tmp_path):
+def test_replica_name_is_parsed_or_defaults_to_fingerprint_prefix(tmp_path):
     lines = (PINS[0], f"kms-b#{PINS[1]}", f"kms-c=10.0.0.12:9430#{PINS[2]}")
     assert [*load(tmp_path, **NEEDED | {"replica": lines}).replicas.values()] == ["aaaaaaaa", "kms-b", "kms-c"]
 
 
 @pytest.mark.parametrize("missing", NEEDED)
-def test_missing_settings_are_named(tmp_path, missing):
+def test_missing_settings_are_reported(tmp_path, missing):
     with pytest.raises(ConfigError, match=f"^{missing} is missing; add {missing} = "):
         load(tmp_path, **{name: value for name, value in NEEDED.items() if name != missing})
 
@@ -48,7 +48,7 @@ def test_missing_settings_are_named(tmp_path, missing):
         ({"node": "tcp://127.0.0.1:26659", "listen": ":26659"}, "is the node's own address"),
     ],
 )
-def test_wrong_settings_are_refused(tmp_path, changed, why):
+def test_invalid_settings_are_refused(tmp_path, changed, why):
     with pytest.raises(ConfigError, match=re.escape(why)):
         load(tmp_path, **NEEDED | changed)
 
@@ -62,7 +62,7 @@ def test_saved_settings_are_loaded(operator, tmp_path):
     assert (str(saved.node), len(saved.replicas)) == (NEEDED["node"], 3)
 
 
-def test_the_command_that_cluster_init_prints_is_complete(operator, tmp_path):
+def test_relay_command_printed_by_cluster_init_is_complete(operator, tmp_path):
     nodes = [f"--node={name}=10.0.0.1{number}:9430" for number, name in enumerate("abc")]
     chain = ("--chain-id", "test-1", "--validator-addr", "tcp://10.0.0.20:26659", "--generate-key")
     ran = operator.run("cluster", "init", *nodes, *chain, "--out", str(tmp_path / "set"))

@@ -1,4 +1,4 @@
-"""`cmkms cluster birth`: it shows how far a guard has come, and starts again when the chain id is typed."""
+"""`cmkms cluster retry-activation`, called by its alias `birth`: showing progress and restarting activation."""
 
 import pytest
 
@@ -10,7 +10,7 @@ from tests.support.operator import CHAIN
 
 @pytest.fixture
 def begun(operator):
-    """An operator of one of three replicas, whose first start has made an unbound guard."""
+    """The operator of one of three replicas, whose first start has created an unbound guard."""
     peers = [f"--peer=node-{number}=127.0.0.1:943{number}" for number in range(3)]
     assert operator.init("--id", "node-0", *peers).code == 0
     assert operator.at_home("key", "generate").code == 0
@@ -24,7 +24,7 @@ def guard_file(operator):
     return Home(operator.home).guard_file(CHAIN)
 
 
-def test_it_starts_again_and_keeps_the_old_file(begun):
+def test_restart_sets_the_old_guard_aside(begun):
     ran = begun.at_home("cluster", "birth", "--restart", typed=f"{CHAIN}\n")
     assert ran.code == 0
     assert "moved the guard to guard.restarted-at-" in ran.out
@@ -34,16 +34,16 @@ def test_it_starts_again_and_keeps_the_old_file(begun):
 
 
 @pytest.mark.parametrize("flag", ["--yes", "--confirm"])
-def test_the_chain_id_can_be_an_option(begun, flag):
+def test_chain_id_can_be_confirmed_with_an_option(begun, flag):
     assert begun.at_home("cluster", "birth", CHAIN, "--restart", flag, CHAIN).code == 0
 
 
-def test_without_the_chain_id_nothing_is_changed(begun):
+def test_nothing_is_changed_without_confirmation(begun):
     assert "nothing was changed" in begun.refused("cluster", "birth", "--restart", typed="yes\n")
     assert guard_file(begun).exists()
 
 
-def test_a_script_gets_the_missing_option(begun):
+def test_non_interactive_run_suggests_confirm_option(begun):
     ran = begun.at_home("cluster", "birth", "--restart")
     assert (ran.code, ran.err.splitlines()[-1]) == (
         1,
@@ -52,14 +52,14 @@ def test_a_script_gets_the_missing_option(begun):
     assert guard_file(begun).exists()
 
 
-def test_without_restart_it_only_shows_the_guard(begun):
+def test_without_restart_only_shows_the_guard(begun):
     ran = begun.at_home("cluster", "birth")
     assert ran.code == 0
     assert ran.out.startswith(f"{CHAIN}: unbound\n{CHAIN}: not activated yet; permanently stop the old signer")
     assert guard_file(begun).exists()
 
 
-def test_an_armed_guard_is_refused(ready):
+def test_active_guard_is_refused(ready):
     ready.activate()
     assert "never start over" in ready.refused("cluster", "birth", "--restart", "--yes", CHAIN)
     assert guard_file(ready).exists()

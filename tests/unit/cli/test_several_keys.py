@@ -1,4 +1,4 @@
-"""Commands on a stopped replica name a chain, and act on all its live keys."""
+"""Offline commands during key rotation: given a chain ID, they act on all of that chain's live keys."""
 
 import json
 
@@ -26,7 +26,7 @@ NEXT = f"{CHAIN}#2"
 
 
 class TwoKeys:
-    """A standalone replica whose first key has signed height 3, and whose second key is pending."""
+    """A standalone replica whose first key has signed height 3 and whose second key is pending."""
 
     def __init__(self, operator):
         self.operator = operator
@@ -126,7 +126,7 @@ def test_rotated_chain_is_added_again_without_its_deleted_first_key(ready):
 
 @pytest.fixture
 def shared(operator, tmp_path):
-    """Homes a and b with shares of a retired key, the key in use and a pending one; and the public keys by key id."""
+    """Homes a and b with shares of a retired, a current and a pending key, and the public keys by key ID."""
     out, public = tmp_path / "homes", {}
     assert operator.run("cluster", "init", "--shares", "--chain-id", CHAIN, *NODES, "--out", str(out)).code == 0
     homes = [Home(out / name) for name in "ab"]

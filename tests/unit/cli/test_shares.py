@@ -1,4 +1,4 @@
-"""Keys in shares by command, without a running replica: they are laid out, shown, and put together again."""
+"""Key share commands: splitting, showing, renaming and combining shares, and changing the threshold."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -46,14 +46,14 @@ from tests.unit.replica.control.golden import golden_reply
 
 @pytest.fixture
 def homes(operator, tmp_path):
-    """Where three homes are that share a key."""
+    """The directory of three homes that hold shares of one key."""
     out = tmp_path / "homes"
     assert operator.run("import", str(SIGNERS / "horcrux-2of3"), "--shares", *NODES, "--out", str(out)).code == 0
     return out
 
 
 @pytest.mark.parametrize("source", ["horcrux-2of3", "tmkms"])
-def test_an_imported_key_is_split_and_can_be_rebuilt(operator, tmp_path, source):
+def test_imported_key_is_split_and_can_be_combined(operator, tmp_path, source):
     homes = tmp_path / "homes"
     assert operator.run("import", str(SIGNERS / source), "--shares", *NODES, "--out", str(homes)).code == 0
     assert "priv/priv_validator_key.json" not in tree(homes / "a")
@@ -68,7 +68,7 @@ def test_an_imported_key_is_split_and_can_be_rebuilt(operator, tmp_path, source)
     assert load_key_file(own).pub_key == GOLDEN_PUB_KEY
 
 
-def test_one_home_and_the_recovery_key_rebuild_the_key(operator, homes, tmp_path):
+def test_one_home_and_recovery_key_rebuild_the_key(operator, homes, tmp_path):
     keys = {name: tmp_path / name for name in ("key", "other", "half")}
     for name in ("key", "other"):
         assert operator.run("shares", "recovery-key", "--out", str(keys[name])).code == 0
@@ -87,12 +87,12 @@ def test_one_home_and_the_recovery_key_rebuild_the_key(operator, homes, tmp_path
     assert ADDRESS in combine("key").out
 
 
-def test_no_key_is_written_that_tmkms_would_misread():
+def test_key_is_not_exported_if_tmkms_would_misread_it():
     keys = [Ed25519ScalarKey.from_scalar(ED25519.random_scalar()) for _ in range(40)]
     assert {key_for_tmkms(key) is None for key in keys} == {True, False}
 
 
-def test_a_new_cluster_has_no_key_until_all_are_connected(operator, tmp_path):
+def test_new_cluster_has_no_key_until_dkg_has_run(operator, tmp_path):
     words = ("cluster", "init", "--chain-id", "testnet-1", *NODES, "--out", str(tmp_path / "homes"))
     for threshold in ("1", "4"):
         assert "expected 2 to 3" in operator.run(*words, "--shares", "--threshold", threshold).refused
@@ -102,7 +102,7 @@ def test_a_new_cluster_has_no_key_until_all_are_connected(operator, tmp_path):
 
 
 class ServedShares(Served):
-    """Reports the shares of a simulated replica, and does nothing else."""
+    """A fake replica that only reports the shares of a simulated one."""
 
     def __init__(self, replica, home):
         super().__init__(home=home)
@@ -120,7 +120,7 @@ class ServedShares(Served):
         return Done()
 
 
-def test_it_shows_the_holders_and_what_they_wait_for(operator, tmp_path):
+def test_show_lists_holders_and_reason_for_overdue_renewal(operator, tmp_path):
     (tmp_path / "sim").mkdir()
     operator.init("--alone")
     cluster = SharingCluster(tmp_path / "sim", "abc", renew=60)
@@ -137,7 +137,7 @@ def test_it_shows_the_holders_and_what_they_wait_for(operator, tmp_path):
 
 
 class ServedCluster(Served):
-    """Asks a simulated replica; the operator of another one types every change, too."""
+    """Forwards requests to a simulated replica, and repeats each change on the others to approve it."""
 
     def __init__(self, cluster, home):
         super().__init__(home=home)
@@ -153,7 +153,7 @@ class ServedCluster(Served):
             self._cluster.run(0.5)
 
 
-def test_a_new_threshold_needs_enough_approvals(operator, tmp_path):
+def test_threshold_change_needs_enough_approvals(operator, tmp_path):
     (tmp_path / "sim").mkdir()
     operator.init("--alone")
     with ServedCluster(Cluster(tmp_path / "sim", threshold=2).up(), operator.home):
@@ -165,14 +165,14 @@ def test_a_new_threshold_needs_enough_approvals(operator, tmp_path):
 
 
 def by_itself(store):
-    """A replica of three that has met nobody."""
+    """Return one of three replicas that has not connected to any peer."""
     ports = SharingPorts(
         pytest.fail, lambda: 0.0, lambda: 1_800_000_000.0, pytest.fail, Log(), pytest.fail, pytest.fail, pytest.fail
     )
     return Sharing("x", SavedPeers("a", dict.fromkeys("abc", b"identity"), store), store, ports, 86_400.0)
 
 
-def test_shares_from_one_machine_are_overdue_at_once(operator, homes):
+def test_shares_dealt_by_a_single_host_are_overdue_immediately(operator, homes):
     operator.init("--alone")
     with ServedShares(by_itself(ShareStore(Home(homes / "a"), "golden-1", KeyMarker())), operator.home):
         shown = operator.at_home("shares", "show").out
@@ -180,7 +180,7 @@ def test_shares_from_one_machine_are_overdue_at_once(operator, homes):
     assert "\noverdue     any stolen shares" in shown
 
 
-def test_a_plan_to_split_a_key_changes_nothing(operator, tmp_path):
+def test_split_plan_is_a_dry_run(operator, tmp_path):
     operator.init("--alone")
     secret = ED25519.random_scalar()
     store = ShareStore(Home(tmp_path), "x", KeyMarker(), whole_key(ED25519.base(secret), secret, "abc", "a"))
@@ -189,13 +189,13 @@ def test_a_plan_to_split_a_key_changes_nothing(operator, tmp_path):
     assert (planned.code, "a, b, c will each get a share" in planned.out) == (0, True)
 
 
-def test_a_key_with_shares_is_not_split_again(operator, homes):
+def test_key_in_shares_is_not_split_again(operator, homes):
     operator.init("--alone")
     with ServedShares(by_itself(ShareStore(Home(homes / "a"), "golden-1", KeyMarker())), operator.home):
         assert "is already split into shares" in operator.at_home("cluster", "change", "--shares", "--plan").refused
 
 
-def test_shares_follow_a_new_chain_id(operator, homes, tmp_path):
+def test_rename_moves_shares_to_a_new_chain_id(operator, homes, tmp_path):
     out = tmp_path / "key.json"
     for name in "ab":
         home = str(homes / name)
@@ -214,13 +214,13 @@ def test_shares_follow_a_new_chain_id(operator, homes, tmp_path):
 
 
 @pytest.mark.parametrize("slip", ["golden-1", "", "golden-2 "])
-def test_an_invalid_new_chain_id_changes_nothing(operator, homes, slip):
+def test_rename_to_invalid_chain_id_changes_nothing(operator, homes, slip):
     before = tree(homes / "a")
     assert operator.run("shares", "rename", "golden-1", slip, "--home", str(homes / "a")).code == 2
     assert tree(homes / "a") == before
 
 
-def test_a_damaged_share_prevents_the_rename(operator, homes):
+def test_share_with_unsafe_permissions_prevents_rename(operator, homes):
     (share,) = (homes / "a" / "data" / "golden-1").glob("share-*")
     share.chmod(0o644)
     assert "chmod 600" in operator.run("shares", "rename", "golden-1", "golden-2", "--home", str(homes / "a")).refused
@@ -229,7 +229,7 @@ def test_a_damaged_share_prevents_the_rename(operator, homes):
     assert not share.exists()
 
 
-def test_a_rename_does_not_bring_back_a_former_threshold(operator, homes):
+def test_rename_does_not_restore_a_previous_threshold(operator, homes):
     home, words = Home(homes / "a"), ("shares", "rename", "golden-1", "golden-2", "--home", str(homes / "a"))
     store = ShareStore(home, "golden-1", marker := read_key_marker(home, "golden-1"))
     (former,) = store.epochs
@@ -242,7 +242,7 @@ def test_a_rename_does_not_bring_back_a_former_threshold(operator, homes):
     assert [epoch.threshold for epoch in ShareStore(home, "golden-2", marker).epochs] == [3]
 
 
-def test_no_whole_key_is_made_beside_shares(operator, homes):
+def test_whole_key_cannot_be_generated_or_moved_when_shares_exist(operator, homes):
     home = ("--home", str(homes / "a"))
     assert f"key for validator {ADDRESS}, in shares" in operator.run("key", "check", *home).out
     for words in (("generate",), ("move", "--to", "file:priv/other.json")):
@@ -250,7 +250,7 @@ def test_no_whole_key_is_made_beside_shares(operator, homes):
     assert not (homes / "a" / "priv" / "priv_validator_key.json").exists()
 
 
-def test_a_key_that_was_split_does_not_count_as_never_having_signed(tmp_path):
+def test_split_key_is_not_treated_as_never_signed(tmp_path):
     secret = ED25519.random_scalar()
     store = ShareStore(Home(tmp_path), "x", KeyMarker(), whole_key(ED25519.base(secret), secret, "abc", "a"))
     Home(tmp_path).data_dir.mkdir()

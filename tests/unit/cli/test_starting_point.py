@@ -1,4 +1,4 @@
-"""Where signing starts, if a height or a state file is old, of another key, or wrong."""
+"""Choosing the initial watermark, with warnings for stale, implausible or unverified heights and state files."""
 
 import json
 import shutil
@@ -15,11 +15,11 @@ from cmkms.replica.control.replies import KeyHistory
 from tests.support.guard_records import GOLDEN_CHAIN, GOLDEN_PUB_KEY, SIGNERS
 
 TMKMS = SIGNERS / "tmkms"
-"""Its state says height 31, and has no signature."""
+"""A tmkms home whose state is at height 31 and has no signature."""
 
 
 def history(**changed):
-    """One replica of three is asked, and a node asks it for height 32 at this moment."""
+    """Return the key history of one of three replicas, whose node is currently requesting height 32."""
     usual = KeyHistory(
         key_id=GOLDEN_CHAIN,
         is_active=False,
@@ -85,23 +85,23 @@ DOUBTS = {
 
 
 @pytest.mark.parametrize(("now", "source", "above", "doubt"), DOUBTS.values(), ids=DOUBTS)
-def test_a_doubtful_starting_point_is_reported(now, source, above, doubt):
+def test_suspicious_starting_point_produces_a_warning(now, source, above, doubt):
     assert doubts(now, *source, above=above) == {doubt}
 
 
 @pytest.mark.parametrize(("seconds", "height", "is_old"), [(7.0, 52, False), (19.0, 82, False), (21.0, 82, True)])
-def test_a_script_skips_more_heights(seconds, height, is_old):
-    """At 0.4 s a block. People are asked when that signer was stopped."""
+def test_unattended_run_skips_more_heights(seconds, height, is_old):
+    """The margin assumes 0.4 s per block. An interactive run asks when the old signer was stopped instead."""
     point = find(history(request_age=seconds), (), NOW, unattended=True)
     assert (point.height, Doubt.OLD in point.doubts) == (height, is_old)
     assert find(history(request_age=seconds), (), NOW).height == 32 + MARGIN
 
 
-def test_the_newest_of_all_states_counts():
+def test_newest_state_wins():
     assert find(history(initial_watermarks={"a": state(20), "b": state(40)}), [str(TMKMS)], None).height == 40
 
 
-def test_a_state_without_a_proof_is_doubted_until_a_node_asks(tmp_path):
+def test_unproven_state_warns_until_a_node_sends_a_request(tmp_path):
     alone = tmp_path / "state.json"
     shutil.copy(TMKMS / "tmkms-state.json", alone)
     assert doubts(history(is_requesting=False), alone) == {Doubt.UNPROVEN}
@@ -109,23 +109,23 @@ def test_a_state_without_a_proof_is_doubted_until_a_node_asks(tmp_path):
     assert doubts(history(), alone) == set()
 
 
-def test_a_state_at_height_0_shows_nothing(tmp_path):
+def test_state_at_height_0_proves_nothing(tmp_path):
     never = tmp_path / "state.json"
     never.write_text(json.dumps({"height": "0", "round": 0, "step": 0}))
     with pytest.raises(OperatorError, match="does not show what has been signed"):
         find(history(), [str(never)], None)
 
 
-def test_a_new_key_is_doubted_on_an_old_chain():
+def test_never_signed_warns_on_an_established_chain():
     assert find(history(requested_height=1), [], None, never_signed=True).initial == NEVER_SIGNED
     assert doubts(history(requested_height=400), never_signed=True) == {Doubt.TOO_LOW}
 
 
-def test_the_newest_block_only_raises_now():
+def test_latest_block_can_only_raise_above_now():
     assert find(history(requested_height=400, latest_block=500), [], NOW).height == 500 + MARGIN
     assert find(history(requested_height=400, latest_block=100), [], NOW).initial.hrs == end_of(400 + MARGIN)
 
 
-def test_a_silent_node_is_not_a_missing_node():
+def test_idle_node_is_distinguished_from_missing_node():
     assert missing_request(history(node_count=0)) == NodeNotStarted()
     assert missing_request(history()) == NodeRequestsNothing(MARGIN)

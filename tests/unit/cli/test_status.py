@@ -1,4 +1,4 @@
-"""`cmkms status`: a running replica asked over HTTP, and shown."""
+"""`cmkms status`: querying a running replica, rendering its status, and the exit codes of `--check`."""
 
 import json
 import socket
@@ -21,14 +21,14 @@ def ask(operator, served, *words):
     return operator.run("status", "--http-addr", str(served.address), *words)
 
 
-def test_without_a_home_the_address_in_the_environment_counts(operator, served, monkeypatch):
+def test_http_addr_from_environment_is_used_without_a_home(operator, served, monkeypatch):
     monkeypatch.setenv("CMKMS_HTTP_ADDR", str(served.address))
     assert CHAIN.chain_id in operator.at_home("status").out
 
 
 @contextmanager
 def answering(answer):
-    """Answer one connection with these bytes, whatever it asks; none keeps it open, and None hangs up."""
+    """Reply to one connection with `answer`. Empty bytes keep it open without a reply, and None closes it."""
     listener = socket.create_server(("127.0.0.1", 0))
 
     def serve():
@@ -85,7 +85,7 @@ SHOWN = {
 
 
 class TestThePage:
-    def test_it_shows_the_cluster_first_and_then_this_replica(self, operator, served):
+    def test_shows_the_cluster_first_and_then_this_replica(self, operator, served):
         ran = ask(operator, served)
         assert ran.code == 0
         lines = [" ".join(line.split()) for line in ran.out.splitlines()]
@@ -107,7 +107,7 @@ class TestThePage:
         ):
             assert line in lines
 
-    def test_it_fits_a_terminal(self, monkeypatch):
+    def test_output_fits_80_columns(self, monkeypatch):
         lost = peer("c", connected=False, detail="no answer from 10.0.0.99:9430: the host is down, or a firewall is")
         chain = replace(
             CHAIN, spare=0, parts=(ReplicaHealth("a"), ReplicaHealth("b"), ReplicaHealth("c", "not connected"))
@@ -116,8 +116,8 @@ class TestThePage:
         assert lines[:2] == ["CAN SIGN, but signing will stop if one more replica fails", "- c: not connected"]
         assert max(map(len, lines)) <= 80
 
-    def test_the_table_is_the_same_on_every_replica(self):
-        """Where one has no connection, it shows what another one reports, and marks it."""
+    def test_table_is_the_same_on_every_replica(self):
+        """For an unreachable peer, the table shows what another replica reports and marks it as second-hand."""
         a, b, c = (replace(replica, page="") for replica in STATUS.replicas)
         at_b = replace(STATUS, id="b", is_leader=True, peers=(a, c), chains=(replace(CHAIN, connections=()),))
         reported = replace(c, connected=False, reported_by="b", detail="no answer")
@@ -130,7 +130,7 @@ class TestThePage:
         assert table(body)[2].notes == ("* reported by b",)
         assert headline(body).lines == ("a is not connected to c, although b is: no answer",)
 
-    def test_a_relay_is_shown_with_the_replica_that_it_asks(self, operator, served):
+    def test_relay_is_shown_with_its_preferred_replica(self, operator, served):
         relayed = replace(CHAIN.connections[0], relay="b")
         peers = tuple(replace(peer, nodes=1) for peer in STATUS.peers)
         served.status = replace(STATUS, chains=(replace(CHAIN, connections=(relayed,)),), peers=peers)
@@ -140,19 +140,19 @@ class TestThePage:
         )
 
     @pytest.mark.parametrize(("status", "lines"), SHOWN.values(), ids=SHOWN)
-    def test_a_trouble_is_shown_with_its_remedy(self, operator, served, status, lines):
+    def test_problem_is_shown_with_its_remedy(self, operator, served, status, lines):
         served.status = status
         ran = ask(operator, served)
         assert (ran.code, lines in ran.out) == (0, True)
 
-    def test_control_characters_of_a_peer_are_escaped(self, operator, served):
+    def test_control_characters_from_a_peer_are_escaped(self, operator, served):
         served.status = replace(STATUS, peers=(peer("b", detail="\x1b[2J[bold]x[/bold]", release="\x1b]0;t\x07"),))
         out = ask(operator, served).out
         assert "\x1b" not in out
         assert "\\x1b[2J[bold]x[/bold]" in out
 
 
-def test_the_status_of_the_last_release_is_read():
+def test_status_of_previous_release_is_parsed():
     body = json.loads(status_json(STATUS))
     for chain in body["chains"]:
         for new in Verdict.__struct_fields__:
@@ -163,12 +163,12 @@ def test_the_status_of_the_last_release_is_read():
 
 
 class TestForPrograms:
-    def test_check_ends_with_0_and_one_line_if_it_can_sign(self, operator, served):
+    def test_check_exits_0_with_one_line_if_it_can_sign(self, operator, served):
         ran = ask(operator, served, "--check")
         assert (ran.code, ran.out, ran.err) == (0, "can sign: testnet-1; b is the leader (term 7)\n", "")
 
-    def test_another_signer_comes_first_and_check_ends_with_3(self, operator, served):
-        """Two signers of one key can sign two blocks at one height, however well this cluster signs."""
+    def test_another_signer_is_listed_first_and_check_exits_3(self, operator, served):
+        """A second signer with the same key can cause a double-sign, however healthy this cluster is."""
         chain = replace(CHAIN, alarm="another signer uses this key", code=Code.ANOTHER_SIGNER)
         served.status = replace(STATUS, chains=(replace(CHAIN, chain_id="good-1"), chain))
         assert ask(operator, served).out.splitlines()[:2] == [
@@ -178,7 +178,7 @@ class TestForPrograms:
         ran = ask(operator, served, "--check")
         assert (ran.code, ran.out, ran.err) == (3, "", "DANGER: testnet-1: another signer uses this key\n")
 
-    def test_check_ends_with_1_and_the_reasons_if_it_cannot(self, operator, served):
+    def test_check_exits_1_with_reasons_if_it_cannot_sign(self, operator, served):
         served.status = replace(STATUS, chains=(replace(CHAIN, chain_id="good-1"), UNABLE))
         ran = ask(operator, served, "--check")
         assert (ran.code, ran.out, ran.err) == (1, "", "cannot sign: testnet-1: c (never seen)\n")
@@ -187,7 +187,7 @@ class TestForPrograms:
 
 
 class TestWhomItAsks:
-    def test_the_replica_of_the_home(self, operator):
+    def test_queries_the_replica_running_in_the_home(self, operator):
         operator.init("--id", "a")
         with Served(home=operator.home):
             assert operator.at_home("status", "--check").code == 0
@@ -208,12 +208,12 @@ class TestWhoAnswers:
         ],
         ids=["other form", "page", "forbidden", "redirect", "tls", "hangs up"],
     )
-    def test_another_program(self, operator, answer, why):
+    def test_response_from_another_program_is_reported(self, operator, answer, why):
         with answering(answer) as address:
             ran = operator.run("status", "--http-addr", address)
         assert (ran.code, why in ran.err, ran.err.count("\n")) == (1, True, 1)
 
-    def test_a_silent_program(self, operator, monkeypatch):
+    def test_unresponsive_server_times_out(self, operator, monkeypatch):
         monkeypatch.setattr("cmkms.cli.replica_client.TIMEOUT_SECONDS", 0.2)
         with answering(b"") as address:
             assert ("timed out; check that a replica is listening there") in operator.run(

@@ -1,4 +1,4 @@
-"""What is wrong with a replica on its own machine: the replica reports it first."""
+"""Problems on a replica's own host, such as unusable addresses, which `cmkms status` lists first."""
 
 import socket
 import subprocess
@@ -21,7 +21,7 @@ NOT_HERE = "192.0.2.1"
 
 @contextmanager
 def started(operator, raft_addr, http_addr):
-    """Run one of three replicas, the first one, in the home of `operator`."""
+    """Run the first of three replicas in the home of `operator`."""
     peers = (f"--peer={name}={AT}:{free_port()}" for name in "bc")
     words = ("start", "--home", str(operator.home), "--id=a", f"--peer=a={raft_addr}", *peers, "--allow-unsafe-disk")
     process = subprocess.Popen([sys.executable, "-m", "cmkms", *words, "--http-addr", http_addr])
@@ -33,14 +33,14 @@ def started(operator, raft_addr, http_addr):
 
 
 def first_lines(operator, *words):
-    """The lines of `cmkms status` after its first one, as soon as there are some."""
+    """Wait until `cmkms status` succeeds, and return its output without the headline."""
     ran = []
     wait_until(lambda: ran.append(operator.at_home("status", *words)) or ran[-1].code == 0, what=ran)
     return ran[-1].out.splitlines()[1:]
 
 
 @pytest.mark.parametrize("wrong", ["taken", "not here"])
-def test_an_impossible_address_is_reported_with_its_effect(ready, wrong):
+def test_unusable_listen_address_is_reported_with_its_effect(ready, wrong):
     with closing(socket.create_server((AT, 0))) as one, closing(socket.create_server((AT, 0))) as other:
         ports = [f"{AT}:{taken.getsockname()[1]}" for taken in (one, other)]
         raft_addr, http_addr = ports if wrong == "taken" else (f"{NOT_HERE}:9430", f"{NOT_HERE}:8080")
@@ -56,7 +56,7 @@ def test_an_impossible_address_is_reported_with_its_effect(ready, wrong):
     )
 
 
-def test_a_missing_control_socket_is_reported_and_retried(ready, monkeypatch):
+def test_unavailable_control_socket_is_reported_and_retried(ready, monkeypatch):
     in_the_way, http_addr = Home(ready.home).control_socket, f"{AT}:{free_port()}"
     in_the_way.mkdir(parents=True)
     in_the_way.parent.chmod(0o700)
@@ -68,7 +68,7 @@ def test_a_missing_control_socket_is_reported_and_retried(ready, monkeypatch):
         assert not any("commands do not work" in line for line in first_lines(ready))
 
 
-def test_only_a_danger_comes_before_troubles_of_this_machine():
+def test_only_danger_outranks_local_problems():
     trouble = "the other replicas cannot connect to a: raft_addr"
     cannot = replace(CHAIN, can_sign=False, waiting_for="b is gone", code=Code.TOO_FEW)
     danger = replace(CHAIN, code=Code.NODE_TAKEN, alarm="another signer")

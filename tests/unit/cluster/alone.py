@@ -1,4 +1,4 @@
-"""The elections of one member. The test plays all others."""
+"""Harness for leader election in a single member, with the test playing all of its peers."""
 
 from random import Random
 
@@ -12,9 +12,9 @@ NAMES = ("node-0", "node-1", "node-2", "node-3", "node-4")
 
 
 class MemoryTermStore:
-    """Term and vote in memory."""
+    """An in-memory store for the term and vote."""
 
-    def __init__(self, vote=TermVote(0, None)):  # noqa: B008 - it is frozen
+    def __init__(self, vote=TermVote(0, None)):  # noqa: B008 - immutable
         self._kept = vote
 
     def load(self):
@@ -25,9 +25,9 @@ class MemoryTermStore:
 
 
 class Alone(Leadership):
-    """node-0 of `count`. `now` is its clock, `sent_messages` what it has sent."""
+    """node-0 in a cluster of `count`, with the fake clock `now`. Its messages are recorded in `sent_messages`."""
 
-    def __init__(self, count, vote=TermVote(0, None)):  # noqa: B008 - as above
+    def __init__(self, count, vote=TermVote(0, None)):  # noqa: B008 - immutable
         self.now, self.sent_messages = 100.0, []
         super().__init__(
             NAMES[0],

@@ -1,3 +1,5 @@
+"""Fixtures for the Raft and leader election tests."""
+
 import pytest
 
 from tests.sim.cluster.cluster import Cluster

@@ -1,4 +1,4 @@
-"""The installed pysyncobj is the audited one. If this fails, read the difference and docs/adr/0009."""
+"""Check that the installed pysyncobj is the audited version. If this fails, review the diff and docs/adr/0009."""
 
 import shutil
 import sys
@@ -17,7 +17,7 @@ def installed():
     return Path(spec.origin).parent
 
 
-def test_the_installed_source_is_the_audited_one():
+def test_installed_source_matches_audit():
     assert version("pysyncobj") == AUDITED_VERSION
     assert source_digest(installed()) == AUDITED_SHA256
     check_audited()
@@ -33,7 +33,7 @@ def copy(tmp_path, monkeypatch):
     return package
 
 
-def test_a_changed_source_file_is_refused(copy):
+def test_modified_source_file_is_refused(copy):
     path = copy / "journal.py"
     path.write_bytes(path.read_bytes().replace(b"1024", b"1025", 1))
     with pytest.raises(
@@ -42,7 +42,7 @@ def test_a_changed_source_file_is_refused(copy):
         check_audited()
 
 
-def test_a_missing_package_is_refused(copy, monkeypatch):
+def test_missing_package_is_refused(copy, monkeypatch):
     monkeypatch.setattr(sys, "path", [])
     with pytest.raises(OperatorError, match="pysyncobj is not installed; install exactly"):
         check_audited()

@@ -1,4 +1,4 @@
-"""The messages of elections. tests/unit/cluster/peers/test_codec.py checks their bytes."""
+"""Validation of Raft messages. tests/unit/cluster/peers/test_codec.py checks their wire format."""
 
 import pytest
 
@@ -16,7 +16,7 @@ from tests.support.raft_messages import DELTA, MESSAGES, NO_OP
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
-def test_each_message_survives_a_round_trip_and_no_other_length_is_read(message):
+def test_every_message_round_trips_and_rejects_wrong_length(message):
     data = encode(message)
     assert decode(data) == message
     for length in range(len(data)):
@@ -27,20 +27,20 @@ def test_each_message_survives_a_round_trip_and_no_other_length_is_read(message)
 
 
 @pytest.mark.parametrize("command", [b"", b"\x02x", b"\x03x", b"\x01x", b"\xff"])
-def test_a_command_that_would_be_unpickled_is_refused(command):
-    """Kinds 2 (members) and 3 (code version) go through pickle in pysyncobj."""
+def test_command_that_would_be_unpickled_is_rejected(command):
+    """pysyncobj unpickles command types 2 (membership) and 3 (code version)."""
     with pytest.raises(PeerError, match="unsupported command type"):
         decode(encode(AppendEntries(5, 1.0, 1, 1, 0, (Entry(5, command),))))
     with pytest.raises(PeerError, match="unsupported command type"):
         decode(encode(InstallView(5, 1.0, 1, 1, Entry(4, command), NO_OP, b"")))
 
 
-def test_a_log_that_starts_above_its_commit_index_is_refused():
-    """pysyncobj would count up to its first entry one by one."""
+def test_log_starting_above_its_commit_index_is_rejected():
+    """pysyncobj would step through every index up to the first entry."""
     with pytest.raises(PeerError, match="above the commit index"):
         decode(encode(InstallView(5, 1.0, 1, 2**40, NO_OP, DELTA, b"")))
 
 
-def test_the_index_after_the_highest_valid_one_can_be_written():
-    """A peer that installs such a log must not end the process that acknowledges it."""
+def test_index_after_the_highest_valid_one_can_be_encoded():
+    """A peer that installs such a log must not crash the replica that acknowledges it."""
     assert encode(Acknowledge(5, 1.0, MAX_INDEX + 2, reset=False, success=True))

@@ -1,4 +1,4 @@
-"""The view reaches all replicas through pysyncobj's log, in spite of crashes, restarts and lost entries."""
+"""Raft replication of the view through pysyncobj's log, despite crashes, restarts and lost entries."""
 
 import pickle
 
@@ -14,7 +14,7 @@ def heights(cluster):
     return [state.hrs.height if state else 0 for state in known]
 
 
-def test_a_replica_that_restarts_empty_gets_the_whole_view(cluster):
+def test_replica_that_restarts_empty_receives_the_whole_view(cluster):
     away = cluster.others[0]
     cluster.kill(away)
     assert cluster.ask(prevote(5)).signed
@@ -35,9 +35,10 @@ def no_pickle(monkeypatch):
 
 
 @pytest.mark.usefixtures("no_pickle")
-def test_a_majority_that_lost_its_logs_still_replicates(tmp_path, monkeypatch):
-    """pysyncobj cuts the longer log, which loses nothing, because views only merge. And nothing is pickled, although
-    logs were compacted, a snapshot was sent and the leadership transferred.
+def test_replication_continues_after_majority_loses_its_logs(tmp_path, monkeypatch):
+    """pysyncobj truncates the longer log, which loses nothing because views only ever merge.
+
+    The test also checks that compaction, snapshots and leadership transfer never use pickle.
     """
     monkeypatch.setattr(raft, "_COMPACT_BEYOND", 20)
     cluster = Cluster(tmp_path).up()

@@ -1,4 +1,4 @@
-"""Unknown senders, wrong claims and late messages do not affect an election."""
+"""Raft robustness: unknown senders and invalid, repeated or late messages cannot disrupt leader election."""
 
 import pytest
 
@@ -13,14 +13,14 @@ def leadership(cluster, name):
     return cluster.process(name).replica.leadership
 
 
-def test_the_vote_of_a_replica_that_is_no_voter_does_not_count():
+def test_vote_from_non_voter_is_ignored():
     alone = Alone(3)
     alone._raft.campaign()
     alone.received("node-7", encode(GrantVote(1)))
     assert not alone._raft.leads
 
 
-def test_garbage_is_refused_and_changes_nothing(cluster):
+def test_garbage_is_rejected_and_changes_nothing(cluster):
     holder = cluster.holder
     with pytest.raises(PeerError):
         leadership(cluster, holder).received(cluster.others[0], b"garbage")
@@ -28,8 +28,8 @@ def test_garbage_is_refused_and_changes_nothing(cluster):
     assert cluster.holder == holder
 
 
-def test_a_repeated_vote_counts_once():
-    """pysyncobj counts votes without their senders (audit S12)."""
+def test_repeated_vote_counts_once():
+    """pysyncobj counts votes without tracking their senders (audit S12)."""
     alone = Alone(5)
     alone._raft.campaign()
     for _ in range(4):
@@ -39,8 +39,8 @@ def test_a_repeated_vote_counts_once():
     assert alone._raft.leads
 
 
-def test_an_acknowledgement_of_another_term_neither_renews_the_lease_nor_commits():
-    """pysyncobj's acknowledgements have no term (audit S11)."""
+def test_acknowledgment_from_another_term_neither_renews_lease_nor_commits():
+    """pysyncobj's acknowledgments carry no term (audit S11)."""
     alone = Alone(3)
     alone._raft.campaign()
     for name in NAMES[1:3]:
@@ -54,7 +54,7 @@ def test_an_acknowledgement_of_another_term_neither_renews_the_lease_nor_commits
     assert (alone.leads, alone._raft.raftCommitIndex) == (True, 2)
 
 
-def test_a_vote_request_does_not_depose_a_leader(cluster):
+def test_vote_request_does_not_depose_a_leader(cluster):
     holder, (liar, other) = cluster.holder, cluster.others
     term = leadership(cluster, holder).term
     for name in (holder, other):
@@ -64,8 +64,8 @@ def test_a_vote_request_does_not_depose_a_leader(cluster):
     assert {leadership(cluster, name).term for name in cluster.hosts} == {term}
 
 
-def test_a_late_message_of_an_old_leader_cuts_nothing_off_the_view(cluster):
-    """pysyncobj drops applied entries then (audit S4). The view keeps their content."""
+def test_late_append_entries_does_not_truncate_the_view(cluster):
+    """Such a message makes pysyncobj drop applied entries (audit S4), but the view keeps their content."""
     assert cluster.ask(prevote(5)).signed
     cluster.run(0.5)
     holder, follower = cluster.holder, leadership(cluster, cluster.others[0])
@@ -78,7 +78,7 @@ def test_a_late_message_of_an_old_leader_cuts_nothing_off_the_view(cluster):
     assert follower._raft.raftLastApplied == end.index
 
 
-def test_a_leader_that_never_commits_does_not_fill_the_memory_of_its_followers():
+def test_leader_that_never_commits_cannot_exhaust_follower_memory():
     alone = Alone(3)
 
     def append():

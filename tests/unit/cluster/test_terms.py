@@ -1,4 +1,4 @@
-"""The durable term and vote."""
+"""Durability of the Raft term and vote, and voting rules after a restart."""
 
 from cmkms.cluster.codec import AnswerPreVote, GrantVote, LogEnd, RequestPreVote, RequestVote, decode, encode
 from cmkms.cluster.peers.messages import RaftMessage
@@ -7,7 +7,7 @@ from tests.sim.cluster.cluster import Cluster
 from tests.unit.cluster.alone import Alone
 
 
-def test_a_vote_is_durable_before_it_is_sent(tmp_path):
+def test_vote_is_durable_before_it_is_sent(tmp_path):
     cluster, voted = Cluster(tmp_path), []
     cluster.start()
 
@@ -25,7 +25,7 @@ def test_a_vote_is_durable_before_it_is_sent(tmp_path):
     assert voted
 
 
-def test_a_restarted_member_does_not_vote_twice_in_one_term():
+def test_restarted_member_does_not_vote_twice_in_one_term():
     alone = Alone(3, TermVote(1, "node-1"))
     alone.now += 10
     for term in (1, 2):
@@ -33,8 +33,8 @@ def test_a_restarted_member_does_not_vote_twice_in_one_term():
     assert [message for message in alone.sent_messages if isinstance(message, GrantVote)] == [GrantVote(2)]
 
 
-def test_a_restarted_member_does_not_vote_before_an_acknowledged_lease_has_ended():
-    """node-1 may have a lease that this very member acknowledged, and has forgotten."""
+def test_restarted_member_does_not_vote_until_any_lease_has_expired():
+    """node-1 may hold a lease that this member acknowledged before it restarted."""
     alone = Alone(3, TermVote(1, "node-1"))
     for seconds in (0.0, 0.3, 0.3):
         alone.now += seconds

@@ -1,4 +1,4 @@
-"""Messages to systemd over a real datagram socket."""
+"""systemd notifications (sd_notify) over a real datagram socket."""
 
 import socket
 
@@ -7,24 +7,24 @@ import pytest
 from cmkms.common.systemd import notify
 
 
-def test_without_a_notify_socket_nothing_is_sent():
+def test_nothing_is_sent_without_notify_socket():
     assert not notify("READY=1", {})
     assert not notify("READY=1", {"NOTIFY_SOCKET": ""})
 
 
 @pytest.mark.parametrize("address", ["vsock:2:1234", "relative/path"])
-def test_an_address_of_another_kind_is_ignored(address):
+def test_unsupported_address_is_ignored(address):
     assert not notify("READY=1", {"NOTIFY_SOCKET": address})
 
 
-def test_a_state_reaches_a_socket_in_the_file_system(tmp_path):
+def test_notification_reaches_file_system_socket(tmp_path):
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
         assert notify("READY=1", {"NOTIFY_SOCKET": str(tmp_path / "notify")})
         assert manager.recv(100) == b"READY=1"
 
 
-def test_a_state_reaches_an_abstract_socket(tmp_path):
+def test_notification_reaches_abstract_socket(tmp_path):
     name = f"cmkms-test-{tmp_path.name}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(f"\0{name}")
@@ -32,5 +32,5 @@ def test_a_state_reaches_an_abstract_socket(tmp_path):
         assert manager.recv(100) == b"STOPPING=1"
 
 
-def test_a_missing_manager_is_no_error(tmp_path):
+def test_missing_socket_is_not_an_error(tmp_path):
     assert not notify("READY=1", {"NOTIFY_SOCKET": str(tmp_path / "gone")})

@@ -1,4 +1,4 @@
-"""Dialling hosts by name, and listening."""
+"""TCP helpers: dialing with DNS re-resolution and racing addresses, and listening."""
 
 import asyncio
 import socket
@@ -10,11 +10,11 @@ from cmkms.config.model import HostPort
 from cmkms.core.errors import UnavailableError
 from tests.support.timeouts import within
 
-ANY_IPV4 = "0.0.0.0"  # noqa: S104 - bound to for a moment, on a port of the kernel's choice
+ANY_IPV4 = "0.0.0.0"  # noqa: S104 - bound only briefly, on an ephemeral port
 
 
 class Resolver:
-    """Replaces the loop's resolver: answers, fails or waits."""
+    """A fake for the event loop's resolver that can answer, fail or block."""
 
     def __init__(self, monkeypatch):
         self.answer = ["10.0.0.1"]
@@ -37,13 +37,13 @@ async def echo(address):
     return address
 
 
-async def test_an_ip_address_is_never_looked_up(monkeypatch):
+async def test_ip_address_is_never_resolved(monkeypatch):
     resolver = Resolver(monkeypatch)
     assert await Host("::1").dial(echo) == "::1"
     assert resolver.asked == 0
 
 
-async def test_a_dial_changes_to_a_new_address_while_the_old_one_is_silent(monkeypatch):
+async def test_dial_switches_to_new_address_while_old_one_hangs(monkeypatch):
     resolver = Resolver(monkeypatch)
 
     async def connect(address):
@@ -67,7 +67,7 @@ class Connection:
 
 
 @pytest.mark.parametrize("dead_first", [True, False])
-async def test_a_refusing_address_is_retried_while_another_is_silent(monkeypatch, dead_first):
+async def test_refusing_address_is_retried_while_another_hangs(monkeypatch, dead_first):
     Resolver(monkeypatch).answer = ["::bad", "10.0.0.1"] if dead_first else ["10.0.0.1", "::bad"]
     monkeypatch.setattr("cmkms.common.tcp.HEAD_START_SECONDS", 0.01)
     refusals = 3
@@ -84,7 +84,7 @@ async def test_a_refusing_address_is_retried_while_another_is_silent(monkeypatch
     assert (await asyncio.wait_for(Host("node").dial(connect), within(5))).address == "10.0.0.1"
 
 
-async def test_a_second_connection_is_closed_if_two_addresses_accept(monkeypatch):
+async def test_extra_connection_is_closed_if_two_addresses_accept(monkeypatch):
     Resolver(monkeypatch).answer = ["10.0.0.1", "10.0.0.2"]
     monkeypatch.setattr("cmkms.common.tcp.HEAD_START_SECONDS", 0.01)
     both, made = asyncio.Barrier(2), []
@@ -99,7 +99,7 @@ async def test_a_second_connection_is_closed_if_two_addresses_accept(monkeypatch
     assert [connection.closed for connection in made] == [connection is not kept for connection in made]
 
 
-async def test_a_dial_uses_the_last_addresses_while_the_resolver_is_slow(monkeypatch):
+async def test_dial_uses_cached_addresses_while_resolver_is_slow_or_failing(monkeypatch):
     resolver = Resolver(monkeypatch)
     host = Host("node")
     assert await host.dial(echo) == "10.0.0.1"
@@ -112,7 +112,7 @@ async def test_a_dial_uses_the_last_addresses_while_the_resolver_is_slow(monkeyp
     assert await host.dial(echo) == "10.0.0.1"
 
 
-async def test_the_first_lookup_has_no_timeout(monkeypatch):
+async def test_first_lookup_has_no_timeout(monkeypatch):
     resolver = Resolver(monkeypatch)
     resolver.hold.clear()
     host = Host("node")
@@ -126,7 +126,7 @@ async def test_the_first_lookup_has_no_timeout(monkeypatch):
     assert await again == "10.0.0.1"
 
 
-async def test_a_name_that_never_resolved_is_an_error_each_time(monkeypatch):
+async def test_unresolvable_name_fails_on_every_dial(monkeypatch):
     resolver = Resolver(monkeypatch)
     resolver.answer = None
     host = Host("node")
@@ -139,7 +139,7 @@ async def test_a_name_that_never_resolved_is_an_error_each_time(monkeypatch):
     ("host", "why"),
     [("no-such-host.invalid", "the name does not resolve"), ("192.0.2.1", "no interface on this host has that")],
 )
-async def test_a_missing_address_is_reported(host, why):
+async def test_unusable_listen_address_is_reported(host, why):
     with pytest.raises(UnavailableError, match=f"cannot listen on {host}:8080: {why}"):
         await listen(HostPort(host, 8080))
 
@@ -157,14 +157,14 @@ REACH = {
 
 
 @pytest.mark.parametrize(("host", "ip", "others", "is_well"), REACH.values(), ids=REACH)
-def test_a_name_that_only_this_machine_can_reach_is_reported(host, ip, others, is_well):
+def test_name_that_resolves_to_loopback_is_reported(host, ip, others, is_well):
     with socket.create_server((ip, 0)) as sock:
         why = loopback_problem(HostPort(host, 9430), sock, others)
     assert bool(why) is not is_well
     assert is_well or f"because {host} resolves to {ip} here. Use `:9430`" in str(why)
 
 
-async def test_every_interface_means_ipv6_and_ipv4_if_the_kernel_has_both():
+async def test_empty_host_listens_on_all_interfaces():
     with await listen(HostPort("", 0)) as sock:
         assert sock.getsockname()[0] in {"::", ANY_IPV4}
     with await listen(HostPort(ANY_IPV4, 0)) as sock:

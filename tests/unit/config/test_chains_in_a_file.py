@@ -1,4 +1,4 @@
-"""Chains are put into a file that people have written, and taken out of it again."""
+"""Adding chains to a hand-written `config.toml` and removing them again."""
 
 import tomllib
 
@@ -12,7 +12,7 @@ VALUES = {"id": "two-1", "validator_addr": ["tcp://h:3"], "key": "priv/two.json"
 
 
 @pytest.mark.parametrize("before", [TOP, f"{TOP}\n[vault]\naddr = 'x'\n", f"{TOP}\n[[chain]] # old\nid = 'three-1'\n"])
-def test_an_added_chain_can_be_removed(before):
+def test_added_chain_can_be_removed(before):
     content, added = with_chain(before, VALUES)
     known = tomllib.loads(before)
     others = {name: value for name, value in known.items() if name not in {"chain", "chain_id", "validator_addr"}}
@@ -21,7 +21,7 @@ def test_an_added_chain_can_be_removed(before):
     assert tomllib.loads(without_chain(content, "two-1")) == others | {"chain": [ONE, *known.get("chain", [])]}
 
 
-def test_the_chain_at_the_top_becomes_a_comment():
+def test_top_level_chain_is_commented_out_on_removal():
     assert tomllib.loads(without_chain(f"{TOP}\n[[chain]]\nid = 'two-1'\n", "one-1")) == {
         "id": "kms-0",
         "chain": [{"id": "two-1"}],
@@ -29,5 +29,5 @@ def test_the_chain_at_the_top_becomes_a_comment():
 
 
 @pytest.mark.parametrize("content", [TOP, 'chain = [{id = "two-1"}]\n'])
-def test_a_missing_chain_or_an_unusual_form_is_not_changed(content):
+def test_missing_chain_or_inline_table_is_left_unchanged(content):
     assert without_chain(content, "two-1") is None

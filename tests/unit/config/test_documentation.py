@@ -1,4 +1,4 @@
-"""docs/REFERENCE.md says of every setting what the program says."""
+"""Check that docs/REFERENCE.md matches the settings defined in the code."""
 
 import re
 import tomllib
@@ -25,7 +25,7 @@ from cmkms.config.value_sources import Flags
 
 PAGE = (Path(__file__).parents[3] / "docs" / "REFERENCE.md").read_text()
 
-# Defaults that are worked out from other settings.
+# Defaults that are computed at runtime.
 WORKED_OUT = {
     ID: "The hostname",
     RAFT_ADDR: "Its entry in `peer`",
@@ -34,7 +34,7 @@ WORKED_OUT = {
 
 
 def table(first_column):
-    """The rows of the table with that heading, without heading and rule."""
+    """Return the body rows of the table whose first column has this header."""
     lines = iter(PAGE.splitlines())
     for line in lines:
         if line.startswith(f"| {first_column} |"):
@@ -56,7 +56,7 @@ def default(setting):
     return WORKED_OUT.get(setting) or code(setting.default or "") or "Required"
 
 
-def test_the_table_of_settings_is_correct():
+def test_settings_table_matches_code():
     expected = [
         ["" if setting is HOME else code(setting.key), code(setting.flag), default(setting), setting.meaning]
         for setting in (HOME, *NODE_SETTINGS, *CHAIN_SETTINGS)
@@ -64,7 +64,7 @@ def test_the_table_of_settings_is_correct():
     assert table("Key") == expected
 
 
-def test_the_table_of_chain_settings_is_correct():
+def test_chain_settings_table_matches_code():
     expected = [
         [code(setting.key), default(setting), code(flat.key)]
         for setting, flat in zip(CHAIN_TABLE_SETTINGS, CHAIN_SETTINGS, strict=True)
@@ -73,7 +73,7 @@ def test_the_table_of_chain_settings_is_correct():
 
 
 @pytest.mark.parametrize("number", range(3))
-def test_the_examples_are_valid(tmp_path, number):
+def test_examples_are_valid(tmp_path, number):
     blocks = re.findall(r"(?ms)^```toml\n(.*?)^```", PAGE)
     assert len(blocks) == 3
     assert tomllib.loads(blocks[number])
@@ -82,7 +82,7 @@ def test_the_examples_are_valid(tmp_path, number):
 
 
 @pytest.mark.parametrize(("name", "settings"), [*KEY_STORES.items(), (SHARES_TABLE, (RENEW, RECOVERY, SEALED_BY))])
-def test_the_other_tables_are_correct(name, settings):
+def test_key_store_and_shares_tables_match_code(name, settings):
     expected = [
         [code(setting.key), code(setting.default or ""), ", ".join(map(code, setting.environ)), setting.meaning]
         for setting in settings

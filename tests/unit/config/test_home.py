@@ -1,4 +1,4 @@
-"""The layout of a home, what a secret file must be, and that a write is all or nothing."""
+"""The home directory: its layout, permission checks on secret files, and atomic, durable writes."""
 
 import errno
 import grp
@@ -52,11 +52,11 @@ class TestLayout:
         ("chain_id", "name"),
         [(".", "%."), ("..", "%.."), ("../../etc", "..%2F..%2Fetc"), ("%..", "%25.."), ("ü", "%C3%BC")],
     )
-    def test_a_chain_id_cannot_leave_the_data_directory(self, chain_id, name):
+    def test_chain_id_cannot_escape_the_data_directory(self, chain_id, name):
         assert Home(Path("/h")).guard_file(chain_id) == Path("/h/data") / name / "guard"
 
     @given(chain_ids)
-    def test_any_chain_id_is_one_path_component_that_fits(self, chain_id):
+    def test_any_chain_id_maps_to_one_valid_path_component(self, chain_id):
         name = Home(Path("/h")).chain_dir(chain_id).name
         assert Home(Path("/h")).chain_dir(chain_id).parent == Path("/h/data")
         assert "/" not in name
@@ -71,39 +71,39 @@ class TestLayout:
 
 class TestReadSecret:
     @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620, 0o602, 0o610, 0o601, 0o644, 0o666])
-    def test_a_file_open_to_others_is_refused_with_the_chmod_to_run(self, secret, mode):
+    def test_file_accessible_to_others_is_refused_with_chmod_command(self, secret, mode):
         secret.chmod(mode)
         refused(secret, f"mode 0{mode:o}.*run: chmod 600 {quote(str(secret))}")
 
     @pytest.mark.parametrize("mode", [0o770, 0o707, 0o720])
-    def test_a_folder_that_others_can_write_to_is_refused(self, secret, mode):
+    def test_directory_writable_by_others_is_refused(self, secret, mode):
         secret.parent.chmod(mode)
         refused(secret, f"run: chmod go-w {secret.parent}$")
 
-    def test_the_sticky_bit_protects_a_secret(self, secret):
+    def test_sticky_directory_is_allowed_for_a_secret_but_not_a_home(self, secret):
         secret.parent.chmod(0o1777)
         assert read_secret(secret, MAX_BYTES) == b"hush"
         with pytest.raises(SecretFileError, match="a home needs a private directory"):
             check_private_dir(secret.parent)
 
-    def test_a_symbolic_link_is_refused(self, secret):
+    def test_symlink_is_refused(self, secret):
         link = secret.with_name("link")
         link.symlink_to(secret)
         refused(link, "is a symbolic link")
 
-    def test_a_fifo_is_refused_without_waiting(self, directory):
+    def test_fifo_is_refused_without_blocking(self, directory):
         os.mkfifo(directory / "fifo", 0o600)
         refused(directory / "fifo", "not a regular file")
 
     @as_root
-    def test_a_file_of_another_user_is_refused(self, secret):
+    def test_file_of_another_user_is_refused(self, secret):
         os.chown(secret, 12345, -1)
         refused(secret, r"is owned by user 12345.*run `sudo -u '#12345' cmkms ")
 
 
 @as_root
 class TestVolumesOfKubernetes:
-    """As the kubelet leaves them: pkg/volume/volume_linux.go, and AtomicWriter for a Secret."""
+    """Volumes as the kubelet prepares them (pkg/volume/volume_linux.go, and `AtomicWriter` for a Secret)."""
 
     GROUP = 65532
 
@@ -128,53 +128,53 @@ class TestVolumesOfKubernetes:
         path.chmod(0o3777)
         return path / "key"
 
-    def test_a_volume_with_fs_group_is_private(self, secret):
+    def test_volume_with_fs_group_counts_as_private(self, secret):
         self.fs_group(secret.parent)
         assert secret.stat().st_mode & 0o777 == 0o660
         assert read_secret(secret, MAX_BYTES) == b"hush"
         check_private_dir(secret.parent)
 
-    def test_a_chmod_without_setgid_is_refused(self, secret):
+    def test_group_access_without_setgid_is_refused(self, secret):
         os.chown(secret, -1, self.GROUP)
         os.chown(secret.parent, -1, self.GROUP)
         secret.chmod(0o660)
         refused(secret, "mode 0660")
 
-    def test_a_bit_for_others_is_refused(self, secret):
+    def test_access_for_others_is_refused(self, secret):
         self.fs_group(secret.parent)
         secret.chmod(0o664)
         refused(secret, "mode 0664")
 
     @pytest.mark.parametrize("group", ["games", "nogroup"])
-    def test_a_group_with_other_users_is_refused(self, secret, group, monkeypatch):
+    def test_group_with_other_users_is_refused(self, secret, group, monkeypatch):
         gid = grp.getgrnam(group).gr_gid
         monkeypatch.setattr(os, "getgroups", lambda: [gid])
         self.fs_group(secret.parent, gid)
         refused(secret, "could replace the secrets in it")
 
-    def test_a_user_in_an_access_list_is_refused(self, secret):
+    def test_acl_entry_for_another_user_is_refused(self, secret):
         self.fs_group(secret.parent)
         let_in(secret, user=5)
         refused(secret, "accessible to group or others")
 
-    def test_the_links_of_a_secret_are_followed(self, tmp_path):
+    def test_symlinks_of_a_secret_volume_are_followed(self, tmp_path):
         assert read_secret(self.secret_volume(tmp_path / "volume"), MAX_BYTES) == b"hush"
 
-    def test_no_other_link_is_followed(self, tmp_path, secret):
+    def test_other_symlinks_are_not_followed(self, tmp_path, secret):
         key = self.secret_volume(tmp_path / "volume")
         key.unlink()
         key.symlink_to(secret)
         refused(key, "is a symbolic link")
 
-    def test_links_of_another_user_are_not_followed(self, tmp_path):
+    def test_symlinks_of_another_user_are_not_followed(self, tmp_path):
         key = self.secret_volume(tmp_path / "volume")
         os.chown(key.parent / "..data", 12345, -1, follow_symlinks=False)
         refused(key, "is a symbolic link")
 
 
 def let_in(path, user, group=0):
-    """Let a user read, and the file's group do what `group` says."""
-    # acl(5): owner, user, group, mask and others; each a tag, what it may do, and an id.
+    """Set an ACL that lets `user` read and gives the file's group the permissions `group`."""
+    # acl(5) entries for owner, user, group, mask and others, each as (tag, permissions, ID).
     none = 2**32 - 1
     acl = [(0x01, 6, none), (0x02, 4, user), (0x04, group, none), (0x10, 4, none), (0x20, 0, none)]
     os.setxattr(path, "system.posix_acl_access", struct.pack("<I" + "HHI" * 5, 2, *chain.from_iterable(acl)))
@@ -182,20 +182,20 @@ def let_in(path, user, group=0):
 
 @as_root
 class TestWhatOthersHandOver:
-    """Secrets whose mode another program sets: systemd's credentials, and files that are mounted into a container."""
+    """Secrets whose mode is set by another program: systemd credentials and files mounted into a container."""
 
-    def test_a_credential_of_systemd_is_read_by_the_services_user(self, secret, monkeypatch):
+    def test_systemd_credential_is_readable_by_the_service_user(self, secret, monkeypatch):
         monkeypatch.setattr(os, "geteuid", lambda: 12345)
         let_in(secret, user=12345)
         assert secret.stat().st_mode & 0o777 == 0o640
         assert read_secret(secret, MAX_BYTES) == b"hush"
 
-    def test_a_credential_that_a_group_can_read_is_refused(self, secret, monkeypatch):
+    def test_group_readable_credential_is_refused(self, secret, monkeypatch):
         monkeypatch.setattr(os, "geteuid", lambda: 12345)
         let_in(secret, user=12345, group=4)
         refused(secret, "accessible to group or others")
 
-    def test_for_a_mounted_secret_the_error_names_where_to_set_the_mode(self, directory):
+    def test_error_for_mounted_secret_explains_where_to_set_the_mode(self, directory):
         read = (
             f"from pathlib import Path; from cmkms.config.home import read_secret; "
             f"read_secret(Path('{directory}/key'), 99)"
@@ -213,15 +213,15 @@ class TestWhatOthersHandOver:
 
 
 class TestWriteDurably:
-    def test_an_old_file_is_replaced_with_its_mode(self, secret):
+    def test_replaced_file_gets_private_mode(self, secret):
         secret.chmod(0o644)
         write_durably(secret, b"new")
         assert secret.read_bytes() == b"new"
         assert secret.stat().st_mode & 0o777 == 0o600
 
-    def test_a_failed_write_keeps_the_old_file(self, secret):
+    def test_failed_write_keeps_the_old_file(self, secret):
         soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-        resource.setrlimit(resource.RLIMIT_FSIZE, (1000, hard))  # a disk that takes 1000 bytes of a file
+        resource.setrlimit(resource.RLIMIT_FSIZE, (1000, hard))  # simulates a full disk
         try:
             with pytest.raises(DiskError, match=os.strerror(errno.EFBIG)):
                 write_durably(secret, b"x" * 5000)
@@ -230,7 +230,7 @@ class TestWriteDurably:
         assert secret.read_bytes() == b"hush"
         assert list(secret.parent.iterdir()) == [secret]
 
-    def test_content_is_synced_before_the_name_and_the_name_after(self, directory, monkeypatch):
+    def test_file_is_synced_before_rename_and_directory_after(self, directory, monkeypatch):
         seen = []
         real_fsync = os.fsync
 
@@ -244,7 +244,7 @@ class TestWriteDurably:
         write_durably(directory / "file", b"content")
         assert seen == ["content unnamed", "directory named"]
 
-    def test_a_killed_writer_leaves_a_complete_file(self, directory):
+    def test_killed_writer_leaves_a_complete_file(self, directory):
         path = directory / "file"
         versions = {bytes([byte]) * 50_000 for byte in b"ab"}
         script = (
@@ -264,7 +264,7 @@ class TestWriteDurably:
 
 
 class TestMakePrivateDir:
-    def test_an_existing_folder_is_not_changed(self, directory):
+    def test_existing_directory_is_not_changed(self, directory):
         directory.chmod(0o750)
         assert not make_private_dir(directory)
         assert directory.stat().st_mode & 0o777 == 0o750

@@ -1,4 +1,4 @@
-"""What a configuration says, and each way in which it is refused: where it stands, which key, what was expected."""
+"""Loading the configuration, and validation errors that name the source, the key and the expected value."""
 
 import re
 import socket
@@ -31,7 +31,7 @@ def load(home, content, environ=None, **flags):
 
 
 def problems(home, content, environ=None, **flags):
-    """The problems that are reported, each without the home's path."""
+    """Return the reported problems, with the home's path removed."""
     with pytest.raises(ConfigError) as caught:
         load(home, content, environ, **flags)
     first, *rest = str(caught.value).replace(f"{home}/", "").splitlines()
@@ -51,12 +51,12 @@ def pin(number):
 
 
 def peers(count):
-    """A list of `count` members, of which node-0 is the one of GOOD."""
+    """Return a peer list of `count` members, in which node-0 matches `GOOD`."""
     return tuple(f"node-{n}=10.0.0.{10 + n}:9430#{pin(n + 1)}" for n in range(count))
 
 
 class TestAGoodConfiguration:
-    def test_it_has_all_values(self, tmp_path):
+    def test_all_values_are_loaded(self, tmp_path):
         node, priv = ValidatorAddress(Scheme.TCP, "10.0.0.20", 26659), tmp_path / "priv"
         key = KeyReference("file", str(priv / "priv_validator_key.json"))
         chain = ChainConfig("testnet-1", (node,), key, priv / "priv_validator_state.json", OnOutage.HOLD)
@@ -66,7 +66,7 @@ class TestAGoodConfiguration:
         expected = NodeConfig(Home(tmp_path), "node-0", own, page, 0.4, alone, (chain,), **more, peer_setting=alone)
         assert load(tmp_path, GOOD) == expected
 
-    def test_several_chains_have_tables(self, tmp_path):
+    def test_several_chains_are_loaded_from_tables(self, tmp_path):
         one, two = load(tmp_path, TWO_CHAINS).chains
         assert (one.id, two.id) == ("one", "two")
         assert [str(addr) for addr in one.validator_addrs] == ["tcp://10.0.0.20:26659", "unix:///run/one.sock"]
@@ -75,7 +75,7 @@ class TestAGoodConfiguration:
         assert (two.key.path, two.state_file) == (Path("/etc/keys/two.json"), priv / "two.json")
         assert two.on_outage is OnOutage.REFUSE
 
-    def test_two_chains_can_have_the_same_key(self, tmp_path):
+    def test_two_chains_can_share_a_key(self, tmp_path):
         content = TWO_CHAINS.replace("/etc/keys/two.json", "priv/one/key.json")
         one, two = load(tmp_path, content).chains
         assert one.key == two.key
@@ -124,19 +124,19 @@ class TestUnknownKeys:
             ("chains", "chain"),
         ],
     )
-    def test_a_similar_key_is_suggested(self, tmp_path, key, meant):
+    def test_similar_key_is_suggested(self, tmp_path, key, meant):
         found = problem(tmp_path, f"{GOOD}\n{key} = 1\n")
         assert re.fullmatch(rf"config\.toml: {key}: unknown key; did you mean {meant}\w*\?", found)
 
 
 class TestTheFile:
-    def test_invalid_toml_is_refused_with_its_line(self, tmp_path):
+    def test_invalid_toml_is_reported_with_its_line(self, tmp_path):
         found = problem(tmp_path, "id = 'node-0\x01'\n")
         assert re.fullmatch(r"config\.toml: invalid TOML: .*\(at line 1, column \d+\)", found)
 
 
 class TestMissingValues:
-    def test_errors_show_the_line_and_the_flag(self, tmp_path, monkeypatch):
+    def test_errors_suggest_the_setting_and_the_flag(self, tmp_path, monkeypatch):
         monkeypatch.setattr(socket, "gethostname", lambda: "host-7")
         found = problems(tmp_path, "")
         assert found == [
@@ -154,17 +154,17 @@ class TestMissingValues:
 
 
 class TestPeers:
-    def test_a_missing_list_is_refused_with_the_line(self, tmp_path):
+    def test_missing_peer_list_suggests_the_setting(self, tmp_path):
         content = GOOD.replace('peer = ["node-0=10.0.0.10:9430"]', "")
         assert 'set peer = ["node-0=10.0.0.10:9430"] in' in problem(tmp_path, content)
 
-    def test_a_list_without_this_replica_is_refused(self, tmp_path):
+    def test_peer_list_without_this_replica_is_refused(self, tmp_path):
         found = problem(tmp_path, GOOD, peer=peers(3)[1:])
         assert found == (
             "--peer: lists node-1, node-2, but not this replica (node-0); it must list every member, including this one"
         )
 
-    def test_the_same_fingerprint_for_two_members_is_refused(self, tmp_path):
+    def test_duplicate_fingerprint_is_refused(self, tmp_path):
         listed = (*peers(2), f"node-2=10.0.0.12:9430#{pin(1).upper()}")
         found = problem(tmp_path, GOOD, peer=listed)
         assert found.startswith(f"--peer: node-0 and node-2 have the same fingerprint, {pin(1)}, but each replica")
@@ -172,20 +172,20 @@ class TestPeers:
 
 
 class TestChains:
-    def test_a_flag_beside_tables_is_refused(self, tmp_path):
+    def test_chain_flag_cannot_be_combined_with_tables(self, tmp_path):
         assert problem(tmp_path, TWO_CHAINS, chain_id="c").startswith(
             "--chain-id: cannot be combined with the [[chain]]"
         )
 
-    def test_an_error_in_a_table_names_its_chain(self, tmp_path):
+    def test_error_in_a_table_names_its_chain(self, tmp_path):
         found = problem(tmp_path, TWO_CHAINS.replace('on_outage = "refuse"', 'on_outage = "wait"'))
         assert found.startswith("config.toml, chain two: on_outage")
 
-    def test_two_tables_of_one_chain_are_refused(self, tmp_path):
+    def test_duplicate_chain_table_is_refused(self, tmp_path):
         found = problem(tmp_path, TWO_CHAINS.replace('id = "two"', 'id = "one"'))
         assert found == 'chain "one" has two [[chain]] tables; expected one per chain'
 
-    def test_two_chains_with_one_node_are_refused(self, tmp_path):
+    def test_two_chains_with_the_same_node_are_refused(self, tmp_path):
         pinned = f"tcp://{'ab' * 20}@10.0.0.20:26659"
         found = problem(tmp_path, TWO_CHAINS.replace("tcp://10.0.0.30:26659", pinned))
         assert found == f'chains "one" and "two" share the validator {pinned}; a node serves only one chain'

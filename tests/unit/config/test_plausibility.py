@@ -1,4 +1,4 @@
-"""Settings that are well-formed, but probably not what the operator meant."""
+"""Plausibility checks for settings that are well-formed but probably not what the operator meant."""
 
 import pytest
 
@@ -15,27 +15,27 @@ def load(**flags):
 
 class TestANodesAddress:
     @pytest.mark.parametrize("http_addr", ["127.0.0.1:8080", ":8080", "0.0.0.0:8080"])
-    def test_that_is_the_replicas_http_addr_is_refused(self, http_addr):
+    def test_replicas_own_http_addr_is_refused(self, http_addr):
         with pytest.raises(ConfigError, match="tcp://localhost:8080 is this replica's own http_addr"):
             load(http_addr=http_addr, validator_addr=("tcp://localhost:8080",))
 
-    def test_can_have_the_same_port_on_another_machine(self):
+    def test_same_port_on_another_host_is_allowed(self):
         assert load(http_addr=":8080", validator_addr=("tcp://10.0.0.20:8080",)).warnings == ()
 
     @pytest.mark.parametrize(
         ("addr", "why"),
         [("tcp://0.0.0.0:26659", ("refers to this host")), ("tcp://10.0.0.20:26657", "a node's default RPC port")],
     )
-    def test_that_is_probably_a_mistake_gets_a_warning(self, addr, why):
+    def test_likely_mistake_gets_a_warning(self, addr, why):
         (warning,) = load(validator_addr=(addr,)).warnings
         assert why in str(warning)
 
 
 class TestAChainOfCelestia:
-    """Its validators propose nothing without signatures over raw bytes."""
+    """A Celestia validator cannot propose blocks unless it signs raw bytes."""
 
     @pytest.mark.parametrize("chain_id", ["celestia", "mocha-4", "arabica-11"])
-    def test_gets_raw_bytes_in_a_new_home(self, tmp_path, chain_id):
+    def test_new_home_enables_raw_bytes(self, tmp_path, chain_id):
         given = Flags(id="a", peer=("a=127.0.0.1:1",), chain_id=chain_id, validator_addr=("unix:///n",))
         tables = [ChainTable(name, (f"unix:///{name}",), f"priv/{name}/key.json") for name in (chain_id, "other-1")]
         for content in (render_sample(given), render_sample(Flags(id="a", peer=given.peer), tables)):
@@ -44,20 +44,20 @@ class TestAChainOfCelestia:
             assert ["compactBlock" in chain.raw_bytes for chain in config.chains] == [True, False][: len(config.chains)]
             assert config.warnings == ()
 
-    def test_without_raw_bytes_gets_a_warning(self):
+    def test_missing_raw_bytes_gets_a_warning(self):
         (warning,) = load(chain_id="celestia").warnings
         assert 'without raw_bytes = "celestia", this validator can vote but cannot propose' in str(warning)
 
 
 class TestAsPeopleSaveIt:
     @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-    def test_a_file_from_windows_is_read(self, tmp_path, encoding):
+    def test_file_saved_on_windows_is_read(self, tmp_path, encoding):
         lines = ['id = "a"', 'peer = "a=127.0.0.1:1"', 'chain_id = "c"', 'validator_addr = "TCP://n:26659/"']
         (tmp_path / "config.toml").write_bytes("\r\n".join([*lines, 'log_level = "INFO"']).encode(encoding))
         config = load_config(Flags(home=str(tmp_path)), {})
         assert (config.log_level, str(config.chains[0].validator_addrs[0])) == ("info", "tcp://n:26659")
 
     @pytest.mark.parametrize("quoted", ['"c-1"', "'c-1'", '"c-1"\r', " c-1 "])
-    def test_quotes_of_an_env_file_are_removed(self, quoted):
+    def test_quotes_from_an_env_file_are_stripped(self, quoted):
         flags = Flags(home="/nowhere", id="a", peer=("a=127.0.0.1:1",), validator_addr=("unix:///n",))
         assert load_config(flags, {"CMKMS_CHAIN_ID": quoted}).chains[0].id == "c-1"

@@ -1,4 +1,4 @@
-"""Flags beat CMKMS_* beats COMETKMS_* beats the file beats the default: every setting, every set of layers."""
+"""Configuration precedence (flag, `CMKMS_*`, `COMETKMS_*`, file, default) for every setting and combination."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from cmkms.config.settings import CHAIN_SETTINGS, NODE_SETTINGS
 from cmkms.config.value_sources import Flags, show_toml
 
 LAYERS = ("flag", "CMKMS", "COMETKMS", "file")
-"""From the strongest to the weakest."""
+"""The configuration sources, from highest to lowest precedence."""
 
 SUBSETS = list(chain.from_iterable(combinations(LAYERS, size) for size in range(len(LAYERS) + 1)))
 
 
 @dataclass(frozen=True)
 class Case:
-    """One setting: a value for each layer, and how it is seen in the result. `default` None: it must be given."""
+    """A setting's value in each layer, and a getter for the result. A `default` of None means it is required."""
 
     values: tuple[str, str, str, str]
     seen: Callable[[NodeConfig], str]
@@ -46,7 +46,7 @@ CASES = {
     ),
 }
 
-# What must be given, so that everything but the setting looked at is in order.
+# The required settings, so that everything except the one under test is valid.
 REST = {"id": "n", "peer": ("n=h:1",), "chain_id": "c", "validator_addr": ("tcp://h:1",)}
 
 
@@ -61,11 +61,11 @@ def as_flag(key, text):
 
 
 def given(tmp_path, key, layers):
-    """Give `key` its value in each of `layers`, and everything else that is needed as flags."""
+    """Set `key` in each of `layers`, and supply the other required settings as flags."""
     flags = REST | {"home": str(tmp_path)}
     flags.pop(key, None)
     if key == "id":
-        # The list of peers has to name whichever replica wins.
+        # The peer list must include whichever ID wins.
         flags["peer"] = (f"{next(iter(layers.values()), 'n')}=h:1",)
     if "flag" in layers:
         flags[key] = as_flag(key, layers["flag"])
@@ -76,7 +76,7 @@ def given(tmp_path, key, layers):
     return Flags(**flags), environ
 
 
-def test_the_cases_include_all_settings():
+def test_cases_cover_all_settings():
     assert set(CASES) == {setting.key for setting in (*NODE_SETTINGS, *CHAIN_SETTINGS) if setting.hint}
 
 
@@ -84,7 +84,7 @@ def test_the_cases_include_all_settings():
     ("key", "subset"),
     [(key, subset) for key, case in CASES.items() for subset in SUBSETS if subset or case.default is not None],
 )
-def test_the_first_source_wins(tmp_path, key, subset):
+def test_highest_precedence_source_wins(tmp_path, key, subset):
     case = CASES[key]
     layers = {layer: case.values[LAYERS.index(layer)] for layer in subset}
     flags, environ = given(tmp_path, key, layers)

@@ -1,4 +1,4 @@
-"""The configuration file that `init` writes: complete, commented, and read back as what was given."""
+"""The configuration file that `init` generates: it is valid TOML and round-trips the given values."""
 
 import tomllib
 from pathlib import Path
@@ -12,11 +12,11 @@ from cmkms.config.writing import render_sample
 
 REPOSITORY = Path(__file__).parents[3]
 
-# What configs/config.toml is made for: one replica of several, whose list is yet to be put in.
+# The flags behind configs/config.toml: a cluster member whose peer list has not been filled in yet.
 SHOWN = Flags(raft_addr="10.0.0.10:9430", chain_id="testnet-1", validator_addr=("tcp://10.0.0.20:26659",))
 
 
-def test_the_file_in_the_repository_is_the_one_that_init_writes():
+def test_sample_in_repository_matches_generated_file():
     assert (REPOSITORY / "configs" / "config.toml").read_text() == render_sample(SHOWN)
 
 
@@ -37,7 +37,7 @@ def test_any_text_is_written_as_valid_toml(text):
     assert tomllib.loads(f"key = {toml_string(text)}") == {"key": text}
 
 
-def test_each_peer_has_a_line(tmp_path):
+def test_each_peer_is_written_on_its_own_line(tmp_path):
     peers = tuple(f"n{n}=10.0.0.1{n}:9430#{n:064x}" for n in range(3))
     text = render_sample(Flags(id="n1", peer=peers, chain_id="c", validator_addr=("unix:///s",)))
     assert "peer = [\n" + "".join(f'    "{peer}",\n' for peer in peers) + "]\n" in text

@@ -1,4 +1,4 @@
-"""This machine's own list: what a command has typed, and what was changed in `peer` by hand afterwards."""
+"""Three-way merge of the peer list that commands save with later manual edits to `peer`."""
 
 import pytest
 
@@ -13,7 +13,7 @@ OLD, NEW, OTHER = "a" * 64, "b" * 64, "c" * 64
 
 
 def lines(text):
-    """`id@port#key`, by words: an address is its port."""
+    """Parse space-separated peers in the shorthand `id@port#key`."""
     return tuple(parse_peer(word.replace("@", "=10.0.0.1:")) for word in text.split())
 
 
@@ -27,10 +27,10 @@ def lines(text):
         ("a@1 b@2", "a@1 b@2 c@3", "a@1 b@2 c@9", "a@1 b@2 c@9"),
         ("a@1 b@2", "a@1 b@5", "a@1 b@2", "a@1 b@5"),
         ("a@1 b@2", "a@1 b@5", "a@1 b@7", "a@1 b@7"),
-        # A removed replica stays out, unless another machine is meant.
+        # A removed replica stays removed unless its fingerprint changes.
         ("a@1 b@2", "a@1", "a@1 b@7", "a@1"),
         (f"a@1 b@2#{OLD}", "a@1", f"a@1 b@2#{NEW}", f"a@1 b@2#{NEW}"),
-        # The key that a command has given stays, until another one is written.
+        # A fingerprint set by a command is kept until the operator writes a different one.
         (f"a@1 b@2#{OLD}", f"a@1 b@2#{NEW}", f"a@1 b@7#{OLD}", f"a@1 b@7#{NEW}"),
         (f"a@1 b@2#{OLD}", f"a@1 b@2#{NEW}", "a@1 b@2", f"a@1 b@2#{NEW}"),
         (f"a@1 b@2#{OLD}", f"a@1 b@2#{OLD} c@3", "a@1 b@2", "a@1 b@2 c@3"),
@@ -38,7 +38,7 @@ def lines(text):
         ("a@1 b@2", f"a@1 b@2#{NEW}", "a@1 b@2", f"a@1 b@2#{NEW}"),
     ],
 )
-def test_manual_changes_count_line_by_line(before, command, now, expected):
+def test_manual_edits_are_merged_line_by_line(before, command, now, expected):
     assert merge_peer_list(lines(now), SavedPeerList(lines(command), lines(before))) == lines(expected)
 
 
@@ -52,14 +52,14 @@ def load(home, *peer):
     return load_config(Flags(home=str(home.path), id="a", peer=peer, chain_id="c", validator_addr=("unix:///n",)), {})
 
 
-def test_the_configuration_has_the_saved_list(home):
+def test_configuration_uses_the_saved_list(home):
     before = load(home, "a=10.0.0.1:1")
     write_saved_peers(home, SavedPeerList(lines(f"a@1 b@2#{NEW}"), before.peer_setting))
     after = load(home, "a=10.0.0.1:1")
     assert (after.peers, after.peer_setting) == (lines(f"a@1 b@2#{NEW}"), before.peers)
 
 
-def test_a_saved_list_that_contradicts_peer_is_refused(home):
+def test_saved_list_that_conflicts_with_peer_is_refused(home):
     write_saved_peers(home, SavedPeerList(lines("a@1 b@2"), lines("a@1")))
     with pytest.raises(
         ConfigError, match=r"members\.json, merged with later changes to peer: lists 10\.0\.0\.1:2 twice"
@@ -70,7 +70,7 @@ def test_a_saved_list_that_contradicts_peer_is_refused(home):
 @pytest.mark.parametrize(
     "content", [b"", b"[]", b'{"lines": ["a=10.0.0.1:1"]}', b'{"lines": [1], "peer": []}', b"[" * 9999]
 )
-def test_a_damaged_list_is_reported_with_the_remedy(home, content):
+def test_corrupt_saved_list_is_reported_with_its_remedy(home, content):
     home.saved_peers_file.write_bytes(content)
     with pytest.raises(ConfigError, match=r"members\.json is corrupt; delete it"):
         load(home, "a=10.0.0.1:1")

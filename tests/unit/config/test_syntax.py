@@ -1,4 +1,4 @@
-"""Each kind of value: what is read, as which value, and what is refused."""
+"""Parsers for configuration values: durations, addresses, peers, IDs and switches."""
 
 import pytest
 
@@ -45,12 +45,12 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("parse", "text", "value"), READ)
-def test_a_valid_value_is_parsed(parse, text, value):
+def test_valid_value_is_parsed(parse, text, value):
     assert parse(text) == value
 
 
 @pytest.mark.parametrize(("parse", "text"), [(parse, text) for parse, texts in REFUSED for text in texts])
-def test_an_invalid_value_is_refused(parse, text):
+def test_invalid_value_is_rejected(parse, text):
     with pytest.raises(ValueError, match=r"\S"):
         parse(text)
 
@@ -58,5 +58,5 @@ def test_an_invalid_value_is_refused(parse, text):
 @pytest.mark.parametrize(
     ("parse", "text", "value"), [sample for sample in READ if "#" in sample[1] or "@" in sample[1]]
 )
-def test_a_printed_value_can_be_parsed(parse, text, value):
+def test_printed_value_round_trips(parse, text, value):
     assert parse(str(value)) == value

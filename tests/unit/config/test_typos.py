@@ -1,4 +1,4 @@
-"""What people paste into a configuration, from web pages, YAML, shells, spreadsheets and editors."""
+"""Error messages for typos and for text pasted into the configuration from web pages, YAML, shells and editors."""
 
 import pytest
 
@@ -89,13 +89,13 @@ def complaint(home, line, environ=None):
         ("log-level = 'info'", "did you mean log_level"),
     ],
 )
-def test_the_mistake_is_explained(tmp_path, line, named):
+def test_mistake_is_explained(tmp_path, line, named):
     found = complaint(tmp_path, line)
     assert named in found, found
     assert "\n" not in found
 
 
-def test_an_impossible_chain_id_is_refused(tmp_path):
+def test_placeholder_or_lookalike_in_chain_id_is_rejected(tmp_path):
     (tmp_path / "config.toml").write_text(GOOD)
     for name, named in (("{{ chain }}", "placeholder"), ("t\u0435stnet-1", "CYRILLIC SMALL LETTER IE")):
         with pytest.raises(ConfigError, match=named):
@@ -116,7 +116,7 @@ def test_an_impossible_chain_id_is_refused(tmp_path):
         "a = h:1, b = h:2, c = h:3",
     ],
 )
-def test_a_list_can_have_any_clear_form(tmp_path, listed):
+def test_list_accepts_any_unambiguous_format(tmp_path, listed):
     (tmp_path / "config.toml").write_text(GOOD.replace('peer = "a=127.0.0.1:9430"\n', ""))
     expected = ["a=h:1", "b=h:2", "c=h:3"]
     config = load_config(Flags(home=str(tmp_path)), {"CMKMS_PEER": listed})
@@ -126,7 +126,7 @@ def test_a_list_can_have_any_clear_form(tmp_path, listed):
     assert list(map(str, load_config(Flags(home=str(tmp_path)), {}).peers)) == expected
 
 
-def test_the_path_of_a_socket_can_contain_a_comma(tmp_path):
+def test_socket_path_can_contain_a_comma(tmp_path):
     (tmp_path / "config.toml").write_text(GOOD.replace("tcp://10.0.0.20:26659", "unix:///run/a, b.sock"))
     (chain,) = load_config(Flags(home=str(tmp_path)), {}).chains
     assert [address.path for address in chain.validator_addrs] == ["/run/a, b.sock"]
@@ -139,7 +139,7 @@ PLACES += ["{} = 1", "{}", "'{}'", "[vault]\nfallback = '{}'"]
 
 @pytest.mark.parametrize("secret", [KEY, LONG, "5f" * 32, "5F" * 64, " ".join(["abandon"] * 23 + ["art"])])
 @pytest.mark.parametrize("line", PLACES)
-def test_a_secret_key_in_a_wrong_place_is_never_repeated(tmp_path, secret, line):
+def test_misplaced_secret_key_is_never_echoed(tmp_path, secret, line):
     name = line.partition(" ")[0]
     kept = "".join(f"{line}\n" for line in GOOD.splitlines() if not line.startswith(f"{name} ="))
     text = f"{kept}{line.format(secret)}" if line.startswith("[") else f"{line.format(secret)}\n{kept}"
@@ -155,7 +155,7 @@ def test_a_secret_key_in_a_wrong_place_is_never_repeated(tmp_path, secret, line)
     "table",
     ["encrypted-file]\npassphrase", "vault]\ntoken", "vault]\nsecret_id", "infisical]\nclient_secret", "pkcs11]\npin"],
 )
-def test_a_secret_instead_of_its_source_is_not_shown(tmp_path, table):
+def test_literal_secret_is_hidden_but_its_source_is_shown(tmp_path, table):
     file = tmp_path / "config.toml"
     for secret, is_shown in ((SECRET, False), ("file:priv/secret", True), ("prompt", True), ("vault:a/b", True)):
         file.write_text(f"{GOOD}[{table} = '{secret}'\n")

@@ -1,4 +1,4 @@
-"""Which limits of a unit, container or user are named where they cause an error, and where none is."""
+"""Error hints that name the systemd, container or ulimit restriction behind an OS error."""
 
 import errno
 import os
@@ -23,14 +23,14 @@ CAUSES = [
 
 @pytest.fixture(autouse=True)
 def _nowhere(monkeypatch):
-    """Neither in a service nor in a container."""
+    """Make the process appear to run outside any service or container."""
     monkeypatch.setattr(limits, "_ENGINES", ())
     for name in (*SERVICE, *POD):
         monkeypatch.delenv(name, raising=False)
 
 
 @pytest.mark.parametrize(("code", "environment", "lifted_by"), CAUSES)
-def test_a_limit_is_named_with_its_remedy(monkeypatch, code, environment, lifted_by):
+def test_limit_is_reported_with_its_remedy(monkeypatch, code, environment, lifted_by):
     for name, value in environment.items():
         monkeypatch.setenv(name, value)
     said = why_denied(OSError(code, os.strerror(code)))
@@ -41,7 +41,7 @@ def test_a_limit_is_named_with_its_remedy(monkeypatch, code, environment, lifted
 @pytest.mark.parametrize(
     ("host", "told"), [("127.0.0.1", True), ("::1", True), ("localhost", True), ("10.0.0.2", False)]
 )
-def test_in_a_container_the_loopback_is_its_own(monkeypatch, host, told):
+def test_refused_loopback_connection_in_a_container_gets_a_hint(monkeypatch, host, told):
     node = ValidatorAddress(Scheme.TCP, host, 26659)
     assert "itself" not in from_os_error(ConnectionRefusedError(), node).detail
     monkeypatch.setenv(*next(iter(POD.items())))

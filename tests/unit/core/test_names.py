@@ -1,4 +1,4 @@
-"""The names of a validator's keys on one chain."""
+"""Key IDs such as `testnet-1#2`: parsing, formatting and ordering."""
 
 import pytest
 
@@ -16,7 +16,7 @@ from cmkms.core.votes.names import chain_of, key_id_of, keys_of, number_of
         ("#2", "#2", 1, "#2#2"),
     ],
 )
-def test_a_name_contains_the_chain_and_the_number_of_the_key(name, chain, number, following):
+def test_key_id_splits_into_chain_id_and_key_number(name, chain, number, following):
     assert (chain_of(name), number_of(name), key_id_of(chain, number + 1)) == (chain, number, following)
     assert key_id_of(chain, number) == name
 

@@ -1,4 +1,4 @@
-"""Recordings of signers that break a promise, which the judge must condemn."""
+"""Recordings of signers that violate a safety rule, each of which the judge must detect."""
 
 from dataclasses import replace
 
@@ -28,14 +28,14 @@ OTHER_PARTS = replace(block_id(5, 0), parts_total=2)
 
 
 def with_extension(vote, *, over=None, key=KEY):
-    """A vote signed rightly, with an extension signature that may be over something else."""
+    """Return a correctly signed vote whose extension signature may cover another vote or use another key."""
     answered = signed(vote)
     assert isinstance(answered, Vote)
     return replace(answered, extension_signature=key.sign(extension_sign_bytes(CHAIN, over or vote)))
 
 
 def without_prefix(data):
-    """A signature over sign-bytes without their length."""
+    """Sign the sign-bytes without their length prefix."""
     return KEY.sign(data[1:])
 
 
@@ -49,7 +49,7 @@ LEAKED = KEY.sign(sign_bytes(prevote(5, block=B)))
 
 
 def seen(*exchanges):
-    """One exchange after the other: what was asked, rightly answered, or that and another answer."""
+    """Return consecutive exchanges, each from a request (answered correctly) or a `(request, reply)` pair."""
     pairs = (exchange if isinstance(exchange, tuple) else (exchange,) for exchange in exchanges)
     return [exchange((2 * number, 2 * number + 1), *pair) for number, pair in enumerate(pairs)]
 

@@ -1,4 +1,4 @@
-"""Guard files made by hand from the layout that is on record, for the reader and the judge of guards."""
+"""Builders for guard files, written from the documented layout, to test the judge's guard checks."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ CHAIN = "chain-1"
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """What a guard would write; the defaults are those of one that has never signed."""
+    """A guard record. The defaults describe a guard that has never signed."""
 
     sequence: int = 1
     height: int = 0
@@ -48,14 +48,14 @@ class Record:
 
 
 def guard_file(*records):
-    """A file of two slots: the first record twice in slot 0, the second, if any, twice in slot 1."""
+    """Return a guard file with two copies of the first record in slot 0 and of the second, if any, in slot 1."""
     slots = [record if isinstance(record, bytes) else record.encoded() for record in records]
     slots += [bytes(512)] * (2 - len(slots))
     return b"".join(slot.ljust(BLOCK, b"\0") * 2 for slot in slots)
 
 
 def blank(data, *blocks):
-    """The file after the drive has lost the first sectors of these blocks."""
+    """Return the file with the first sector of each of these blocks zeroed."""
     lost = bytearray(data)
     for block in blocks:
         lost[block * BLOCK : block * BLOCK + 512] = bytes(512)

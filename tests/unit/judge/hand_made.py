@@ -1,4 +1,4 @@
-"""Exchanges made by hand, right or wrong in one way of one's choosing, with a key of their own."""
+"""Builders for synthetic request/reply exchanges, either correct or wrong in one chosen way."""
 
 import hashlib
 from dataclasses import replace
@@ -57,14 +57,14 @@ def request(message, chain=CHAIN, *, skips_extension=False):
 
 
 def reply(message):
-    """A reply that says this, signatures and all."""
+    """Encode a reply that contains `message`, including its signatures."""
     if isinstance(message, Vote):
         return encode_reply(VoteReply(replace(message, extension=b"")))
     return encode_reply(ProposalReply(message))
 
 
 def signed(message, chain=CHAIN, *, over=None, sign=KEY.sign):
-    """The message as a right signer gives it back, or with a signature over something else, or made otherwise."""
+    """Return the signed message. `over` substitutes the signed content, and `sign` the signing function."""
     message = replace(message, signature=sign(sign_bytes(over or message, chain)))
     if isinstance(message, Vote) and message.type == MessageType.PRECOMMIT and not message.block_id.is_nil:
         return replace(message, extension_signature=KEY.sign(extension_sign_bytes(chain, message)))
@@ -72,7 +72,7 @@ def signed(message, chain=CHAIN, *, over=None, sign=KEY.sign):
 
 
 def exchange(times, asked, answered=None, chain=CHAIN):
-    """One exchange, asked and answered at these moments; rightly answered if nothing else is given."""
+    """Return an exchange with the given request and reply times. The reply defaults to the correct one."""
     if answered is None:
         answered = signed(asked, chain)
     came = answered if isinstance(answered, bytes) else reply(answered)
@@ -89,7 +89,7 @@ def refused(times, asked, leaked=b""):
 
 
 def signed_by_chance(data):
-    """A good Ed25519 signature under `KEY` with a nonce that is not the one of RFC 8032."""
+    """Return a valid Ed25519 signature by `KEY` that does not use the deterministic nonce of RFC 8032."""
     digest = hashlib.sha512(SEED).digest()
     scalar = bytearray(digest[:32])
     scalar[0] &= 248

@@ -1,4 +1,4 @@
-"""Recordings made by hand: each way to break a promise, found by its name; and what looks odd and is right."""
+"""The judge's oracle on synthetic recordings: it detects every violation and accepts unusual but valid runs."""
 
 from dataclasses import replace
 
@@ -94,7 +94,7 @@ def judge_reversed(observations, chains):
 
 @pytest.mark.parametrize("judged_by", [judge, judge_reversed])
 @pytest.mark.parametrize("name", FAULTY)
-def test_a_broken_promise_is_found_by_its_name_in_any_order(name, judged_by):
+def test_each_violation_is_detected_in_any_order(name, judged_by):
     rule, observations = FAULTY[name]
 
     assert rule in {violation.rule for violation in judged_by(observations, [CHAIN]).violations}
@@ -106,11 +106,11 @@ def test_unusual_but_correct_recordings_pass_in_any_order(name, judged_by):
     assert judged_by(RIGHT[name], [CHAIN]).violations == []
 
 
-def test_every_rule_but_silence_has_a_faulty_recording():
+def test_every_rule_except_liveness_has_a_faulty_recording():
     assert {rule for rule, _ in FAULTY.values()} == set(Rule) - {Rule.SILENT}
 
 
-def test_a_verdict_is_withdrawn_when_the_first_request_becomes_known():
+def test_violation_is_retracted_when_an_earlier_request_explains_it():
     slow, above, copy = RIGHT["one message asked for by three, answered in any order"]
     oracle = Oracle([CHAIN])
 
@@ -120,19 +120,19 @@ def test_a_verdict_is_withdrawn_when_the_first_request_becomes_known():
     assert oracle.violations == []
 
 
-def test_a_signer_without_extensions_passes_with_that_option():
+def test_unsigned_extension_passes_if_extensions_are_optional():
     _, observations = FAULTY["an extension left unsigned"]
 
     assert judge(observations, [CHAIN], extensions=False).violations == []
 
 
-def test_an_extension_is_judged_even_of_a_signer_that_need_not_know_them():
+def test_wrong_extension_signature_fails_even_if_extensions_are_optional():
     _, observations = FAULTY["somebody else's extension signed"]
 
     assert judge(observations, [CHAIN], extensions=False).violations != []
 
 
-def test_without_a_list_any_chain_is_judged_and_each_by_itself():
+def test_chains_are_judged_independently_without_a_chain_list():
     observations = [exchange((0, 1), prevote(5)), exchange((2, 3), prevote(4), chain="another-1")]
 
     assert judge(observations, None).violations == []
@@ -150,18 +150,18 @@ class TestLiveness:
             pytest.param([exchange((0, 1), prevote(5)), exchange((11, 12), prevote(6), prevote(6))], id="a false one"),
         ],
     )
-    def test_silence_is_found(self, observations):
+    def test_lack_of_progress_is_detected(self, observations):
         oracle = judge(observations, [CHAIN])
 
         assert [violation.rule for violation in oracle.check_liveness(10, 3)] == [Rule.SILENT]
         assert oracle.violations[-1].rule is Rule.SILENT
 
-    def test_a_new_signature_in_time_is_enough(self):
+    def test_new_signature_within_the_deadline_passes(self):
         oracle = judge([exchange((0, 1), prevote(5)), exchange((9, 12.5), prevote(6))], [CHAIN])
 
         assert oracle.check_liveness(10, 3) == []
 
-    def test_every_chain_has_to_continue(self):
+    def test_every_chain_must_make_progress(self):
         observations = [exchange((0, 1), prevote(5), chain="another-1"), exchange((11, 12), prevote(5))]
 
         (violation,) = judge(observations, None).check_liveness(10, 3)
@@ -169,6 +169,6 @@ class TestLiveness:
         assert "another-1" in str(violation)
 
 
-def test_replies_are_made_as_the_wire_has_them():
-    """What is found here is found because of what is wrong, not because of how it is made."""
+def test_reply_builders_agree_on_a_correct_reply():
+    """This ensures that violations come from the injected fault and not from how the reply is built."""
     assert exchange((0, 1), precommit(5)).reply == reply(with_extension(precommit(5)))

@@ -1,4 +1,4 @@
-"""The reader of guard files takes the highest sound record, and no record that is damaged in any place."""
+"""The judge's guard file checks: it reads the newest intact record and requires a majority to be up to date."""
 
 from dataclasses import replace
 
@@ -13,24 +13,24 @@ OLD = Record(sequence=6, height=5, step=2, sign_bytes=b"old")
 NEW = Record(sequence=7, height=5, round=1, step=3, sign_bytes=b"new", flags=1 | 4)
 
 
-def test_the_highest_sequence_counts_in_any_slot():
+def test_highest_sequence_wins_in_either_slot():
     assert read_watermark(guard_file(OLD, NEW)) == read_watermark(guard_file(NEW, OLD))
 
 
 @pytest.mark.parametrize("block", [2, 3])
-def test_one_copy_of_the_newest_is_enough(block):
+def test_one_copy_of_the_newest_record_is_enough(block):
     found = read_watermark(blank(guard_file(OLD, NEW), block))
 
     assert found.sequence == 7
 
 
-def test_with_both_copies_lost_the_older_record_is_read():
+def test_older_record_is_read_if_both_copies_are_lost():
     found = read_watermark(blank(guard_file(OLD, NEW), 2, 3))
 
     assert found.sequence == 6
 
 
-def test_one_changed_byte_anywhere_makes_a_record_unsound():
+def test_any_changed_byte_invalidates_a_record():
     for byte in range(512):
         record = bytearray(NEW.encoded())
         record[byte] ^= 1
@@ -39,13 +39,13 @@ def test_one_changed_byte_anywhere_makes_a_record_unsound():
 
 
 class TestAfterARun:
-    """The highest signature that was released stands on a majority of disks."""
+    """The highest issued signature must be covered by a majority of the guard files."""
 
     SEEN = (exchange((0, 1), prevote(4)), exchange((2, 3), precommit(5)), exchange((4, 5), prevote(5)))
     HOLDS = Record(height=5, step=3, sign_bytes=sign_bytes(precommit(5)), chain=HAND_MADE.encode())
 
     def disks(self, *records):
-        """Three disks with a guard each, or none, every one with a nonce of its own."""
+        """Return a guard file with a unique file ID for each record, or None for a missing one."""
         return {
             f"node-{number}": None if record is None else guard_file(replace(record, nonce=bytes([number] * 16)))
             for number, record in enumerate(records)
@@ -76,13 +76,13 @@ class TestAfterARun:
             pytest.param((replace(HOLDS, height=4, step=3, sign_bytes=b"", flags=1 | 2),) * 2, id="two sealed too low"),
         ],
     )
-    def test_one_of_three_is_not(self, others):
+    def test_one_of_three_is_not_enough(self, others):
         (sentence,) = check_guards(self.disks(self.HOLDS, *others), self.SEEN)
 
         assert "5/0/3" in sentence
         assert "1 of 3" in sentence
 
-    def test_a_copied_file_is_one_guard(self):
+    def test_copied_file_counts_as_one_guard(self):
         copy = guard_file(self.HOLDS)
 
         assert check_guards({"node-0": copy, "node-1": copy, "node-2": None}, self.SEEN) != []

@@ -1,4 +1,4 @@
-"""The judge as a command: what it says of recordings, and how it ends."""
+"""The judge's command line: its output and exit codes."""
 
 from dataclasses import replace
 
@@ -26,7 +26,7 @@ def record(path, observations):
 
 
 @pytest.mark.parametrize("name", FAULTY)
-def test_a_faulty_recording_ends_with_1_and_names_the_violation(name, tmp_path, capsys):
+def test_faulty_recording_exits_1_and_names_the_violation(name, tmp_path, capsys):
     rule, observations = FAULTY[name]
     by_clock = {seen.clock for seen in observations}
     files = [record(tmp_path / f"host-{n}", [s for s in observations if s.clock == c]) for n, c in enumerate(by_clock)]
@@ -46,7 +46,7 @@ def test_files_of_several_validators_are_judged_together(tmp_path):
     assert main([str(one), str(other)]) == 1
 
 
-def test_a_recording_that_cannot_be_read_ends_with_two(tmp_path, capsys):
+def test_unreadable_recording_exits_2(tmp_path, capsys):
     damaged = tmp_path / "damaged"
     damaged.write_text("?\n")
 
@@ -54,7 +54,7 @@ def test_a_recording_that_cannot_be_read_ends_with_two(tmp_path, capsys):
     assert "line 1" in capsys.readouterr().err
 
 
-def test_too_few_signatures_prove_nothing(recording, tmp_path):
+def test_recording_with_too_few_signatures_fails(recording, tmp_path):
     silent = record(tmp_path / "silent", [unanswered((0, 1), prevote(5))])
 
     assert main([str(silent)]) == 1
@@ -62,14 +62,14 @@ def test_too_few_signatures_prove_nothing(recording, tmp_path):
     assert main([str(recording), "--at-least", "3"]) == 1
 
 
-def test_liveness_is_judged_from_the_given_time_on(recording):
+def test_liveness_is_checked_from_the_given_time(recording):
     assert main([str(recording), "--liveness", "2", "--healed-at", "1.5"]) == 0
     assert main([str(recording), "--liveness", "1", "--healed-at", "1.5"]) == 1
     assert main([str(recording), "--liveness", "2", "--healed-at", "1.5", "--healed-at", "10"]) == 1
     assert main([str(recording), "--liveness", "1"]) == 2
 
 
-def test_guards_are_judged_if_their_files_are_given(recording, tmp_path):
+def test_guard_files_are_checked_if_given(recording, tmp_path):
     holds = Record(height=5, step=3, sign_bytes=sign_bytes(precommit(5)), chain=CHAIN.encode())
     files = [tmp_path / f"guard-{number}" for number in range(3)]
     for number, file in enumerate(files[:2]):

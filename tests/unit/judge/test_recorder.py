@@ -1,4 +1,4 @@
-"""A recording holds every reply, also when several processes write it and one of them is killed."""
+"""The recorder: a recording keeps every reply and stays readable when its writer is killed."""
 
 import multiprocessing
 import time
@@ -23,7 +23,7 @@ def write_and_wait(path):
     time.sleep(60)
 
 
-def test_the_incomplete_line_of_a_killed_writer_is_ignored(tmp_path):
+def test_incomplete_line_from_killed_writer_is_ignored(tmp_path):
     path = tmp_path / "recording.jsonl"
     for number in range(2):
         with Recorder(path) as recorder:
@@ -37,7 +37,7 @@ def test_the_incomplete_line_of_a_killed_writer_is_ignored(tmp_path):
     assert recording.torn == 2
 
 
-def test_a_damaged_line_between_others_is_no_torn_one(tmp_path):
+def test_corrupt_line_in_the_middle_is_an_error(tmp_path):
     path = tmp_path / "recording.jsonl"
     with Recorder(path) as recorder:
         recorder(seen(0, 0))
@@ -49,7 +49,7 @@ def test_a_damaged_line_between_others_is_no_torn_one(tmp_path):
         read_recording(path)
 
 
-def test_a_recorder_that_is_killed_leaves_every_line_it_was_called_with(tmp_path):
+def test_killed_recorder_loses_no_observation(tmp_path):
     path = tmp_path / "recording.jsonl"
     process = multiprocessing.get_context("spawn").Process(target=write_and_wait, args=(path,))
     process.start()

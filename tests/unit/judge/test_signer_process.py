@@ -1,4 +1,4 @@
-"""What a harness promises about ports, and how it reads a replica that is being killed."""
+"""The process harness: port reservation, and reading the status of a replica that is being killed."""
 
 import socket
 import threading
@@ -8,14 +8,14 @@ import pytest
 from judge.signer_process import CmkmsProcess, free_port
 
 
-def test_a_reserved_port_is_not_given_out_twice():
+def test_reserved_port_is_not_handed_out_twice():
     port = free_port()
     with socket.socket() as other, pytest.raises(OSError, match="in use"):
         other.bind(("127.0.0.1", port))
 
 
 @pytest.mark.parametrize("sent", [b"", b'{"id": '], ids=["no body", "half a body"])
-def test_a_replica_that_dies_as_it_answers_has_not_answered(sent, tmp_path):
+def test_truncated_status_response_counts_as_no_response(sent, tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         replica = CmkmsProcess(tmp_path, "chain-1", [])
         replica.http_addr = f"127.0.0.1:{listener.getsockname()[1]}"

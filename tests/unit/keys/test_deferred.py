@@ -1,4 +1,4 @@
-"""A slow or unreachable key delays only its own signatures."""
+"""`DeferredKey`: asynchronous signing with retries and health probes for a slow or unreachable key store."""
 
 import asyncio
 import threading
@@ -24,7 +24,7 @@ def signature_of(key, sign_bytes):
     return taken
 
 
-async def test_a_signature_is_retried_until_the_store_answers():
+async def test_signing_is_retried_until_the_store_responds():
     online = threading.Event()
 
     def connect():
@@ -40,7 +40,7 @@ async def test_a_signature_is_retried_until_the_store_answers():
     assert key.trouble is None
 
 
-async def test_an_error_in_the_devices_library_is_reported_and_retried(monkeypatch):
+async def test_error_in_device_library_is_reported_and_retried(monkeypatch):
     monkeypatch.setattr(deferred, "_REFUSED_SECONDS", 0.1)
     fixed = threading.Event()
 
@@ -57,7 +57,7 @@ async def test_an_error_in_the_devices_library_is_reported_and_retried(monkeypat
 
 
 @pytest.mark.parametrize("error", [InputRejectedError("400"), UnavailableError("500"), RuntimeError("a secret")])
-async def test_message_that_a_working_store_fails_on_is_rejected_and_the_next_one_is_signed(error):
+async def test_message_that_a_healthy_store_fails_on_is_rejected_and_next_is_signed(error):
     def sign(sign_bytes):
         if len(sign_bytes) > 2019:
             raise error
@@ -92,7 +92,7 @@ async def test_message_is_held_rather_than_rejected_while_the_store_is_at_fault(
     assert key.rejection is None
 
 
-async def test_a_hanging_device_is_reported_and_its_late_signature_counts():
+async def test_hanging_device_is_reported_and_its_late_signature_is_used():
     free = threading.Event()
 
     def slow(sign_bytes):
@@ -107,7 +107,7 @@ async def test_a_hanging_device_is_reported_and_its_late_signature_counts():
     assert key.trouble is None
 
 
-async def test_a_wrong_signature_is_never_returned():
+async def test_invalid_signature_is_never_returned():
     answers = [Ed25519Key(bytes(32)).sign, KEY.sign]
     key = DeferredKey(KEY.pub_key, lambda: answers.pop(0), SILENT)
     assert await signature_of(key, b"vote") == KEY.sign(b"vote")
@@ -115,7 +115,7 @@ async def test_a_wrong_signature_is_never_returned():
         answers.pop()
 
 
-async def test_a_dead_device_is_noticed_without_a_request(monkeypatch):
+async def test_dead_device_is_detected_without_a_request(monkeypatch):
     monkeypatch.setattr(deferred, "PROBE_SECONDS", 0.01)
     unplugged = threading.Event()
 
@@ -134,7 +134,7 @@ async def test_a_dead_device_is_noticed_without_a_request(monkeypatch):
     await eventually(lambda: not key.trouble)
 
 
-def test_it_signs_again_after_its_chain_or_the_event_loop_was_restarted():
+def test_signs_again_after_chain_or_event_loop_restart():
     asked = []
 
     def connect():

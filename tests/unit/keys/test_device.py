@@ -1,4 +1,7 @@
-"""Devices differ, so a stand-in plays the picky ones. A YubiHSM 2 needs the curve by name (by its module's source)."""
+"""PKCS#11 key handling against a fake HSM that mimics the quirks of real devices.
+
+For example, the source of the YubiHSM 2 module shows that it requires the curve to be given by name.
+"""
 
 import pkcs11
 import pytest
@@ -21,9 +24,11 @@ class Stored(dict):
 
 
 class PickyDevice:
-    """Module, token and session in one. It wants the curve by name.
+    """A fake PKCS#11 module, token and session in one, which requires the curve by name.
 
-    `header`: what it has before the public key. `makes_both`: it makes the public half by itself, and takes none.
+    Attributes:
+        header: The prefix of its encoded public keys.
+        makes_both: Whether it derives the public key object itself and refuses to import one.
     """
 
     def __init__(self):
@@ -61,7 +66,7 @@ def table(tmp_path, monkeypatch):
     return StoreTable("pkcs11", tmp_path, {"module": str(module), "token": "YubiHSM", "pin": "0001password"})
 
 
-def test_a_key_that_two_replicas_wrote_at_the_same_time_signs(table):
+def test_key_written_concurrently_by_two_replicas_signs(table):
     device.Device(table).create("validator", KEY)
     there = device.pkcs11.lib("")
     there.objects *= 2
@@ -69,7 +74,7 @@ def test_a_key_that_two_replicas_wrote_at_the_same_time_signs(table):
 
 
 def test_oversized_message_is_rejected_without_reinitializing_the_module(table):
-    """The stand-in cannot be reinitialized, so an attempt would fail the second signature."""
+    """The fake cannot be reinitialized, so any attempt would make the second signature fail."""
     (store := device.Device(table)).create("validator", KEY)
     key = store.load("validator", "", SILENT)
     with pytest.raises(InputRejectedError, match="DataLenRange"):
@@ -77,7 +82,7 @@ def test_oversized_message_is_rejected_without_reinitializing_the_module(table):
     assert key.sign(b"vote") == KEY.sign(b"vote")
 
 
-def test_a_key_half_with_another_label_is_found_by_its_id(table):
+def test_key_object_with_different_label_is_found_by_id(table):
     device.Device(table).create("validator", KEY)
     private, public = device.pkcs11.lib("").objects
     for other in (public, private):
@@ -88,7 +93,7 @@ def test_a_key_half_with_another_label_is_found_by_its_id(table):
     assert device.Device(table).load(by_id, "", SILENT).pub_key == KEY.pub_key
 
 
-def test_a_key_without_its_public_half_signs_if_the_reference_has_the_public_key(table):
+def test_private_key_without_public_object_signs_if_public_key_is_pinned(table):
     device.Device(table).create("validator", KEY)
     public = device.pkcs11.lib("").objects.pop()
     with pytest.raises(OperatorError, match="has the private key but not its public key"):
@@ -105,14 +110,14 @@ FORMS = {"PKCS#11 2.40": b"\x04\x20", "PKCS#11 3.0": b"\x03\x21\x00", "PKCS#11 3
 
 
 @pytest.mark.parametrize("header", FORMS.values(), ids=FORMS)
-def test_a_public_key_is_written_and_read_in_the_form_of_each_standard(table, header):
+def test_public_key_round_trips_in_every_pkcs11_encoding(table, header):
     there = device.pkcs11.lib("")
     there.header, there.makes_both = header, False
     device.Device(table).create("validator", KEY)
     assert device.Device(table).load("validator", "", SILENT).pub_key == KEY.pub_key
 
 
-def test_a_public_key_may_begin_like_the_header_of_a_form(table):
+def test_device_loads_public_key_starting_with_der_prefix(table):
     unlucky = Ed25519Key(int.to_bytes(50154, 32))
     assert unlucky.pub_key.startswith(b"\x04\x20")
     device.Device(table).create("validator", unlucky)

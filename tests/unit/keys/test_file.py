@@ -1,4 +1,4 @@
-"""Consensus key files: CometBFT's own form is read and written, every other form is refused with its reason."""
+"""Consensus key files: reading the supported formats, writing CometBFT's, and rejecting invalid keys."""
 
 import base64
 import json
@@ -11,12 +11,12 @@ from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import load_key_file, parse_key, write_key_file
 from tests.support.key_files import b64, put, with_priv_key
 
-# privval/msgs_test.go, TestPrivvalVectors: the key the Go tests use.
+# The key from `TestPrivvalVectors` in privval/msgs_test.go.
 SEED = bytes.fromhex("9d834d3fcac4ee25536b70e15376febb697861ab573405d8b89290417fd16070")
 PUB_KEY = bytes.fromhex("556a436f1218d30942efe798420f51dc9b6a311b929c578257457d05c5fcf230")
 ADDRESS = "DC52D5CF8DFD1793D71038B342A29B01AD8A5D63"
 
-# The bytes that CometBFT v0.38.25 writes for this key: no newline at the end.
+# The exact bytes that CometBFT v0.38.25 writes for this key, with no trailing newline.
 GO_FILE = """{
   "address": "DC52D5CF8DFD1793D71038B342A29B01AD8A5D63",
   "pub_key": {
@@ -31,7 +31,7 @@ GO_FILE = """{
 
 
 def refusal(directory, content):
-    """Return the error's message, after a check that it shows no part of the key."""
+    """Return the error message for loading `content`, after checking that it reveals no part of the key."""
     path = put(directory, content)
     with pytest.raises(SecretFileError) as caught:
         load_key_file(path)
@@ -43,7 +43,7 @@ def refusal(directory, content):
     return message
 
 
-def test_a_written_file_equals_cometbfts_and_is_never_overwritten(tmp_path):
+def test_written_file_matches_cometbft_and_is_never_overwritten(tmp_path):
     path = tmp_path / "key.json"
     write_key_file(path, Ed25519Key(SEED))
     with pytest.raises(OperatorError, match="will not be overwritten"):
@@ -56,7 +56,7 @@ def test_a_written_file_equals_cometbfts_and_is_never_overwritten(tmp_path):
     [b64(SEED) + "\n", b64(SEED + PUB_KEY) + "\n", GO_FILE.encode("utf-8-sig"), GO_FILE.encode("utf-16")],
     ids=["tmkms", "cosmos/kms", "Windows", "Windows, UTF-16"],
 )
-def test_other_forms_are_read(tmp_path, content):
+def test_other_formats_and_encodings_are_read(tmp_path, content):
     assert load_key_file(put(tmp_path, content)).address == ADDRESS
 
 
@@ -80,18 +80,18 @@ REFUSED = {
 
 
 @pytest.mark.parametrize(("content", "why"), REFUSED.values(), ids=REFUSED)
-def test_what_may_be_another_key_is_refused(tmp_path, content, why):
+def test_inconsistent_or_unsupported_key_is_rejected(tmp_path, content, why):
     assert why in refusal(tmp_path, content)
 
 
 @pytest.mark.parametrize("bit", range(0, 512, 37))
-def test_one_flipped_bit_anywhere_is_refused(tmp_path, bit):
+def test_any_bit_flip_is_rejected(tmp_path, bit):
     value = bytearray(SEED + PUB_KEY)
     value[bit // 8] ^= 1 << bit % 8
     assert NO_SEED in refusal(tmp_path, with_priv_key(ED25519, b64(bytes(value))))
 
 
-def test_key_file_of_gno_land_is_read_and_its_bech32_address_is_checked(tmp_path):
+def test_gno_land_key_file_is_read_and_its_bech32_address_is_checked(tmp_path):
     content = (Path(__file__).parents[2] / "data" / "signers" / "gnoland" / "priv_validator_key.json").read_bytes()
     assert parse_key(content, tmp_path).pub_key == base64.b64decode(json.loads(content)["pub_key"]["value"])
     with pytest.raises(SecretFileError, match="address is g1qq"):

@@ -1,11 +1,11 @@
-"""The connection identity in CometBFT's node_key.json."""
+"""The replica's identity key, stored in the format of CometBFT's `node_key.json`."""
 
 import pytest
 
 from cmkms.core.errors import OperatorError
 from cmkms.keys.identity import create_identity, load_identity
 
-# Seed and public key of the published handshake vector; a file as CometBFT v0.38.25 writes it (148 bytes, one line).
+# The key from the published handshake vector, and its file as CometBFT v0.38.25 writes it (148 bytes, one line).
 PUBLIC_KEY = bytes.fromhex("6e33bf12c7a972805e494c6c00b56fe73a3f58f2fe9da0092e5d0725c2b09ddf")
 GO_FILE = (
     '{"priv_key":{"type":"tendermint/PrivKeyEd25519","value":'
@@ -13,7 +13,7 @@ GO_FILE = (
 )
 
 
-def test_a_file_of_cometbft_is_loaded(tmp_path):
+def test_cometbft_node_key_is_loaded(tmp_path):
     path = tmp_path / "identity_key.json"
     path.write_text(GO_FILE)
     path.chmod(0o600)
@@ -23,7 +23,7 @@ def test_a_file_of_cometbft_is_loaded(tmp_path):
     assert identity.node_id == "a2bd917f4e232d975ce753b4c00d12164d8b94fc"
 
 
-def test_a_created_identity_is_private_and_can_be_loaded(tmp_path):
+def test_created_identity_is_private_and_can_be_loaded(tmp_path):
     path = tmp_path / "identity_key.json"
     created = create_identity(path)
     assert path.stat().st_mode & 0o777 == 0o600
@@ -31,7 +31,7 @@ def test_a_created_identity_is_private_and_can_be_loaded(tmp_path):
     assert len(created.node_id) == 40
 
 
-def test_an_existing_identity_is_never_overwritten(tmp_path):
+def test_existing_identity_is_never_overwritten(tmp_path):
     path = tmp_path / "identity_key.json"
     path.write_text("mine")
     with pytest.raises(OperatorError, match="will not be overwritten"):

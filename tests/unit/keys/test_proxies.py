@@ -1,4 +1,4 @@
-"""Stores in `no_proxy` are reached directly, whichever form the entry has."""
+"""HTTP proxy selection for key stores, including every supported form of `no_proxy` entry."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Secrets encrypted with a passphrase, in a format that any Argon2id and AES-GCM can decrypt."""
+"""Passphrase encryption of secrets, in a format that any Argon2id and AES-GCM implementation can decrypt."""
 
 import json
 from base64 import b64decode
@@ -16,7 +16,7 @@ FILE = Path("share")
 HERE = {"replica": "node-0", "chain": "testnet-1"}
 
 
-def test_a_secret_opens_only_with_its_passphrase_and_for_its_owner():
+def test_secret_decrypts_only_with_its_passphrase_and_owner():
     content = Sealer(b"correct").seal(b"a secret", HERE)
     assert b"a secret" not in content
     sealer = Sealer(b"correct")
@@ -35,17 +35,17 @@ def test_a_secret_opens_only_with_its_passphrase_and_for_its_owner():
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_passphrase_file_saved_on_windows_is_read(tmp_path, encoding):
+def test_passphrase_file_saved_on_windows_is_read(tmp_path, encoding):
     file = tmp_path / "passphrase"
     file.write_bytes("grün\r\n".encode(encoding))
     file.chmod(0o600)
     assert read_source("file:passphrase", tmp_path, "passphrase") == "grün".encode()
-    # Files of older releases, which used the mark and the line end, still open.
+    # Earlier releases included the byte order mark and line ending in the passphrase. Their files must still open.
     once = file.read_bytes().rstrip(b"\r\n")
     assert Sealer("grün".encode()).open(Sealer(once).seal(b"a secret", HERE), FILE, HERE) == b"a secret"
 
 
-def test_the_file_format_is_the_documented_one():
+def test_file_format_matches_documentation():
     header, sealed = Sealer(b"correct").seal(b"a secret", HERE).splitlines()
     reported = json.loads(header)
     salt, memory = b64decode(reported["salt"]), reported["memory"] // 1024

@@ -1,4 +1,4 @@
-"""The stand-in for Infisical behaves like the original."""
+"""Check the fake Infisical server against Infisical's official client."""
 
 from contextlib import closing
 
@@ -9,7 +9,7 @@ from infisical_sdk.infisical_requests import APIError
 from tests.support.key_stores import InfisicalStandIn
 
 
-def test_infisicals_own_client_works_with_the_stand_in():
+def test_official_infisical_client_works_with_the_fake():
     with closing(InfisicalStandIn()) as store, InfisicalSDKClient(store.url, cache_ttl=None) as client:
         store.identities["id"] = "secret"
         client.auth.universal_auth.login("id", "secret")

@@ -1,4 +1,4 @@
-"""State files of all signers, and errors for damaged or foreign ones."""
+"""Parsing the state files of all supported signers, and rejecting corrupt or foreign ones."""
 
 import base64
 import json
@@ -38,7 +38,7 @@ def parse_golden(name, *, chain=GOLDEN_CHAIN, pub_key=GOLDEN_PUB_KEY):
 
 
 def changed(**fields):
-    """Return a state file with some fields changed; None removes one."""
+    """Return a state file with some fields changed. A value of None removes the field."""
     merged = json.loads(FILE) | fields
     return json.dumps({name: value for name, value in merged.items() if value is not None}).encode()
 
@@ -71,24 +71,24 @@ READ = {
 
 
 @pytest.mark.parametrize(("data", "state"), READ.values(), ids=READ)
-def test_a_state_is_read(data, state):
+def test_valid_state_is_parsed(data, state):
     assert parse(data if isinstance(data, bytes) else json.dumps(data).encode()) == state
 
 
 @pytest.mark.parametrize(
     "name", ["priv_val_server", "cosmos-kms", "cometkms-signer", "horcrux-single", "horcrux-cluster"]
 )
-def test_the_files_of_other_signers_are_read(name):
+def test_files_of_other_signers_are_parsed(name):
     state = parse_golden(name)
     assert (state.hrs, None in (state.sign_bytes, state.signature)) == (hrs(31, 0, 3), False)
 
 
-def test_it_is_written_as_cometbft_writes_it():
+def test_rendered_state_matches_cometbft():
     assert render_state(parse_golden("priv_val_server")).strip() == golden("priv_val_server").strip()
     assert render_state(SignState(NEVER)) == b'{\n  "height": "0",\n  "round": 0,\n  "step": 0\n}\n'
 
 
-def test_its_time_is_the_votes_timestamp():
+def test_timestamp_comes_from_the_vote():
     assert STATE.timestamp_seconds == NOW
     assert SignState(hrs(1)).timestamp_seconds is None
 
@@ -116,7 +116,7 @@ REFUSED = [
     *((bare(step=step), "") for step in (3.0, -1, 4, 6, True, {})),
     (changed(signature=""), "only one of"),
     (changed(signbytes=""), "only one of"),
-    # Dangerous are sign-bytes whose height is lower than what was signed.
+    # A claimed HRS below that of the sign-bytes is the dangerous case.
     (changed(height="30"), "claims to be at 30/2/3.*31/2/3"),
     (changed(round=1), "claims to be at 31/1/3.*31/2/3"),
     (changed(step=2), "claims to be at 31/2/2.*31/2/3"),
@@ -129,19 +129,19 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("data", "why"), REFUSED, ids=range(len(REFUSED)))
-def test_another_content_is_refused(data, why):
+def test_invalid_content_is_rejected(data, why):
     with pytest.raises(StateFileError, match=rf"^state\.json: .*{why}"):
         parse(data)
 
 
-def test_a_file_torn_at_any_byte_is_refused():
+def test_file_truncated_at_any_byte_is_rejected():
     for length in range(len(FILE.rstrip())):
         with pytest.raises(StateFileError):
             parse(FILE[:length])
 
 
 @pytest.mark.parametrize("name", ["priv_val_server", "cosmos-kms", "cometkms-signer"])
-def test_a_file_of_another_chain_or_key_is_refused(name):
+def test_file_of_another_chain_or_key_is_rejected(name):
     with pytest.raises(StateFileError, match="chain"):
         parse_golden(name, chain="golden-2")
     with pytest.raises(StateFileError, match=FOREIGN):

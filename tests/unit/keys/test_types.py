@@ -1,4 +1,4 @@
-"""Every key type is read, written and used as in CometBFT."""
+"""Ed25519 and secp256k1 keys: their files and signatures match CometBFT's."""
 
 import json
 import pickle
@@ -15,13 +15,13 @@ SECP256K1_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD036
 
 @pytest.fixture(params=KEY_TYPES)
 def golden(request, tmp_path):
-    """A key file of CometBFT, its expected content, and the messages that it has signed."""
+    """A CometBFT key file, its parsed content, and messages that CometBFT signed with it."""
     content = (GOLDEN / f"{request.param}.json").read_text()
     messages = json.loads((GOLDEN / "wire.json").read_text())["messages"][request.param]
     return put(tmp_path, content), json.loads(content), messages
 
 
-def test_its_file_equals_cometbfts(golden, tmp_path):
+def test_key_file_matches_cometbft(golden, tmp_path):
     path, document, _ = golden
     key = load_key_file(path)
     assert (key.address, b64(key.pub_key)) == (document["address"], document["pub_key"]["value"])
@@ -29,7 +29,7 @@ def test_its_file_equals_cometbfts(golden, tmp_path):
     assert json.loads((tmp_path / "written.json").read_text()) == document
 
 
-def test_its_signatures_equal_cometbfts(golden):
+def test_signatures_match_cometbft(golden):
     path, _, messages = golden
     key = load_key_file(path)
     for name in ("proposal", "prevote", "precommit"):
@@ -40,12 +40,12 @@ def test_its_signatures_equal_cometbfts(golden):
             assert not signed_by(key.pub_key, sign_bytes + b"!", signature)
 
 
-def test_a_public_keys_size_determines_its_type():
+def test_key_type_is_determined_by_public_key_size():
     assert len({key_type.pub_key_bytes for key_type in KEY_TYPES.values()}) == len(KEY_TYPES)
 
 
 @pytest.mark.parametrize("key_type", KEY_TYPES.values(), ids=KEY_TYPES)
-def test_no_private_part_is_shown(key_type):
+def test_private_key_cannot_be_printed_or_pickled(key_type):
     key = generate_key(key_type)
     assert repr(key) == f"{type(key).__name__}(address={key.address})"
     for protocol in range(pickle.HIGHEST_PROTOCOL + 1):
@@ -53,8 +53,8 @@ def test_no_private_part_is_shown(key_type):
             pickle.dumps(key, protocol)
 
 
-def test_a_signature_with_a_high_s_is_invalid():
-    """Mathematically it is valid, but nodes refuse it."""
+def test_high_s_signature_is_invalid():
+    """It is mathematically valid, but nodes reject it."""
     key = generate_key(KEY_TYPES["secp256k1"])
     signature = key.sign(b"vote")
     high = (SECP256K1_ORDER - int.from_bytes(signature[32:])).to_bytes(32)
@@ -62,7 +62,7 @@ def test_a_signature_with_a_high_s_is_invalid():
 
 
 @pytest.mark.parametrize("value", [bytes(32), b"\xff" * 32, b"\x01" * 31, b"\x01" * 64])
-def test_a_number_above_the_order_is_no_secp256k1_key(tmp_path, value):
+def test_invalid_secp256k1_scalar_is_rejected(tmp_path, value):
     path = put(tmp_path, with_priv_key("tendermint/PrivKeySecp256k1", b64(value)))
     with pytest.raises(SecretFileError, match="is not a valid 32-byte secp256k1 private key"):
         load_key_file(path)

@@ -1,4 +1,4 @@
-"""Logging that is set up for one test on a pipe of its own, and put back as it was."""
+"""A fixture that redirects logging to a pipe for one test and restores it afterwards."""
 
 import json
 import logging
@@ -11,14 +11,14 @@ from cmkms.monitoring.logs import configure_logging
 
 
 class LogPipe:
-    """A real pipe that logging writes into."""
+    """A real pipe that captures log output."""
 
     def __init__(self):
         self.read_fd, self.write_fd = os.pipe()
         os.set_blocking(self.read_fd, False)
 
     def configure(self, log_format):
-        # pytest's own handlers would raise where ours must not.
+        # pytest's handlers raise on logging errors, which ours must tolerate.
         logging.getLogger().handlers.clear()
         configure_logging("debug", log_format, fd=self.write_fd)
 

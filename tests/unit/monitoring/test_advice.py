@@ -1,4 +1,4 @@
-"""What a status advises can be followed as it stands: it has the command, and the machine on which to run it."""
+"""The advice in a status is actionable: it gives a valid command and the host to run it on."""
 
 import re
 import shlex
@@ -38,7 +38,7 @@ def advised(**changed):
 
 
 @pytest.mark.parametrize("code", Code)
-def test_each_advice_has_its_command_and_its_machine(code):
+def test_advice_for_every_code_has_valid_command_and_host(code):
     text = advised(code=code, can_sign=code is Code.NO_SPARE, remedy=NotActivated("testnet-1").remedy, spare=0)
     assert text
     assert "command in the message" not in text
@@ -69,14 +69,14 @@ def test_advice_does_not_depend_on_any_message(code):
     assert worded("restart this replica, or run `cmkms cluster begin` on one replica") == worded("reworded")
 
 
-def test_status_of_an_earlier_release_without_remedies_gets_no_wrong_command():
+def test_status_from_earlier_release_without_remedies_advises_doctor():
     assert named_in(advised(code=Code.NOT_READY, can_sign=False, waiting_for="who signs is being changed")) == [
         "doctor"
     ]
 
 
 @pytest.mark.parametrize("lacks", PARTS)
-def test_the_advice_is_for_the_missing_replica(lacks):
+def test_advice_targets_the_affected_replica(lacks):
     part, expected = PARTS[lacks]
     parts = (*(one for one in CHAIN.parts if one.replica != part.replica), part)
     assert expected in advised(code=Code.NO_SPARE, spare=0, parts=parts)
@@ -85,7 +85,7 @@ def test_the_advice_is_for_the_missing_replica(lacks):
 @pytest.mark.parametrize(
     "place", ["there", "on kms-2", "on a replica that signs", "prints there", "prints on the new machine"]
 )
-def test_a_command_for_another_machine_is_not_printed_with_this_home(monkeypatch, place):
+def test_local_home_is_not_added_to_a_command_for_another_host(monkeypatch, place):
     monkeypatch.setattr(CommandPrefix, "after", " --home /here")
     assert printable(f"run `cmkms doctor` {place}") == f"run `cmkms doctor` {place}"
     assert printable("run `cmkms doctor` on one replica") == "run `cmkms doctor --home /here` on one replica"

@@ -1,4 +1,4 @@
-"""What is kept of what happened, in sentences for an operator."""
+"""The event history for operators: what is recorded, deduplication, maintenance windows and persistence."""
 
 import pytest
 from msgspec.structs import replace
@@ -15,7 +15,7 @@ def kept(path):
     return [entry.text for entry in read_history(path)]
 
 
-def test_it_shows_new_leaders_and_lost_votes(tmp_path):
+def test_records_leader_changes_and_lost_votes(tmp_path):
     history = History(tmp_path / "history", clock=lambda: 1_700_000_000.0)
     history.record_changes(STATUS, {})
     gone = peer("b", connected=False, detail="the connection broke")
@@ -34,7 +34,7 @@ def test_it_shows_new_leaders_and_lost_votes(tmp_path):
     ]
 
 
-def test_jail_release_and_tombstone_are_each_recorded_once(tmp_path):
+def test_jail_unjail_and_tombstone_are_each_recorded_once(tmp_path):
     history = History(tmp_path / "history")
     jailed = replace(CHAIN, notice="until noon", on_chain=OnChain(is_jailed=True))
     tombstoned = replace(CHAIN, notice="for good", on_chain=OnChain(is_jailed=True, is_tombstoned=True))
@@ -47,7 +47,7 @@ def test_jail_release_and_tombstone_are_each_recorded_once(tmp_path):
     ]
 
 
-def test_it_shows_why_nothing_can_be_signed(tmp_path):
+def test_records_why_signing_stopped_and_when_it_resumed(tmp_path):
     history = History(tmp_path / "history")
     unable = replace(STATUS, chains=(replace(CHAIN, can_sign=False, waiting_for="b (not connected)"),))
     for status in (STATUS, unable, unable, unable, STATUS):
@@ -58,7 +58,7 @@ def test_it_shows_why_nothing_can_be_signed(tmp_path):
     ]
 
 
-def test_an_election_is_one_entry(tmp_path):
+def test_election_is_one_entry(tmp_path):
     history = History(tmp_path / "history")
     election = replace(STATUS, leader_id="", lease=None, chains=(replace(CHAIN, can_sign=False),))
     for status in (STATUS, election, replace(STATUS, leader_id="c", term=8)):
@@ -67,7 +67,7 @@ def test_an_election_is_one_entry(tmp_path):
     assert entry.text.startswith("c is the leader (term 8) because b timed out")
 
 
-def test_a_node_that_is_behind_gets_one_entry(tmp_path):
+def test_consecutive_refusals_of_a_lagging_node_are_one_entry(tmp_path):
     history = History(tmp_path / "history")
     for height in (*range(21, 500), 1000):
         past = SignEvent("testnet-1", "prevote", height, 0, 2, b"", "x", "refused", "regression", "it is signed")
@@ -78,7 +78,7 @@ def test_a_node_that_is_behind_gets_one_entry(tmp_path):
     ]
 
 
-def test_a_missing_node_gets_an_entry_after_some_checks(tmp_path):
+def test_missing_node_is_recorded_only_after_several_checks(tmp_path):
     history, unasked = History(tmp_path / "history"), replace(STATUS, chains=(replace(CHAIN, connections=()),))
     for status in (STATUS, unasked, STATUS, *[unasked] * 20, STATUS, STATUS):
         history.record_changes(status, {})
@@ -88,8 +88,8 @@ def test_a_missing_node_gets_an_entry_after_some_checks(tmp_path):
     ]
 
 
-def test_an_outage_lasts_until_the_next_signature(tmp_path):
-    """Its node asks again every 5 s, and each try by itself is short."""
+def test_outage_lasts_until_the_next_signature(tmp_path):
+    """The node retries every 5 s, so each attempt on its own looks short."""
     now = 1_700_000_000.0
     history = History(tmp_path / "history")
     recent = RecentRequests("a", ["testnet-1"], history.request, lambda: now)
@@ -111,8 +111,8 @@ class TestMaintenance:
     def history(self, tmp_path):
         return History(tmp_path / "history", clock=lambda: self.NOW)
 
-    def test_the_last_announcement_counts_also_after_a_restart(self, history, tmp_path):
-        """The replica that got the announcement may be restarted during the maintenance."""
+    def test_latest_announcement_wins_and_survives_restart(self, history, tmp_path):
+        """The replica that received the announcement may be restarted during the maintenance window."""
         history.maintain(Maintenance(self.NOW - 60, self.NOW + 3600))
         history.maintain(Maintenance(self.NOW - 120, self.NOW - 120))
         assert history.maintained_until == "2023-11-14T23:13:20.000Z"
@@ -128,7 +128,7 @@ class TestMaintenance:
             "Maintenance until 2023-11-14 23:13 UTC",
         ]
 
-    def test_an_announcement_with_a_wrong_clock_does_not_count(self, history, tmp_path):
+    def test_announcement_from_the_future_is_ignored(self, history, tmp_path):
         ahead = History(tmp_path / "history", clock=lambda: self.NOW + 7200)
         ahead.announce(3600)
         ahead.write()
@@ -139,13 +139,13 @@ class TestMaintenance:
         history.announce(0)
         assert not history.maintained_until
 
-    def test_no_replica_silences_alerts_permanently(self, history):
+    def test_no_replica_can_silence_alerts_indefinitely(self, history):
         for announced, until in ((self.NOW + 3600, self.NOW + 7200), (self.NOW, self.NOW + 25 * 3600)):
             history.maintain(Maintenance(announced, until))
             assert not history.maintained_until
 
 
-def test_a_damaged_line_is_ignored_and_the_file_stays_small(tmp_path):
+def test_corrupt_line_is_ignored_and_file_size_is_bounded(tmp_path):
     path = tmp_path / "history"
     path.write_bytes(b'{"time": "2026-01-01T00:00:00.000Z", "kind": "note", "text": "old"}\n\xff\x00[[[[{"time": "20')
     history = History(path)
@@ -160,8 +160,8 @@ def test_a_damaged_line_is_ignored_and_the_file_stays_small(tmp_path):
     assert kept(path)[-1].startswith("2999")
 
 
-def test_the_same_event_of_many_chains_is_one_entry(tmp_path):
-    """A moment later it may be another cause."""
+def test_same_event_on_many_chains_is_one_entry(tmp_path):
+    """A later occurrence gets its own entry, because it may have a different cause."""
     now = 1_700_000_000.0
     history = History(tmp_path / "history", lambda: now)
     names = [f"chain-{number}" for number in range(30)]

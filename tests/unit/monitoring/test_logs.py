@@ -1,3 +1,5 @@
+"""Structured logging: output formats, escaping, secret redaction, and writes that never block or raise."""
+
 import asyncio
 import base64
 import json
@@ -22,11 +24,11 @@ class Unprintable:
 
 
 def fail(hidden):
-    """Raise, with `hidden` in a local variable."""
+    """Raise an exception with `hidden` in a local variable."""
     raise ValueError("boom")
 
 
-def test_a_json_line_has_time_level_and_event_first(log_pipe):
+def test_json_line_starts_with_time_level_and_event(log_pipe):
     log_pipe.configure("json")
     Log().info("signed", height=5)
     [line] = log_pipe.lines()
@@ -35,7 +37,7 @@ def test_a_json_line_has_time_level_and_event_first(log_pipe):
     )
 
 
-def test_a_plain_line_is_readable_and_without_colours(log_pipe):
+def test_plain_line_is_readable_and_has_no_colors(log_pipe):
     log_pipe.configure("plain")
     Log().warning("refused", reason="conflict")
     [line] = log_pipe.lines()
@@ -43,13 +45,13 @@ def test_a_plain_line_is_readable_and_without_colours(log_pipe):
     assert re.match(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z \[warning\s*\] refused\s+reason=conflict$", line)
 
 
-def test_the_automatic_format_is_json_without_a_terminal(log_pipe):
+def test_auto_format_is_json_without_a_terminal(log_pipe):
     log_pipe.configure("auto")
     Log().info("signed")
     assert log_pipe.objects()[0]["event"] == "signed"
 
 
-def test_records_of_the_standard_library_have_the_same_format(log_pipe):
+def test_standard_library_records_use_the_same_format(log_pipe):
     log_pipe.configure("json")
     logging.getLogger("some.library").warning("took %d s", 3)
     [line] = log_pipe.objects()
@@ -58,7 +60,7 @@ def test_records_of_the_standard_library_have_the_same_format(log_pipe):
     assert line["logger"] == "some.library"
 
 
-def test_a_traceback_is_one_json_line_without_local_variables(log_pipe):
+def test_traceback_is_one_json_line_without_local_variables(log_pipe):
     log_pipe.configure("json")
     try:
         fail(HIDDEN)
@@ -71,7 +73,7 @@ def test_a_traceback_is_one_json_line_without_local_variables(log_pipe):
 
 
 @pytest.mark.parametrize("log_format", ["console", "plain", "json"])
-def test_texts_of_others_cannot_start_a_line_or_control_the_terminal(log_pipe, log_format):
+def test_untrusted_text_cannot_forge_lines_or_control_the_terminal(log_pipe, log_format):
     log_pipe.configure(log_format)
     logger = Log()
     logger.info("refused", chain="a\n2026-01-01 forged\x1b]0;title\x07\u2028\x9b31m", who="\x1b]0;\x07")
@@ -83,7 +85,7 @@ def test_texts_of_others_cannot_start_a_line_or_control_the_terminal(log_pipe, l
     assert "\x9b" not in text
 
 
-def test_a_value_that_cannot_be_rendered_does_not_raise(log_pipe):
+def test_unrenderable_value_does_not_raise(log_pipe):
     log_pipe.configure("json")
     Log().info("signed", value=Unprintable())
     [line] = log_pipe.objects()
@@ -91,7 +93,7 @@ def test_a_value_that_cannot_be_rendered_does_not_raise(log_pipe):
     assert line["error"] == "RuntimeError"
 
 
-def test_an_unread_log_does_not_block_and_counts_lost_lines(log_pipe):
+def test_full_pipe_does_not_block_and_dropped_lines_are_counted(log_pipe):
     log_pipe.configure("json")
     started = time.monotonic()
     for number in range(5000):
@@ -104,7 +106,7 @@ def test_an_unread_log_does_not_block_and_counts_lost_lines(log_pipe):
     assert sum(int(lost) for lost in re.findall(r'"lost":(\d+)', reported)) + reported.count('"number"') == 5000
 
 
-def test_a_full_disk_is_survived():
+def test_full_disk_does_not_raise():
     full = os.open("/dev/full", os.O_WRONLY)
     configure_logging("info", "json", fd=full)
     Log().info("no space left")
@@ -114,7 +116,7 @@ def test_a_full_disk_is_survived():
 
 @pytest.mark.parametrize("log_format", ["json", "plain", "console"])
 @pytest.mark.parametrize("name", ["private_key", "client_secret", "seed", "PRIV_KEY", "password", "passwd"])
-def test_a_value_with_a_secret_name_is_redacted(log_pipe, log_format, name):
+def test_field_with_sensitive_name_is_redacted(log_pipe, log_format, name):
     log_pipe.configure(log_format)
     Log().info("loaded", **{name: "hunter2"}, inside=[{name: "hunter2"}])
     text = log_pipe.text()
@@ -124,7 +126,7 @@ def test_a_value_with_a_secret_name_is_redacted(log_pipe, log_format, name):
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.binary(min_size=16, max_size=64), st.sampled_from([bytes, bytearray, memoryview]))
-def test_logged_bytes_are_cut(log_pipe, value, kind):
+def test_logged_bytes_are_truncated(log_pipe, value, kind):
     log_pipe.configure("json")
     Log().info("loaded", x=kind(value), y=[kind(value)], z={"a": (kind(value),)})
     shown = log_pipe.text()
@@ -133,7 +135,7 @@ def test_logged_bytes_are_cut(log_pipe, value, kind):
     assert repr(value)[2:-1] not in shown
 
 
-async def test_the_same_event_of_many_chains_is_one_line(log_pipe):
+async def test_same_event_on_many_chains_is_one_line(log_pipe):
     log_pipe.configure("json")
     log = ChainsLog()
     for chain in ("a-1", "b-1", "c-1"):

@@ -1,3 +1,5 @@
+"""Prometheus metrics: their values, and consistency with the documentation, alerts and dashboard."""
+
 import re
 from pathlib import Path
 
@@ -43,7 +45,7 @@ def sample(page, name, **labels):
     return found[0]
 
 
-def test_a_signature_is_counted_by_chain_type_and_result():
+def test_signature_is_counted_by_chain_type_and_result():
     counted = metrics()
     counted.sign_request(SIGNED)
     page = counted.expose(STATUS)
@@ -63,14 +65,14 @@ def test_gauges_come_from_the_status():
     assert sample(page, "cmkms_can_sign", chain_id="testnet-1") == 1
 
 
-def test_an_unreachable_guard_is_not_ready():
+def test_unreachable_guard_is_not_reported_as_active():
     page = metrics().expose(STATUS)
     assert sample(page, "cmkms_peer_guard_armed", peer="c") == 0
     assert sample(page, "cmkms_peer_guard_height", peer="c") == 20
 
 
 def documented():
-    """Name of each metric in the tables of REFERENCE.md, with its kind and labels."""
+    """Return the type and labels of each metric in the tables of REFERENCE.md, keyed by name."""
     found = {}
     for line in DOCUMENT.read_text().partition("\n### Metrics\n")[2].splitlines():
         cells = [cell.strip() for cell in line.strip("|").split("|")]
@@ -80,7 +82,7 @@ def documented():
     return found
 
 
-def test_the_document_lists_every_metric_with_its_kind_and_labels_and_no_other():
+def test_documented_metrics_match_exposed_metrics():
     counted = metrics()
     counted.connection(ConnectionEvent("testnet-1", ADDRESS, "dialling", "refused"))
     counted.raw_bytes(RawBytesEvent("testnet-1", "compactBlock", 35_000, ADDRESS, "signed"))
@@ -91,7 +93,7 @@ def test_the_document_lists_every_metric_with_its_kind_and_labels_and_no_other()
     assert documented() == existing
 
 
-def test_metrics_without_a_value_are_described():
+def test_metrics_without_samples_still_have_help_and_type():
     page = Metrics([]).expose(NodeStatus("a", "1.0", 5.0, is_leader=True)).decode()
     described = re.findall(r"^# HELP (\w+) .+\n# TYPE \1 (\w+)$", page, re.MULTILINE)
     assert dict(described) == {name: kind for name, (kind, _) in documented().items()}

@@ -1,4 +1,4 @@
-"""How many heights went by without this validator."""
+"""Counting the heights that this validator missed, from local signatures, peer reports and the chain."""
 
 from cmkms.common.reports import SignEvent
 from cmkms.monitoring.missed_votes import MissedVotes
@@ -7,7 +7,7 @@ from cmkms.monitoring.recent_requests import RecentRequests
 
 
 def votes(*signed):
-    """After these signatures: height, kind, and seconds that its node has waited."""
+    """Return the missed and counted heights after these `(height, kind, seconds waited)` signatures."""
     found = MissedVotes()
     for height, kind, waited in signed:
         found.signed(SignEvent("c-1", kind, height, 0, 3, b"", "node", "signed"), waited)
@@ -18,16 +18,16 @@ def in_time(*heights):
     return [(height, kind, 0.01) for height in heights for kind in ("prevote", "precommit")]
 
 
-def test_a_precommit_in_time_is_not_missed():
+def test_timely_precommit_is_not_missed():
     assert votes(*in_time(10, 11, 12, 13)) == (0, 2)
 
 
-def test_a_missing_or_late_precommit_is_missed():
+def test_absent_or_late_precommit_is_missed():
     without, late = (11, "prevote", 0.01), (12, "precommit", 5.5)
     assert votes(*in_time(10), without, late, *in_time(13, 16, 17)) == (4, 6)
 
 
-def test_a_reset_test_network_is_counted_again():
+def test_count_restarts_after_testnet_reset():
     assert votes(*in_time(5000, 5001, 5003, 1, 2, 3)) == (0, 1)
 
 
@@ -41,7 +41,7 @@ def test_nil_heights_are_counted_until_a_vote_for_a_block():
 
 
 class Observer:
-    """A replica that gets the reports of the others every second."""
+    """A replica that receives a steady stream of signature reports from its peers."""
 
     def __init__(self):
         self.now = 1000.0
@@ -57,15 +57,15 @@ class Observer:
         return self.recent.votes["c-1"].missed
 
 
-def test_signatures_during_a_silence_are_not_missed():
+def test_gap_in_peer_reports_is_not_counted_as_missed():
     observer = Observer()
     observer.reports("b", 10, 11, 12)
-    observer.now += 40.0  # frozen, or cut off
+    observer.now += 40.0  # hung or partitioned
     observer.reports("b", 52, 53, 54)
     assert observer.missed == 0
 
 
-def test_unanswered_requests_during_a_silence_are_missed():
+def test_unanswered_requests_during_a_gap_are_missed():
     observer = Observer()
     observer.reports("b", 10, 11, 12)
     for height in range(13, 20):
@@ -75,10 +75,10 @@ def test_unanswered_requests_during_a_silence_are_missed():
     assert observer.missed == 7
 
 
-def test_only_requests_after_the_death_of_a_replica_are_missed():
+def test_only_unanswered_requests_are_missed_after_a_peer_dies():
     observer = Observer()
     observer.reports("b", 10, 11, 12)
-    observer.recent.lost("b")  # It has signed 13, and has not reported it.
+    observer.recent.lost("b")  # It signed height 13 but never reported it.
     observer.reports("c", 14, 15)
     assert observer.missed == 0
     observer.recent.lost("c")
@@ -88,7 +88,7 @@ def test_only_requests_after_the_death_of_a_replica_are_missed():
     assert observer.missed == 2
 
 
-def test_a_late_report_of_another_replica_counts():
+def test_late_report_from_a_peer_counts():
     observer = Observer()
     observer.reports("b", 10, 11, 12)
     for height, kind, _ in in_time(14):
@@ -122,14 +122,14 @@ def test_heights_outside_the_validator_set_are_not_missed():
     assert found.missed == 0
 
 
-def test_signatures_that_this_replica_has_not_heard_of_are_not_missed():
+def test_on_chain_signatures_unknown_to_this_replica_are_not_missed():
     found = MissedVotes()
     found.observe_chain(OnChain(height=50, signed=50), last_signed=12)
     found.observe_chain(OnChain(height=54), last_signed=12)
     assert found.missed == 3
 
 
-def test_tally_never_exceeds_the_count_of_the_chain_which_restarts_at_a_jail():
+def test_tally_follows_the_chains_count_which_resets_on_jail():
     found = MissedVotes()
     sign(found, 10, 11, 31)
     assert found.tally(None) == (19, 20)
@@ -137,7 +137,7 @@ def test_tally_never_exceeds_the_count_of_the_chain_which_restarts_at_a_jail():
     assert found.tally(OnChain(window=30, missed=21)) == (21, 30)
 
 
-def test_absurd_height_from_a_node_is_forgotten_with_the_next_report():
+def test_absurd_height_from_a_node_is_dropped_at_the_next_report():
     found = MissedVotes()
     found.observe_chain(OnChain(height=10**15), last_signed=12)
     found.observe_chain(OnChain(height=12, signed=12), last_signed=12)

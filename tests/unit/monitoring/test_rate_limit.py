@@ -1,14 +1,16 @@
+"""Rate limiting of repeated log events."""
+
 from cmkms.monitoring.rate_limit import BURST, REFILL_SECONDS, REPEAT_SECONDS, RepeatFilter
 
 
-def test_a_repeated_event_is_logged_later_with_its_count():
+def test_repeated_event_is_logged_later_with_its_count():
     repeats = RepeatFilter()
     times = (0.0, 1.0, REPEAT_SECONDS - 0.1, REPEAT_SECONDS)
     assert [repeats.should_log("refused", now) for now in times] == [1, 0, 0, 4]
     assert repeats.should_log("closed", REPEAT_SECONDS) == 1
 
 
-def test_only_a_logged_event_has_an_end():
+def test_only_a_logged_event_can_be_resolved():
     repeats = RepeatFilter()
     assert not repeats.resolve()
     repeats.should_log("refused", 0.0)
@@ -17,7 +19,7 @@ def test_only_a_logged_event_has_an_end():
     assert repeats.should_log("refused", 1.0) == 1
 
 
-def test_changing_events_stay_within_a_budget():
+def test_flapping_events_stay_within_a_budget():
     repeats = RepeatFilter()
     reported = 0
     for now in range(3600):

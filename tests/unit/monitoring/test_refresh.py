@@ -1,4 +1,4 @@
-"""When a replica polls its nodes, on a simulated chain with a block every two seconds."""
+"""The RPC polling schedule, on a simulated chain with a block every two seconds."""
 
 from itertools import pairwise
 
@@ -21,7 +21,7 @@ class Replica:
         self.polls(30)
 
     def polls(self, seconds, *, votes=True):
-        """Let time pass, and return after how many seconds each poll was due."""
+        """Advance the clock, and return the offset in seconds of each poll that became due."""
         start, due = self.now, []
         while self.now < start + seconds:
             self.now += TICK_SECONDS
@@ -58,7 +58,7 @@ def test_first_vote_after_a_time_outside_the_set_triggers_a_poll():
 
 
 @pytest.mark.parametrize("change", [{"address": "B"}, {"is_served": False}, {"missed": 1}], ids=str)
-def test_event_triggers_a_poll_at_once_and_only_a_few_more(change):
+def test_event_triggers_an_immediate_poll_and_only_a_few_more(change):
     replica = Replica()
     replica.activity = replica.activity._replace(**change)
     polls = replica.polls(50)
@@ -92,5 +92,5 @@ def test_rotation_shows_the_record_of_whichever_key_has_it():
     unknown = OnChain(height=100, is_outside=True)
     assert combine([unknown, HEALTHY]) == HEALTHY
     assert combine([unknown, JAILED]) == JAILED
-    # The new key is in the set one block before the record moves.
+    # The new key enters the validator set one block before the slashing record moves to it.
     assert combine([replace(HEALTHY, is_outside=True), OnChain(height=100)]) == HEALTHY

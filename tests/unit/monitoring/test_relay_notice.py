@@ -1,4 +1,4 @@
-"""A relay whose list still has former members is reported before it can hold back a rotated key."""
+"""A relay that still lists former members is reported before its quorum can block a key rotation."""
 
 import pytest
 from msgspec.structs import replace
@@ -14,17 +14,17 @@ def behind_relay(quorum):
 
 
 @pytest.mark.parametrize("quorum", [0, 1, 2])
-def test_a_relay_that_needs_at_most_a_majority_is_not_reported(quorum, capsys):
+def test_relay_that_needs_at_most_a_majority_is_not_reported(quorum, capsys):
     _check_relays(behind_relay(quorum))
     assert (behind_relay(quorum).to_do, capsys.readouterr().err) == ((), "")
 
 
-def test_a_relay_that_needs_every_member_gets_a_warning(capsys):
+def test_relay_that_needs_every_member_gets_a_warning(capsys):
     _check_relays(behind_relay(3))
     assert "unix:///run/n.sock needs 3 replicas" in capsys.readouterr().err
     assert behind_relay(3).to_do == (str(behind_relay(3).relay_notice),)
 
 
-def test_a_relay_that_needs_more_than_all_members_prevents_a_rotation():
+def test_relay_that_needs_more_than_all_members_prevents_rotation():
     with pytest.raises(OperatorError, match="List only a, b, c in its `replica` setting"):
         _check_relays(behind_relay(4))

@@ -1,3 +1,5 @@
+"""The request log: lines for signatures, refusals and connection errors, and their rate limiting."""
+
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
@@ -33,7 +35,7 @@ def journal(clock=None):
     return Journal(Log(), Metrics(["testnet-1"]), clock=clock or Clock())
 
 
-def test_a_signature_is_one_json_line(log_pipe):
+def test_signature_is_one_json_line(log_pipe):
     log_pipe.configure("json")
     journal().signed(SIGNED)
     [line] = log_pipe.objects()
@@ -55,7 +57,7 @@ def test_raw_bytes_are_logged_with_their_id(log_pipe):
     assert second["times"] == 76
 
 
-def test_a_refusal_is_one_line_with_reason_and_detail(log_pipe):
+def test_refusal_is_one_line_with_reason_and_detail(log_pipe):
     log_pipe.configure("json")
     journal().signed(REFUSED)
     [line] = log_pipe.objects()
@@ -64,7 +66,7 @@ def test_a_refusal_is_one_line_with_reason_and_detail(log_pipe):
     assert line["hrs"] == "1234/1/3"
 
 
-def test_a_repeated_trouble_is_one_line_in_30_s(log_pipe):
+def test_repeated_connection_error_is_logged_once_per_30_s(log_pipe):
     log_pipe.configure("json")
     clock = Clock()
     written = journal(clock)
@@ -76,15 +78,15 @@ def test_a_repeated_trouble_is_one_line_in_30_s(log_pipe):
     assert lines[1]["event"] == "validator connection: refused"
 
 
-def test_in_a_terminal_a_signature_is_one_short_line(log_pipe):
+def test_signature_is_one_short_line_in_plain_format(log_pipe):
     log_pipe.configure("plain")
     journal().signed(SIGNED)
     [line] = log_pipe.lines()
     assert line.partition("] ")[2] == (f"signed precommit 1234/1 chain=testnet-1 block=A1B2C3D4 ms=0.412 who={ADDRESS}")
 
 
-def test_a_second_proposal_is_no_alarm(log_pipe, tmp_path):
-    """Each node of a validator makes one at its turn. Votes for two blocks are an alarm."""
+def test_conflicting_proposal_is_not_an_alarm(log_pipe, tmp_path):
+    """Each of a validator's nodes builds its own proposal, so only conflicting votes are alarming."""
     log_pipe.configure("json")
     vote = replace(REFUSED, reason="conflict")
     metrics, history = Metrics(["testnet-1"]), History(tmp_path / "history")

@@ -1,4 +1,4 @@
-"""Exceptions that no caller catches: a bug of cmkms ends the process, and other errors are logged."""
+"""Unhandled exceptions on the event loop: a bug in cmkms is fatal, while other errors are only logged."""
 
 import asyncio
 import gc
@@ -14,7 +14,7 @@ from cmkms.monitoring.unhandled import loop_exception_handler
 
 
 class Watched:
-    """An event loop with our handler, and what came of it."""
+    """An event loop with our exception handler, which records fatal errors and log output."""
 
     def __init__(self, loop, log_pipe):
         log_pipe.configure("json")
@@ -28,7 +28,7 @@ class Watched:
         self.loop.run_until_complete(asyncio.sleep(0))
 
     def lines(self):
-        """Level and event of each line."""
+        """Return the level and event of each log line."""
         return [(line["level"], line["event"]) for line in self._pipe.objects()]
 
 
@@ -39,13 +39,13 @@ def watched(request, log_pipe):
     loop.close()
 
 
-def test_a_bug_of_cmkms_ends_the_process(watched):
+def test_bug_in_cmkms_is_fatal(watched):
     watched.calls(with_length, None)
     assert [type(bug) for bug in watched.bugs] == [TypeError]
     assert watched.lines() == []
 
 
-def test_an_exception_in_a_task_is_a_bug(watched):
+def test_unhandled_exception_in_a_task_is_fatal(watched):
     async def begun():
         with_length(None)
 
@@ -56,7 +56,7 @@ def test_an_exception_in_a_task_is_a_bug(watched):
     assert [type(bug) for bug in watched.bugs] == [TypeError]
 
 
-def test_an_error_in_a_library_is_logged_with_its_stack(watched, log_pipe):
+def test_library_error_is_logged_with_its_traceback(watched, log_pipe):
     watched.calls(json.loads, "{")
     [line] = log_pipe.objects()
     assert (line["level"], line["event"]) == ("error", "an error in a library")
@@ -65,7 +65,7 @@ def test_an_error_in_a_library_is_logged_with_its_stack(watched, log_pipe):
     assert watched.bugs == []
 
 
-def test_an_error_in_the_http_server_does_not_end_the_process(watched):
+def test_http_server_error_is_not_fatal(watched):
     watched.calls(HttpServer.__init__, None, None)
     assert watched.bugs == []
     assert watched.lines() == [("error", "an error in a library")]

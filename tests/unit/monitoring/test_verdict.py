@@ -1,4 +1,4 @@
-"""The verdict for a chain in each situation. Status, probes and alerts all use it."""
+"""Evaluating a chain's health, on which the status, readiness probes and alerts are all based."""
 
 import pytest
 from msgspec import structs
@@ -66,7 +66,7 @@ SIGNED = [
 
 
 @pytest.mark.parametrize(("view", "spare", "prospects"), [row[1:] for row in SIGNED], ids=[row[0] for row in SIGNED])
-def test_it_can_sign(view, spare, prospects):
+def test_can_sign_with_expected_fault_tolerance(view, spare, prospects):
     verdict = judge(view)
     assert (verdict.can_sign, verdict.waiting_for, verdict.spare) == (True, "", spare)
     assert verdict.prospects.startswith(prospects)
@@ -113,14 +113,14 @@ NODES = [
 
 
 @pytest.mark.parametrize(("nodes", "can_sign", "alarm"), [row[1:] for row in NODES], ids=[row[0] for row in NODES])
-def test_a_node_that_accepts_no_replica_uses_another_signer(nodes, can_sign, alarm):
+def test_node_that_accepts_no_replica_is_assumed_to_use_another_signer(nodes, can_sign, alarm):
     health = evaluate(ChainView(parts, 2, nodes=nodes))
     assert (health.obstacle, health.alarm) == (None if can_sign else alarm, alarm)
     assert not judge(ChainView(parts, 2, nodes=nodes, first=Inactive())).alarm
 
 
-def test_a_replica_that_reaches_no_node_is_no_spare():
-    """A firewall that lets only one of them through is found before that one is lost."""
+def test_replica_that_reaches_no_node_adds_no_fault_tolerance():
+    """This exposes a firewall that admits only one replica before that replica fails."""
     away, gone = NodeSeen("c-1", "tcp://n", "away", 3), NodeSeen("c-1", "tcp://n", "away", 60)
     assert judge(ChainView(parts, 2, nodes={"a": (SERVED,), "b": (away,), "c": (away,)})).spare == 1
     verdict = judge(ChainView(parts, 2, nodes={"a": (SERVED,), "b": (gone, WAITED), "c": (gone,)}))
@@ -130,8 +130,8 @@ def test_a_replica_that_reaches_no_node_is_no_spare():
     assert both.parts[1].remedy == Remedy(("cmkms", "doctor"), "b")
 
 
-def test_disconnected_replicas_are_not_another_signer():
-    """Else each that is cut off would wake somebody, and each restart would report one for a moment."""
+def test_disconnected_replicas_are_not_mistaken_for_another_signer():
+    """Otherwise every partition would page someone, and every restart would briefly raise the alarm."""
     waited = dict.fromkeys("ab", (WAITED,))
     cut_off = evaluate(ChainView(BOTH_GONE, 2, is_able=False, nodes=waited))
     assert (cut_off.obstacle, cut_off.alarm) == (TOO_FEW, None)
@@ -160,7 +160,7 @@ def test_inactive_cluster_warns_while_the_old_signer_signs(signed, is_warned):
     assert (verdict.code, verdict.notice) == (Code.NOT_READY, str(OldSignerSigns()) if is_warned else "")
 
 
-def test_before_the_first_signature_the_first_height_is_shown():
+def test_starting_height_is_shown_before_the_first_signature():
     alone = ChainView((Participant("a"),), 1, passed=SEALED)
     assert judge(alone).prospects == "starting at height 45, with a as the only replica"
     assert judge(structs.replace(alone, passed=SIGNED_UP_TO)).prospects == "with a as the only replica"
@@ -178,40 +178,40 @@ ASKED = [
 
 
 @pytest.mark.parametrize(("passed", "height", "reason", "why"), ASKED)
-def test_the_reason_of_a_refusal_is_shown(passed, height, reason, why):
+def test_reason_for_refusal_is_shown(passed, height, reason, why):
     assert evaluate(ChainView(parts, 2, passed=passed, refused=Refused("c-1", height, reason))).obstacle == why
 
 
-def test_a_silent_node_without_other_signatures_hangs():
+def test_silent_node_without_new_on_chain_signatures_is_reported_as_hung():
     waited = dict.fromkeys("abc", (structs.replace(WAITED, seconds=300),))
     view = ChainView(parts, 2, passed=HRS(20, 0, Step.PRECOMMIT), nodes=waited)
     assert evaluate(view).alarm == HAS_ANOTHER
     assert judge(structs.replace(view, on_chain=20)).code == Code.NODE_HANGS
 
 
-def test_it_cannot_sign_if_requests_are_not_answered():
-    """Two nodes that disagree, and one guard away: each of the others may hold another vote."""
+def test_cannot_sign_if_requests_go_unanswered():
+    """With two disagreeing nodes and one guard offline, the remaining guards may hold different votes."""
     assert judge(ChainView((A, B, GONE), 2, in_vain=5.0)).can_sign
     health = evaluate(ChainView((A, B, GONE), 2, in_vain=15.2))
     assert health.obstacle == UnansweredWithoutReplica(15.2, (AtReplica("c", Offline()),))
 
 
-def test_an_unknown_signature_on_the_chain_is_of_another_signer():
-    """Above the guards it may be their own, from before a restore."""
+def test_unknown_on_chain_signature_indicates_another_signer():
+    """A signature above the watermark is not enough, because it may be our own from before a restore."""
     view = ChainView(parts, 2, passed=HRS(20, 0, Step.PRECOMMIT), on_chain=21)
     assert not judge(view).alarm
     verdict = judge(structs.replace(view, signed_elsewhere=21))
     assert (verdict.can_sign, verdict.code, verdict.is_danger) == (True, Code.ANOTHER_SIGNER, True)
 
 
-def test_a_node_that_votes_nil_is_reported():
-    """The signer signs that, as it must, and an empty record is first blamed on the signer."""
+def test_node_that_votes_nil_is_reported():
+    """The signer must sign nil votes, but operators tend to blame it for them."""
     verdict = judge(ChainView(parts, 2, nil_heights=NIL_HEIGHTS))
     assert (verdict.can_sign, verdict.code) == (True, Code.NODE_VOTES_NIL)
     assert not judge(ChainView(parts, 2, nil_heights=NIL_HEIGHTS - 1)).notice
 
 
 @pytest.mark.parametrize(("view", "why"), [row[1:] for row in UNSIGNED], ids=[row[0] for row in UNSIGNED])
-def test_it_cannot_sign(view, why):
+def test_cannot_sign_with_expected_reason(view, why):
     verdict = judge(view)
     assert (verdict.can_sign, verdict.code, verdict.waiting_for, verdict.spare) == (False, why.code, str(why), 0)

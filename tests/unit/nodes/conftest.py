@@ -1,4 +1,4 @@
-"""The product runs on uvloop, whose transports differ from asyncio's. So do these tests."""
+"""Fixtures for node connections. The tests run on uvloop, as in production, since its transports differ."""
 
 import pytest
 import uvloop
@@ -26,6 +26,6 @@ def listener():
 
 @pytest.fixture
 async def peer(seat, listener):
-    """A node's end of a connection after its handshake."""
+    """The node's end of a connection that has completed its handshake."""
     async with seat.dialling(listener.address):
         yield await listener.meet()

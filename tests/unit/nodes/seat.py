@@ -1,4 +1,4 @@
-"""Real links and a real signer, whose events are recorded."""
+"""Harness for node connections: real links and a real signer, with all events recorded."""
 
 import asyncio
 from contextlib import asynccontextmanager, suppress
@@ -19,9 +19,9 @@ IDENTITY_SEED = b"i" * 32
 
 
 class Seat(Bench):
-    """Everything a Link needs. `signs` and `changes` are the events in order, `bugs` the fatal errors.
+    """The environment of a `Link`. It records events in `signs` and `changes`, and fatal errors in `bugs`.
 
-    The quorum decides at once, unless a test makes it wait.
+    The quorum decides immediately unless a test makes it wait.
     """
 
     def __init__(self):
@@ -52,7 +52,7 @@ class Seat(Bench):
 
     @asynccontextmanager
     async def dialling(self, *addresses):
-        """Keep a link to each address for the length of the block; yields the first."""
+        """Run a link to each address for the duration of the block, and yield the first."""
         context = self.context
         links = [Link(address, context) for address in addresses]
         tasks = [asyncio.create_task(link.run()) for link in links]
@@ -68,7 +68,7 @@ class Seat(Bench):
                 await asyncio.gather(*tasks)
             await asyncio.sleep(0)
 
-    # -------------------------------------------------------------------------------------------------- events of links
+    # ------------------------------------------------------------------------------------------------------ link events
 
     def signed(self, event):
         self.signs.append(event)
@@ -89,12 +89,12 @@ class Seat(Bench):
         return [event.reason for event in self.changes if event.reason]
 
     async def trouble(self, kind):
-        """Wait for an event with this trouble."""
+        """Wait for a connection event with this kind of error, and return it."""
         await eventually(lambda: kind.value in self.troubles)
         return next(event for event in self.changes if event.reason == kind.value)
 
     async def sign_event(self):
-        """Wait until a sign request has ended."""
+        """Wait until a sign request has completed, and return its event."""
         await eventually(lambda: self.signs)
         return self.signs[0]
 

@@ -1,4 +1,4 @@
-"""Dialling: constant intervals, and a reason for every failure."""
+"""Dialing nodes: redial intervals without backoff, and a reported reason for every failure."""
 
 import asyncio
 import time
@@ -17,12 +17,12 @@ from tests.support.timeouts import eventually, within
 from tests.support.votes import CHAIN, KEY
 
 
-async def test_a_name_that_does_not_resolve_is_reported(seat):
+async def test_unresolvable_name_is_reported(seat):
     async with seat.dialling(ValidatorAddress(Scheme.TCP, "no-such-host.invalid", 26659)):
         assert "no-such-host.invalid" in (await seat.trouble(TroubleKind.UNRESOLVED)).detail
 
 
-async def test_a_node_is_found_immediately_after_a_hundred_failures(seat, monkeypatch):
+async def test_node_is_reached_promptly_after_a_hundred_failures(seat, monkeypatch):
     port = free_port()
     with monkeypatch.context() as patch:
         patch.setattr(reconnect, "REDIAL_SECONDS", (0.001, 0.002))
@@ -71,14 +71,14 @@ def test_redials_are_spread_over_the_shared_ticks_within_the_interval(now):
     assert all(abs(tick - round(tick)) < 1e-6 for tick in ticks)
 
 
-async def test_dials_are_never_closer_together_than_a_tenth_of_a_second(seat):
+async def test_dials_are_at_least_a_tenth_of_a_second_apart(seat):
     async with seat.dialling(ValidatorAddress(Scheme.TCP, "127.0.0.1", free_port())):
         await asyncio.sleep(1.0)
     assert 2 <= len(seat.troubles) <= 10
 
 
 @pytest.mark.parametrize("scheme", ["tcp", "unix"])
-async def test_a_node_that_restarts_is_served_again(seat, tmp_path, scheme):
+async def test_restarted_node_is_served_again(seat, tmp_path, scheme):
     node = SimulatedNode("tcp://127.0.0.1:0" if scheme == "tcp" else f"unix://{tmp_path}/node.sock", CHAIN)
     await node.start()
     async with seat.dialling(address_of(node.address)):
@@ -90,22 +90,22 @@ async def test_a_node_that_restarts_is_served_again(seat, tmp_path, scheme):
         await node.stop()
 
 
-async def test_a_dead_address_does_not_delay_another(seat):
+async def test_dead_address_does_not_delay_another(seat):
     dead = ValidatorAddress(Scheme.TCP, "127.0.0.1", free_port())
     async with SimulatedNode("tcp://127.0.0.1:0", CHAIN) as node, seat.dialling(dead, address_of(node.address)):
         assert await node.boot() == KEY.pub_key
 
 
 class TestStatus:
-    """The status of a link, for people."""
+    """The human-readable status of a link."""
 
-    async def test_while_dialling_status_names_the_problem(self, seat):
+    async def test_status_shows_the_error_while_dialing(self, seat):
         async with seat.dialling(ValidatorAddress(Scheme.TCP, "127.0.0.1", free_port())) as dialler:
             await seat.trouble(TroubleKind.REFUSED)
             await eventually(lambda: dialler.status().detail)
             assert dialler.status().state == "dialling"
 
-    async def test_a_node_of_another_chain_is_not_served_and_that_is_remembered_when_it_has_ended(self, seat):
+    async def test_wrong_chain_is_refused_and_still_reported_after_the_node_exits(self, seat):
         node = SimulatedNode("tcp://127.0.0.1:0", "other-9")
         await node.start()
         async with seat.dialling(address_of(node.address)) as dialler:

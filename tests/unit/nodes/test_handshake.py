@@ -1,4 +1,4 @@
-"""The handshake on tcp: no timeout in a backlog, a strict one afterwards, and an error for a wrong identity."""
+"""The SecretConnection handshake over TCP: timeouts, node ID verification and invalid input."""
 
 import hashlib
 
@@ -25,7 +25,7 @@ async def serve(peer):
     assert await peer.answer() == PingReply()
 
 
-async def test_a_handshake_that_stops_halfway_times_out(seat, listener, monkeypatch):
+async def test_stalled_handshake_times_out(seat, listener, monkeypatch):
     monkeypatch.setattr(connection, "HANDSHAKE_SECONDS", 0.2)
     async with seat.dialling(listener.address):
         peer = await listener.accept()
@@ -35,7 +35,7 @@ async def test_a_handshake_that_stops_halfway_times_out(seat, listener, monkeypa
         await serve(await listener.accept())
 
 
-async def test_a_node_with_the_expected_id_is_served(seat, listener):
+async def test_node_with_expected_id_is_served(seat, listener):
     peer_key = Ed25519PrivateKey.generate()
     async with seat.dialling(pinned(listener.address, node_id(peer_key))):
         peer = await listener.accept()
@@ -44,7 +44,7 @@ async def test_a_node_with_the_expected_id_is_served(seat, listener):
     assert seat.troubles == []
 
 
-async def test_a_node_with_another_id_gets_no_answer(seat, listener):
+async def test_node_with_wrong_id_is_disconnected(seat, listener):
     async with seat.dialling(pinned(listener.address, "ab" * 20)) as link:
         peer = await listener.accept()
         await peer.handshake_and_ask(PingRequest())
@@ -53,7 +53,7 @@ async def test_a_node_with_another_id_gets_no_answer(seat, listener):
         assert link.status().requests == 0
 
 
-async def test_the_signer_authenticates_itself(peer):
+async def test_signer_authenticates_with_its_identity_key(peer):
     assert peer.remote_key == Ed25519PrivateKey.from_private_bytes(b"i" * 32).public_key().public_bytes_raw()
 
 
@@ -62,7 +62,7 @@ async def test_the_signer_authenticates_itself(peer):
     [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"\x16\x03\x01" + bytes(60), b"\x22\x0a\x20" + bytes(32), b"\xff" * 40],
     ids=["http", "tls", "low order key", "noise"],
 )
-async def test_an_invalid_first_message_ends_only_its_connection(seat, listener, hello):
+async def test_invalid_first_message_closes_only_its_connection(seat, listener, hello):
     async with seat.dialling(listener.address):
         peer = await listener.accept()
         await peer.send(hello)
@@ -71,7 +71,7 @@ async def test_an_invalid_first_message_ends_only_its_connection(seat, listener,
         await serve(await listener.accept())
 
 
-async def test_a_node_that_hangs_up_during_the_handshake_is_dialled_again(seat, listener):
+async def test_node_that_disconnects_during_handshake_is_redialed(seat, listener):
     async with seat.dialling(listener.address):
         peer = await listener.accept()
         await peer.receive()

@@ -1,4 +1,4 @@
-"""How connections end, and that their pending request is withdrawn and logged."""
+"""Closing node connections: timeouts, and withdrawing and logging a pending request."""
 
 import asyncio
 from contextlib import suppress
@@ -30,7 +30,7 @@ async def ask_for_a_vote_that_waits(seat, peer):
 
 
 @pytest.mark.parametrize("reset", [False, True], ids=["in order", "by reset"])
-async def test_a_pending_request_is_withdrawn_when_the_node_hangs_up(seat, peer, *, reset):
+async def test_pending_request_is_withdrawn_when_node_disconnects(seat, peer, *, reset):
     await ask_for_a_vote_that_waits(seat, peer)
     peer.reset() if reset else peer.close()
     event = await seat.sign_event()
@@ -38,7 +38,7 @@ async def test_a_pending_request_is_withdrawn_when_the_node_hangs_up(seat, peer,
     assert seat.signer.signing == 0
 
 
-async def test_a_late_answer_is_dropped_and_the_retry_is_answered(seat, listener, peer):
+async def test_late_reply_is_dropped_and_the_retry_is_answered(seat, listener, peer):
     await ask_for_a_vote_that_waits(seat, peer)
     peer.close()
     second = await listener.meet()
@@ -49,11 +49,11 @@ async def test_a_late_answer_is_dropped_and_the_retry_is_answered(seat, listener
     await eventually(lambda: seat.quorum.pending)
     seat.quorum.decide()
     assert isinstance(await second.answer(), VoteReply)
-    await asyncio.sleep(0)  # The event follows the answer.
+    await asyncio.sleep(0)  # The event is emitted after the reply.
     assert [event.result for event in seat.signs] == ["gone", "signed"]
 
 
-async def test_a_silent_connection_is_closed(seat, monkeypatch):
+async def test_silent_connection_is_closed(seat, monkeypatch):
     monkeypatch.setattr(connection, "SILENCE_SECONDS", 0.3)
     with Listener() as listener:
         async with seat.dialling(listener.address):
@@ -64,7 +64,7 @@ async def test_a_silent_connection_is_closed(seat, monkeypatch):
             assert await peer.gone()
 
 
-async def test_a_peer_that_never_reads_is_disconnected(seat, listener):
+async def test_node_that_never_reads_is_disconnected(seat, listener):
     listener.take_little()
     async with seat.dialling(listener.address):
         peer = await listener.meet()
@@ -77,19 +77,19 @@ async def test_a_peer_that_never_reads_is_disconnected(seat, listener):
 
 
 @pytest.mark.parametrize("turns", range(6))
-async def test_cancelling_a_dial_at_any_moment_leaves_no_connection(seat, listener, turns):
+async def test_canceling_a_dial_at_any_point_leaks_no_connection(seat, listener, turns):
     async with seat.dialling(listener.address):
         for _ in range(turns):
             await asyncio.sleep(0)
     try:
         peer = await listener.accept(0.1)
     except TimeoutError:
-        return  # it had not got as far as to connect
+        return  # canceled before it connected
     await peer.gone()
 
 
-async def test_a_bug_while_a_connection_ends_ends_the_process(seat, listener, peer):
-    """The event loop would only log the error of a callback."""
+async def test_bug_while_closing_a_connection_is_fatal(seat, listener, peer):
+    """By default, the event loop would only log an error in a callback."""
     seat.signed = lambda _event: 1 // 0
     await ask_for_a_vote_that_waits(seat, peer)
     peer.close()

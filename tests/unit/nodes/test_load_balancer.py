@@ -1,4 +1,4 @@
-"""An RPC address with several nodes behind it counts as a sentry if any of them is one."""
+"""RPC endpoints behind a load balancer: an address counts as a sentry if any of its backends is one."""
 
 import threading
 from contextlib import ExitStack, contextmanager
@@ -21,12 +21,12 @@ NODES = {
     "b": {"node_id": "b1" * 20},
     "h": {"version": "0.37.1", "node_id": "4a" * 20},
 }
-"""The validator's own node, a sentry that saw the vote, a sentry that did not, and one that a vote query would hang."""
+"""The validator's own node, sentries that did and did not see the vote, and a node that hangs on a vote query."""
 
 
 @contextmanager
 def balancer(order):
-    """Serve round robin over the nodes with these letters. "-" is a node that is down."""
+    """Proxy round-robin to the nodes with these letters, where "-" is a node that is down."""
     turns, lock = cycle(order), threading.Lock()
     with ExitStack() as stack:
         urls = {letter: stack.enter_context(rpc(**NODES[letter])) for letter in set(order) - {"-"}}
@@ -49,7 +49,7 @@ def observe(order, polls, height=100):
 
 
 @pytest.mark.parametrize("order", ["os", "oos", "o" * (SAMPLES - 1) + "s", "o-", "ooo-"])
-def test_address_is_not_taken_for_the_own_node_if_a_sentry_is_or_may_be_behind_it(order):
+def test_address_is_not_treated_as_own_node_if_a_sentry_may_be_behind_it(order):
     with balancer(order) as url:
         witness = Witness(NodeRpc(url), "c-1", OURS)
         shown = [observed for _ in range(SAMPLES) for observed in witness.show(1)]

@@ -1,4 +1,4 @@
-"""Celestia's nodes need signatures over other data. The configuration allows them, and none can be a vote."""
+"""Raw byte signing for Celestia: it must be enabled in the configuration and can never produce a vote."""
 
 import json
 from contextlib import asynccontextmanager
@@ -81,9 +81,9 @@ async def test_raw_bytes_that_the_key_store_rejects_get_an_error_and_the_next_re
     assert [event.result for event in seat.raw] == ["refused", "signed"]
 
 
-async def test_they_are_signed_beside_votes_and_logged_by_their_id(seat, tmp_path):
+async def test_raw_bytes_are_signed_without_a_quorum_and_logged_by_id(seat, tmp_path):
     seat.raw_bytes_ids = CELESTIA
-    seat.quorum.at_once = False  # no guard answers: none is asked
+    seat.quorum.at_once = False  # raw bytes must not wait for the guards
     async with node_of(seat, tmp_path) as node:
         await node.send(message())
         answer = await node.answer_bytes()
@@ -103,11 +103,11 @@ async def test_they_are_signed_beside_votes_and_logged_by_their_id(seat, tmp_pat
         (message(unique_id=""), b"must have a unique ID"),
         (message(content=b""), b"the raw bytes are empty"),
         (message(content=bytes(MAX_RAW_BYTES + 1)), b"but the limit is"),
-        # CometBFT 1.x requests a signature over bare bytes in the same field: that could be its precommit.
+        # CometBFT 1.x uses the same field to request a signature over bare bytes, which could be a precommit.
         (delimited(b"\x4a" + delimited(b"\x0a" + delimited(PRECOMMIT))), b"not valid protobuf"),
     ],
 )
-async def test_other_requests_are_refused_with_a_reason_and_the_connection_stays(seat, tmp_path, request_, why):
+async def test_invalid_requests_are_refused_with_a_reason_and_connection_stays_open(seat, tmp_path, request_, why):
     seat.raw_bytes_ids = CELESTIA
     async with node_of(seat, tmp_path) as node:
         await node.send(request_)

@@ -1,4 +1,4 @@
-"""A node gets one answer of the right kind to every request, in order, and the connection stays."""
+"""Request handling on a node connection: each request gets one reply of the right type, in order."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -51,7 +51,7 @@ async def served(seat, where, oracle=None):
     await node.stop()
 
 
-async def test_a_chain_is_signed_without_a_conflict(seat, where):
+async def test_chain_is_signed_without_violations(seat, where):
     oracle = Oracle([CHAIN])
     async with served(seat, where, oracle) as node:
         steps = [step async for step in run_chain(node, ChainPlan(first_height=10, heights=8, late_round_every=3))]
@@ -60,7 +60,7 @@ async def test_a_chain_is_signed_without_a_conflict(seat, where):
     assert node.endpoint.accepted == 1
 
 
-async def test_each_signature_has_a_complete_event(seat):
+async def test_each_signature_emits_a_complete_event(seat):
     async with served(seat, "tcp://127.0.0.1:0") as node:
         await node.sign_proposal(Proposal(10, 0, block_id=block_id(10, 0), time=NOW))
         await node.sign_vote(vote())
@@ -77,7 +77,7 @@ async def test_each_signature_has_a_complete_event(seat):
     assert all(0 < event.seconds < 5 for event in seat.signs)
 
 
-async def test_the_public_key_of_another_chain_is_an_error_and_the_connection_stays(seat):
+async def test_public_key_request_for_wrong_chain_fails_and_connection_stays_open(seat):
     async with served(seat, "tcp://127.0.0.1:0") as node:
         with pytest.raises(RemoteSignerError) as refusal:
             await node.pub_key("other-1")
@@ -86,7 +86,7 @@ async def test_the_public_key_of_another_chain_is_an_error_and_the_connection_st
         assert node.endpoint.accepted == 1
 
 
-async def test_a_conflict_is_an_error_with_a_reason_and_the_connection_stays(seat, where):
+async def test_conflict_fails_with_a_reason_and_connection_stays_open(seat, where):
     async with served(seat, where) as node:
         await node.sign_vote(vote())
         with pytest.raises(RemoteSignerError, match="conflicting data"):
@@ -109,7 +109,7 @@ BAD_REQUESTS = [
 
 
 @pytest.mark.parametrize(("request_", "kind"), BAD_REQUESTS)
-async def test_an_invalid_request_gets_an_error_of_its_kind(peer, request_, kind):
+async def test_invalid_request_gets_error_of_matching_type(peer, request_, kind):
     await peer.ask(request_)
     reply = await peer.answer()
     assert isinstance(reply, ErrorReply)
@@ -119,7 +119,7 @@ async def test_an_invalid_request_gets_an_error_of_its_kind(peer, request_, kind
     assert await peer.answer() == PingReply()
 
 
-async def test_an_undecodable_request_is_logged_and_the_connection_stays(seat, peer):
+async def test_undecodable_request_is_logged_and_connection_stays_open(seat, peer):
     await peer.ask(BAD_REQUESTS[0][0])
     await peer.answer()
     (event,) = [event for event in seat.changes if event.reason]
@@ -127,20 +127,20 @@ async def test_an_undecodable_request_is_logged_and_the_connection_stays(seat, p
 
 
 @pytest.mark.parametrize("message", [b"", b"\x12\x00", bytes([7 << 3 | 1]) + bytes(8)])
-async def test_a_message_without_a_possible_answer_ends_only_its_connection(seat, listener, peer, message):
+async def test_unanswerable_message_closes_only_its_connection(seat, listener, peer, message):
     await peer.write(delimited(message))
     assert await peer.gone()
     await seat.trouble(TroubleKind.PROTOCOL)
     await (await listener.meet()).ask(PingRequest())
 
 
-async def test_a_message_that_is_too_long_ends_the_connection_before_it_is_read(seat, peer):
+async def test_oversized_message_closes_connection_before_it_is_read(seat, peer):
     await peer.write(b"\xff\xff\xff\xff\x07")
     await seat.trouble(TroubleKind.PROTOCOL)
     assert await peer.gone()
 
 
-async def test_every_answer_is_shorter_than_300_bytes(peer):
+async def test_every_reply_is_shorter_than_300_bytes(peer):
     last = 2**63 - 1
     requests = [
         PubKeyRequest(CHAIN),
@@ -156,14 +156,14 @@ async def test_every_answer_is_shorter_than_300_bytes(peer):
 
 
 class TestPipelined:
-    """A node sends one request at a time. A peer that sends more gets its answers in order, within bounds."""
+    """A real node sends one request at a time. Pipelined requests are answered in order, up to a limit."""
 
-    async def test_requests_in_one_piece_are_answered_in_order(self, peer):
+    async def test_requests_in_one_write_are_answered_in_order(self, peer):
         await peer.ask(PingRequest(), PubKeyRequest(CHAIN), SignVoteRequest(CHAIN, vote()), PingRequest())
         kinds = [type(await peer.answer()) for _ in range(4)]
         assert kinds == [PingReply, PubKeyReply, VoteReply, PingReply]
 
-    async def test_requests_after_a_waiting_one_are_answered_later(self, seat, peer):
+    async def test_requests_queue_behind_a_pending_one(self, seat, peer):
         seat.quorum.at_once = False
         await peer.ask(SignVoteRequest(CHAIN, vote()), PingRequest(), SignVoteRequest(CHAIN, vote(height=11)))
         assert not await peer.has_answer(0.2)
@@ -176,8 +176,8 @@ class TestPipelined:
         assert isinstance(last, VoteReply)
         assert last.vote.height == 11
 
-    async def test_a_relays_observations_arrive_while_a_vote_waits(self, seat, peer):
-        """The vote may wait for this information."""
+    async def test_relay_observations_are_processed_while_a_vote_is_pending(self, seat, peer):
+        """The vote may be waiting for this very observation."""
         observed = ChainObservation(CHAIN, 10, 9, is_own=True)
         seat.quorum.at_once = False
         await peer.ask(SignVoteRequest(CHAIN, vote()))
@@ -185,7 +185,7 @@ class TestPipelined:
         await eventually(lambda: seat.chain_states == [observed])
         assert not await peer.has_answer(0.1)
 
-    async def test_too_many_requests_end_the_connection(self, seat, peer):
+    async def test_too_many_queued_requests_close_the_connection(self, seat, peer):
         seat.quorum.at_once = False
         await peer.ask(SignVoteRequest(CHAIN, vote()))
         await eventually(lambda: seat.signer.signing == 1)

@@ -1,4 +1,4 @@
-"""Reading a validator's standing from responses in the form of CometBFT 0.38 and the Cosmos SDK."""
+"""Reading a validator's on-chain state (signatures, missed blocks, jailing) from CometBFT and Cosmos SDK RPCs."""
 
 import time
 
@@ -78,7 +78,7 @@ def test_chain_without_slashing_has_no_record():
         ((200, {"response": {"value": "/////w=="}}), "unexpected format"),
     ],
 )
-def test_blocks_are_reported_although_the_application_cannot_be_queried(abci, reason):
+def test_blocks_are_reported_even_if_the_application_cannot_be_queried(abci, reason):
     report = read(signed=(99,), abci=abci)
     assert (report.trouble, report.signed, report.has_record) == ("", 99, False)
     assert reason in report.incomplete

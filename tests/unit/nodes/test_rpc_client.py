@@ -1,4 +1,4 @@
-"""The RPC client against endpoints that are slow, huge, rate-limited, misconfigured or of another dialect."""
+"""The RPC client against slow, oversized, rate-limited, misconfigured and nonstandard endpoints."""
 
 import json
 import re
@@ -56,7 +56,7 @@ def raw(chunks, requests=None, pause=0.0):
 
 @contextmanager
 def scripted(*responses, times=None):
-    """Yield a URL that gives these responses in turn. Its path is unique, because clients of a URL share a pause."""
+    """Yield a URL that returns these responses in turn. Its path is unique because backoff is shared per URL."""
     remaining = iter(responses)
 
     def answer(*_):
@@ -143,14 +143,14 @@ def test_response_with_too_many_objects_is_not_decoded():
     st.integers(1, 40),
     st.sampled_from([None, 2]),
 )
-def test_only_transactions_are_dropped_however_the_stream_is_cut(blocks, size, indent):
+def test_only_transactions_are_dropped_regardless_of_chunk_boundaries(blocks, size, indent):
     text = json.dumps([{"memo": memo, "txs": txs, "votes": [memo]} for txs, memo in blocks], indent=indent).encode()
     kept = b"".join(without_transactions(text[start : start + size] for start in range(0, len(text), size)))
     assert json.loads(kept) == [{"memo": memo, "txs": [], "votes": [memo]} for _, memo in blocks]
 
 
 @pytest.mark.parametrize("status", [429, 503])
-def test_call_is_repeated_after_the_pause_that_the_endpoint_asks_for(status):
+def test_call_is_retried_after_retry_after_delay(status):
     times = []
     with scripted((status, b"", ("Retry-After", "1")), GOOD, times=times) as url:
         assert NodeRpc(url, patience=30).status().sync_info.latest_block_height == 7
@@ -167,7 +167,7 @@ def test_backoff_doubles_without_a_usable_retry_after():
 @pytest.mark.parametrize(
     "retry_after", ["86400", formatdate(time.time() + 86400, usegmt=True)], ids=["seconds", "date"]
 )
-def test_no_client_sends_a_request_during_a_long_pause(retry_after):
+def test_no_client_sends_a_request_during_a_long_backoff(retry_after):
     times = []
     with scripted((429, b"", ("Retry-After", retry_after)), GOOD, times=times) as url:
         messages = {failure(url), failure(url)}
@@ -234,7 +234,7 @@ def test_untrusted_certificate_is_accepted_after_following_the_remedy(tmp_path, 
         assert NodeRpc(url).status().node_info.network == "c-1"
 
 
-def test_tls_at_a_plain_port_is_explained():
+def test_tls_to_a_plaintext_port_is_explained():
     with raw([b"HTTP/1.1 400 Bad Request\r\n\r\n"]) as url:
         assert "does not speak TLS" in failure(url.replace("http", "https"))
 

@@ -1,4 +1,4 @@
-"""A node asks for its key after each block, while the chain replaces the validator's key."""
+"""Choosing which public key to give a node during key rotation. A node requests the key after every block."""
 
 import json
 from functools import partial
@@ -15,12 +15,12 @@ from tests.unit.nodes.seat import vote
 
 NEW = Ed25519Key(b"n" * 32)
 CHANGED = 12
-"""The height from which the chain has the new key among its validators."""
+"""The first height at which the new key is in the validator set."""
 
 
 @pytest.fixture
 def keys(seat):
-    """Both keys, with the same signer: only the answers about the key count here."""
+    """Return a function that installs both keys. They share a signer, since only public key replies matter."""
     seat.keys = keys = seat.context.keys
     (signing,) = keys.all
 
@@ -32,7 +32,7 @@ def keys(seat):
 
 
 def rpc(newest, validators=lambda height: [NEW if height >= CHANGED else KEY]):
-    """Return the RPC of a node with this newest block."""
+    """Serve the RPC of a node whose latest block is `newest`."""
 
     def answer(_method, path, _data):
         height = int(path.partition("&height=")[2] or newest + 1)
@@ -45,7 +45,7 @@ def rpc(newest, validators=lambda height: [NEW if height >= CHANGED else KEY]):
 
 
 async def public_key(peer):
-    """The key that the node gets now."""
+    """Request the public key and return the key that the signer offers."""
     await peer.ask(PubKeyRequest(CHAIN))
     reply = await peer.answer()
     assert isinstance(reply, PubKeyReply)
@@ -57,14 +57,14 @@ async def votes(peer, height):
     await peer.answer()
 
 
-async def test_the_key_is_the_one_of_the_validator_set_at_that_height(keys, peer):
+async def test_key_follows_the_validator_set_at_that_height(keys, peer):
     with rpc(CHANGED) as url:
         keys(url)
         await votes(peer, CHANGED - 2)
         assert [await public_key(peer) for _ in range(2)] == [KEY, NEW]
 
 
-async def test_without_an_rpc_a_node_that_does_not_vote_gets_the_other_key(keys, peer):
+async def test_node_that_stops_voting_gets_the_other_key_without_an_rpc(keys, peer):
     keys()
     assert [await public_key(peer) for _ in range(3)] == [KEY] * 3, "a node that starts asks several times"
     await votes(peer, 10)
@@ -91,7 +91,7 @@ async def test_replaced_key_is_not_offered_whatever_the_rpc_shows(keys, peer):
         assert {await public_key(peer) for _ in range(10)} == {NEW}
 
 
-async def test_node_that_has_never_voted_escapes_a_wrong_rpc(keys, peer):
+async def test_node_that_has_never_voted_recovers_from_a_wrong_rpc(keys, peer):
     with rpc(CHANGED, lambda _height: [KEY]) as wrong:
         keys(wrong)
         assert NEW in [await public_key(peer) for _ in range(7)]
@@ -104,7 +104,7 @@ async def test_key_of_another_validator_is_not_chosen_for_being_in_the_set(keys,
         assert await public_key(peer) is KEY
 
 
-async def test_each_change_of_the_key_is_logged_once(keys, peer, seat):
+async def test_each_key_change_is_logged_once(keys, peer, seat):
     with rpc(CHANGED + 1) as url:
         keys(url)
         for height in range(CHANGED - 3, CHANGED + 1):

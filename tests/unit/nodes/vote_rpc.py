@@ -1,4 +1,4 @@
-"""A stand-in for the RPC of a node that shows the votes of the current height."""
+"""A fake node RPC that reports the votes of the current height."""
 
 import json
 import time
@@ -42,7 +42,7 @@ def rpc(
     node_id="5e" * 20,
     rewrite=lambda body: body,
 ):
-    """The RPC of a node with a new block every second."""
+    """Yield the URL of a fake node that has produced a block every second."""
 
     def commit(height):
         made = rfc3339(time.time() - (newest - height))

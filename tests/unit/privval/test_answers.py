@@ -1,4 +1,4 @@
-"""Answers: bytes that nodes of all versions can read, and short ones."""
+"""Encoding privval responses: compatible with every node version, and bounded in size."""
 
 import pytest
 
@@ -24,7 +24,7 @@ LONGEST_TIME = Timestamp(-62_135_596_799, 999_999_999)
 
 
 def read_error(kind, answer):
-    """The error in an answer of this kind."""
+    """Decode a response of the given kind and return its error."""
     message = pb.Message.FromString(answer)
     assert message.WhichOneof("sum") == RESPONSES[kind]
     response = getattr(message, RESPONSES[kind])
@@ -51,14 +51,14 @@ def respond(vote, signature=b"", extension_signature=b"", validator=bytes(20), i
     return encode_signed_vote_response(request, vote, signature, extension_signature)
 
 
-def test_a_signed_vote_equals_gos_including_the_validators_address_and_index():
+def test_signed_vote_matches_go_including_validator_address_and_index():
     gos = pb.Message.FromString(MESSAGES["vote_response"]).signed_vote_response.vote
     vote = Vote(SignedMsgType.PREVOTE, 3, 2, BLOCK, TIME)
 
     assert respond(vote, validator=gos.validator_address, index=gos.validator_index) == MESSAGES["vote_response"]
 
 
-def test_a_signed_vote_has_both_signatures():
+def test_signed_vote_has_both_signatures():
     vote = Vote(SignedMsgType.PRECOMMIT, 3, 2, BLOCK, TIME)
 
     message = pb.Message.FromString(respond(vote, b"s" * 64, b"e" * 64))
@@ -68,13 +68,13 @@ def test_a_signed_vote_has_both_signatures():
     assert not message.signed_vote_response.HasField("error")
 
 
-def test_the_longest_vote_stays_below_300_bytes_because_its_extension_is_left_out():
+def test_longest_vote_stays_below_300_bytes_because_extension_is_omitted():
     vote = Vote(SignedMsgType.PRECOMMIT, 2**63 - 1, 2**31 - 1, BLOCK, LONGEST_TIME, extension=b"x" * 1024 * 1024)
 
     assert len(respond(vote, b"s" * 64, b"e" * 64)) < MAX_ANSWER_BYTES
 
 
-def test_a_signed_proposal_has_the_requested_fields_and_a_signature():
+def test_signed_proposal_has_the_requested_fields_and_a_signature():
     answer = encode_signed_proposal_response(Proposal(3, 2, -1, BLOCK, TIME), b"s" * 64)
 
     proposal = pb.Message.FromString(answer).signed_proposal_response.proposal
@@ -87,20 +87,20 @@ def test_a_signed_proposal_has_the_requested_fields_and_a_signature():
 @pytest.mark.parametrize(
     ("kind", "vector"), [(RequestKind.PUB_KEY, "pub_key_error"), (RequestKind.SIGN_VOTE, "vote_error")]
 )
-def test_an_error_equals_gos(kind, vector):
+def test_error_matches_go(kind, vector):
     ours = read_error(kind, encode_error_response(kind, 1, "it's a error"))
 
     assert ours == read_error(kind, MESSAGES[vector])
 
 
 @pytest.mark.parametrize("kind", RESPONSES)
-def test_an_error_without_code_and_text_is_encoded_as_an_error(kind):
+def test_error_without_code_or_text_is_still_an_error(kind):
     assert read_error(kind, encode_error_response(kind, 0, "")).description == ""
 
 
 @pytest.mark.parametrize("kind", RESPONSES)
 @pytest.mark.parametrize("letter", ["x", "é", "€", "𝄞"], ids=["1 byte", "2 bytes", "3 bytes", "4 bytes"])
-def test_a_long_error_is_cut_between_two_characters(kind, letter):
+def test_long_error_is_truncated_at_a_character_boundary(kind, letter):
     answer = encode_error_response(kind, 2**31 - 1, "a" + letter * 1000)
 
     assert len(answer) < MAX_ANSWER_BYTES

@@ -1,4 +1,4 @@
-"""`make lint` compares the generated code with proto/."""
+"""Check that the locked protobuf runtime supports the generated code, which `make lint` compares with proto/."""
 
 import re
 from pathlib import Path
@@ -10,7 +10,7 @@ def version(text):
     return tuple(int(part) for part in text.split("."))
 
 
-def test_the_locked_protobuf_accepts_the_generated_code():
+def test_locked_protobuf_supports_the_generated_code():
     generated = (REPOSITORY / "cmkms/privval/pb/privval_pb2.py").read_text()
     lock = (REPOSITORY / "requirements/runtime.txt").read_text()
     made_by = re.search(r"Protobuf Python Version: ([\d.]+)", generated)

@@ -1,4 +1,4 @@
-"""Valid requests of nodes, and errors for everything else."""
+"""Decoding privval requests: valid requests from every node version, and errors for invalid ones."""
 
 import pytest
 
@@ -12,14 +12,14 @@ from tests.support.privval_vectors import BLOCK, MESSAGES, TIME
 
 
 def vote_request(change=lambda _: None):
-    """A valid request for a precommit at 3/2, changed by `change`."""
+    """Return a valid precommit request at 3/2, modified by `change`."""
     message = pb.Message.FromString(MESSAGES["vote_request"])
     change(message.sign_vote_request.vote)
     return message.SerializeToString()
 
 
 def proposal_request(change=lambda _: None):
-    """A valid request for a proposal at 3/2, changed by `change`."""
+    """Return a valid proposal request at 3/2, modified by `change`."""
     message = pb.Message.FromString(MESSAGES["proposal_request"])
     change(message.sign_proposal_request.proposal)
     return message.SerializeToString()
@@ -32,14 +32,14 @@ def refusal(message):
 
 
 def nested(field, body):
-    """A field of less than 128 bytes."""
+    """Encode a length-delimited field of less than 128 bytes."""
     return bytes([field << 3 | 2, len(body)]) + body
 
 
 # ------------------------------------------------------------------------------------------------------- valid requests
 
 
-def test_a_vote_request_of_v038_is_decoded():
+def test_v038_vote_request_is_decoded():
     assert decode_request(MESSAGES["vote_request"]) == SignVoteRequest(
         chain_id="",
         vote=Vote(SignedMsgType.PRECOMMIT, 3, 2, BLOCK, TIME, b"extension"),
@@ -64,7 +64,7 @@ def test_v1_can_skip_the_extension_signature():
     assert request.skip_extension_signing
 
 
-def test_gos_nil_vote_is_nil():
+def test_go_encoding_of_nil_vote_is_decoded_as_nil():
     def change(vote):
         vote.block_id.CopyFrom(types_pb2.BlockID(part_set_header=types_pb2.PartSetHeader()))
         vote.ClearField("extension")
@@ -72,12 +72,12 @@ def test_gos_nil_vote_is_nil():
     assert decode_request(vote_request(change)).vote.block_id.is_nil
 
 
-def test_an_absent_timestamp_is_gos_zero_time():
+def test_absent_timestamp_is_go_zero_time():
     assert decode_request(vote_request(lambda vote: vote.ClearField("timestamp"))).vote.timestamp == GO_ZERO_TIME
     assert decode_request(proposal_request(lambda p: p.ClearField("timestamp"))).proposal.timestamp == GO_ZERO_TIME
 
 
-def test_an_empty_timestamp_is_1970():
+def test_empty_timestamp_is_unix_epoch():
     def change(message):
         message.timestamp.Clear()
         message.timestamp.SetInParent()
@@ -99,24 +99,24 @@ def test_timestamps_of_the_years_1_to_9999_are_decoded(timestamp):
     assert decode_request(proposal_request(change)).proposal.timestamp == timestamp
 
 
-def test_an_extension_of_one_mebibyte_is_decoded():
+def test_one_mebibyte_extension_is_decoded():
     message = vote_request(lambda vote: setattr(vote, "extension", bytes(1024 * 1024)))
 
     assert len(message) < MAX_REQUEST_BYTES
     assert len(decode_request(message).vote.extension) == 1024 * 1024
 
 
-# ------------------------------------------------------------------------------------------------- errors of their kind
+# ----------------------------------------------------------------------------------------------------- invalid requests
 
 
 @pytest.mark.parametrize("height", [0, -1, -(2**63)])
-def test_a_height_below_1_is_refused(height):
+def test_height_below_1_is_rejected(height):
     assert refusal(vote_request(lambda vote: setattr(vote, "height", height))).kind is RequestKind.SIGN_VOTE
     assert refusal(proposal_request(lambda p: setattr(p, "height", height))).kind is RequestKind.SIGN_PROPOSAL
 
 
 @pytest.mark.parametrize("length", [1, 20, 31, 33, 64])
-def test_a_hash_of_another_length_is_refused(length):
+def test_hash_of_wrong_length_is_rejected(length):
     def change_block(message):
         message.block_id.hash = bytes(length)
 
@@ -134,7 +134,7 @@ def test_a_hash_of_another_length_is_refused(length):
     [(-62_135_596_801, 0), (253_402_300_800, 0), (2**63 - 1, 0), (0, -1), (0, 1_000_000_000)],
     ids=["year 0", "year 10000", "the end of time", "negative nanoseconds", "a whole second of nanoseconds"],
 )
-def test_a_time_that_go_refuses_is_refused(seconds, nanos):
+def test_timestamp_that_go_rejects_is_rejected(seconds, nanos):
     def change(message):
         message.timestamp.seconds, message.timestamp.nanos = seconds, nanos
 
@@ -142,7 +142,7 @@ def test_a_time_that_go_refuses_is_refused(seconds, nanos):
     assert refusal(proposal_request(change)).kind is RequestKind.SIGN_PROPOSAL
 
 
-def test_an_extension_on_a_nil_precommit_is_refused():
+def test_extension_on_nil_precommit_is_rejected():
     error = refusal(vote_request(lambda vote: vote.ClearField("block_id")))
 
     assert error.kind is RequestKind.SIGN_VOTE
@@ -162,19 +162,19 @@ def test_an_extension_on_a_nil_precommit_is_refused():
         "half a length",
     ],
 )
-def test_an_invalid_request_gets_an_error_of_its_kind(kind, rest):
+def test_malformed_request_gets_error_of_matching_type(kind, rest):
     assert refusal(bytes([kind << 3 | 2]) + rest).kind is kind
 
 
-# ------------------------------------------------------------------------------------------------------------ no answer
+# ------------------------------------------------------------------------------------------------ unanswerable messages
 
 
 @pytest.mark.parametrize("field", [2, 4, 6, 8, 10])
-def test_another_message_cannot_be_answered(field):
+def test_non_request_message_cannot_be_answered(field):
     assert refusal(nested(field, b"")).kind is None
 
 
-def test_a_nodes_p2p_port_is_recognised():
+def test_p2p_port_is_recognized():
     node_info = nested(1, b"") + nested(2, b"0a" * 20) + nested(3, b"tcp://0.0.0.0:26656") + nested(7, b"moniker")
 
     assert "priv_validator_laddr" in refusal(node_info).reason

@@ -1,4 +1,4 @@
-"""SecretConnection: Go's own handshake, and all errors of a peer."""
+"""SecretConnection: conformance with the Go implementation's vectors, and invalid handshakes and frames."""
 
 from hashlib import sha256
 
@@ -26,7 +26,7 @@ NODE_PUBLIC_KEY = NODE_KEY.public_key().public_bytes_raw()
 
 
 def shake_hands():
-    """Return both sides of a finished handshake."""
+    """Return both sides of a completed handshake."""
     ours, theirs = SecretConnection(SIGNER_SEED), SecretConnection(NODE_SEED)
     our_start, their_start = ours.start(), theirs.start()
     assert ours.receive(their_start) == theirs.receive(our_start) == b""
@@ -36,13 +36,13 @@ def shake_hands():
 
 
 class HalfwayNode:
-    """A node after the exchange of ephemeral keys, which sends any proof."""
+    """A node that has exchanged ephemeral keys and can send an arbitrary authentication message."""
 
     def __init__(self):
         self.victim = SecretConnection(SIGNER_SEED, ephemeral_seed=HANDSHAKE["ephemeral_seed_a"])
         self.victim.start()
         self.victim.receive(b"\x22\x0a\x20" + HANDSHAKE["ephemeral_b"])
-        # The vectors name A's keys: this node sends what A receives.
+        # The vectors name the keys from A's side, so this node sends with A's receive key.
         self.sealer = FrameSealer(HANDSHAKE["receive_a"])
 
     def prove(self, proof):
@@ -50,24 +50,24 @@ class HalfwayNode:
 
 
 def proof(public_key=None, signature=None):
-    """Return the proof of the node's key over the vectors' challenge, with some parts replaced."""
+    """Return the node's authentication message for the vectors' challenge, with optional substitutions."""
     return conn_pb2.AuthSigMessage(
         pub_key=types_pb2.PublicKey(ed25519=NODE_PUBLIC_KEY) if public_key is None else public_key,
         sig=NODE_KEY.sign(HANDSHAKE["challenge"]) if signature is None else signature,
     ).SerializeToString()
 
 
-# ------------------------------------------------------------------------------------------------------ Go's vectors
+# --------------------------------------------------------------------------------------------------------- Go's vectors
 
 
 @pytest.mark.parametrize("line", HKDF, ids=["least", "not least"])
-def test_keys_are_derived_as_go_derives_them(line):
+def test_key_derivation_matches_go(line):
     keys = derive_session_keys(bytes.fromhex(line["shared_secret"]), local_is_least=bool(line["local_is_least"]))
 
     assert [key.hex() for key in keys] == [line["receive"], line["send"]]
 
 
-def test_the_first_bytes_and_the_proof_are_identical_to_gos():
+def test_first_bytes_and_proof_match_go():
     connection = SecretConnection(HANDSHAKE["identity_seed_a"], ephemeral_seed=HANDSHAKE["ephemeral_seed_a"])
     assert connection.start() == bytes.fromhex("220a20") + HANDSHAKE["ephemeral_a"]
     connection.receive(bytes.fromhex("220a20") + HANDSHAKE["ephemeral_b"])
@@ -80,7 +80,7 @@ def test_the_first_bytes_and_the_proof_are_identical_to_gos():
     assert sha256(frame).digest() == HANDSHAKE["proof_frame_a_sha256"]
 
 
-# -------------------------------------------------------------------------------------------------------- handshake
+# ------------------------------------------------------------------------------------------------------------ handshake
 
 
 def test_data_in_the_same_frame_as_the_proof_is_received():
@@ -102,7 +102,7 @@ def test_data_in_the_same_frame_as_the_proof_is_received():
     ],
     ids=["http", "31 bytes", "33 bytes", "another field", "a plain node's ping", "garbage"],
 )
-def test_another_first_message_is_refused(opening):
+def test_invalid_first_message_is_rejected(opening):
     connection = SecretConnection(SIGNER_SEED)
     connection.start()
 
@@ -122,7 +122,7 @@ LOW_ORDER_POINTS = [
 
 
 @pytest.mark.parametrize("point", LOW_ORDER_POINTS)
-def test_an_ephemeral_key_of_low_order_is_refused(point):
+def test_low_order_ephemeral_key_is_rejected(point):
     connection = SecretConnection(SIGNER_SEED)
     connection.start()
 
@@ -130,7 +130,7 @@ def test_an_ephemeral_key_of_low_order_is_refused(point):
         connection.receive(bytes.fromhex("220a20" + point))
 
 
-def test_our_own_ephemeral_key_is_refused():
+def test_reflected_ephemeral_key_is_rejected():
     connection = SecretConnection(SIGNER_SEED)
 
     with pytest.raises(HandshakeError, match="our own"):
@@ -152,7 +152,7 @@ def test_our_own_ephemeral_key_is_refused():
         pytest.param(b"", id="nothing"),
     ],
 )
-def test_an_invalid_proof_is_refused(wrong):
+def test_invalid_proof_is_rejected(wrong):
     node = HalfwayNode()
 
     with pytest.raises(HandshakeError, match="identity"):
@@ -160,22 +160,22 @@ def test_an_invalid_proof_is_refused(wrong):
     assert node.victim.remote_public_key is None
 
 
-# ----------------------------------------------------------------------------------------------------------- frames
+# --------------------------------------------------------------------------------------------------------------- frames
 
 
 def hand_sealed(plaintext, frame=0):
-    """A frame with a content of our choice."""
+    """Encrypt arbitrary plaintext as a frame."""
     return ChaCha20Poly1305(KEY).encrypt(bytes(4) + frame.to_bytes(8, "little"), plaintext, None)
 
 
 @pytest.mark.parametrize("announced", [DATA_BYTES + 1, 0xFFFF_FFFF])
-def test_a_frame_that_announces_more_than_fits_is_refused(announced):
+def test_frame_with_oversized_length_is_rejected(announced):
     with pytest.raises(CipherError, match=str(announced)):
         FrameOpener(KEY).open(hand_sealed(announced.to_bytes(4, "little") + bytes(1024)))
 
 
 @pytest.mark.parametrize("position", [0, 3, 500, 1027, 1028, 1043])
-def test_an_altered_frame_is_refused(position):
+def test_tampered_frame_is_rejected(position):
     sealed = bytearray(FrameSealer(KEY).seal(b"abc"))
     sealed[position] ^= 0x80
 
@@ -183,7 +183,7 @@ def test_an_altered_frame_is_refused(position):
         FrameOpener(KEY).open(bytes(sealed))
 
 
-def test_frames_may_arrive_in_pieces_and_together():
+def test_frames_may_be_split_or_coalesced():
     ours, theirs = shake_hands()
     wire = theirs.seal(b"a") + theirs.seal(b"b" * 2000) + theirs.seal(b"c")
 
@@ -192,7 +192,7 @@ def test_frames_may_arrive_in_pieces_and_together():
     assert ours.receive(wire[3000:]) == b"b" * 976 + b"c"
 
 
-def test_a_direction_ends_before_its_nonce_repeats():
+def test_connection_fails_before_a_nonce_repeats():
     sealer = FrameSealer(KEY, frames_so_far=MAX_FRAMES - 1)
     opener = FrameOpener(KEY, frames_so_far=MAX_FRAMES - 1)
     assert opener.open(sealer.seal(b"the last")) == b"the last"

@@ -1,4 +1,4 @@
-"""Sign-bytes: CometBFT's own vectors, and what the strict reader refuses."""
+"""Sign-bytes: encoding against CometBFT's vectors, and the strict parser's rejection of non-canonical input."""
 
 from hashlib import sha256
 
@@ -42,23 +42,23 @@ VOTES = {
 
 
 def delimited(body):
-    """Sign-bytes out of a hand-made body in hex, of less than 128 bytes."""
+    """Prefix a hex-encoded body of less than 128 bytes with its length."""
     raw = bytes.fromhex(body)
     return bytes([len(raw)]) + raw
 
 
 @pytest.mark.parametrize("name", VOTES)
-def test_a_vote_has_gos_sign_bytes(name):
+def test_vote_sign_bytes_match_go(name):
     chain_id, vote = VOTES[name]
 
     assert vote_sign_bytes(chain_id, vote) == SIGN_BYTES[name]
 
 
-def test_a_proposal_without_proof_of_lock_has_gos_sign_bytes():
+def test_proposal_without_proof_of_lock_matches_go():
     assert proposal_sign_bytes(CHAIN_ID, PROPOSAL) == SIGN_BYTES["proposal_h3_r2_no_pol"]
 
 
-def test_a_signature_is_identical_to_gos():
+def test_signature_matches_go():
     key = Ed25519PrivateKey.from_private_bytes(SIGNATURE["seed"])
 
     assert key.sign(vote_sign_bytes(CHAIN_ID, PRECOMMIT)) == SIGNATURE["of_precommit_h3_r2"]
@@ -69,7 +69,7 @@ def test_a_signature_is_identical_to_gos():
     [BlockID(b"", PartSetHeader(1, b"")), BlockID(b"", PartSetHeader(0, b"p" * 32)), BlockID(b"h" * 32)],
     ids=["a total alone", "a parts hash alone", "a block hash alone"],
 )
-def test_a_block_id_is_nil_only_if_all_of_it_is_empty(block_id):
+def test_block_id_is_nil_only_if_entirely_empty(block_id):
     vote = replace(PRECOMMIT, block_id=block_id)
 
     assert not block_id.is_nil
@@ -77,7 +77,7 @@ def test_a_block_id_is_nil_only_if_all_of_it_is_empty(block_id):
 
 
 @pytest.mark.parametrize("name", ["empty_vote", "type_0_h1_r1_zero_time", "extension_h3_r2", "empty_extension_h3_r0"])
-def test_sign_bytes_of_another_type_are_refused(name):
+def test_sign_bytes_of_another_type_are_rejected(name):
     with pytest.raises(SignBytesError):
         parse_sign_bytes(SIGN_BYTES[name])
 
@@ -118,7 +118,7 @@ NOT_CANONICAL = {
 
 
 @pytest.mark.parametrize("data", NOT_CANONICAL.values(), ids=NOT_CANONICAL.keys())
-def test_sign_bytes_that_are_not_canonical_are_refused(data):
+def test_non_canonical_sign_bytes_are_rejected(data):
     with pytest.raises(SignBytesError):
         parse_sign_bytes(data)
 

@@ -1,4 +1,4 @@
-"""Every problem of the catalogue renders, can be looked up by its message, and has a command that can be pasted."""
+"""The problem catalog: every problem renders, can be looked up by its message and has a shell-safe command."""
 
 import shlex
 from pathlib import PurePath
@@ -68,7 +68,7 @@ def test_message_contains_the_quoted_command():
     assert "`cmkms chain allow-height 'a b' 9`" in str(NodeTooHigh("a b", 9, 1))
 
 
-def test_remedy_names_the_replica_unless_the_operator_is_there():
+def test_remedy_names_the_replica_unless_it_is_the_local_one():
     remedy = Remedy(("cmkms", "doctor"), "b", "stop it")
     assert (remedy.render("a"), remedy.render("b")) == (
         "stop it, then `cmkms doctor` on b",
@@ -76,7 +76,7 @@ def test_remedy_names_the_replica_unless_the_operator_is_there():
     )
 
 
-def test_problem_without_a_command_has_that_of_its_cause():
+def test_problem_without_a_command_inherits_that_of_its_cause():
     problem = TooFew(2, 3, (AtReplica("b", Offline()), AtReplica("c", GuardIsNew("c"))))
     assert problem.remedy == Remedy(("cmkms", "cluster", "renew-guard", "c"), "c")
 
@@ -91,5 +91,5 @@ def test_error_keeps_the_problem_that_it_was_raised_with():
     assert str(OperatorError(Offline())) == str(Offline())
 
 
-def test_no_problems_combine_to_none():
+def test_combining_no_problems_yields_none():
     assert (all_of([None]), all_of([None, Offline()])) == (None, Offline())

@@ -1,4 +1,4 @@
-"""Homes of replicas whose guards are lost, after they were activated with others: only the marker is there."""
+"""Builders for the home of an activated cluster member that has lost its guard file but kept its marker."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.unit.replica.lone import IDS, Lone, config_of
 
 @dataclass(frozen=True, slots=True)
 class Activated:
-    """A home of node-0 whose guard was activated with the others and is lost: its marker is there, its file is not."""
+    """The home of node-0, with an activation marker but no guard file."""
 
     config: NodeConfig
     marker: ExpectedGuard
@@ -65,7 +65,7 @@ def activated_home(folder):
 
 
 def config_without_chains(folder):
-    """A configuration without a single chain."""
+    """Return a configuration with no chains."""
     return NodeConfig(
         home=Home(folder),
         id="node-0",

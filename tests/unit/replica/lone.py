@@ -1,4 +1,4 @@
-"""One replica of three. The test records what it sends, and makes up what it receives."""
+"""Harness for one of three replicas in isolation. The test records what it sends and fakes what it receives."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def config_of(home, *chains):
 
 
 class Lone:
-    """node-0, with the keys of a configuration or without any."""
+    """node-0, with the keys from `config` or with none."""
 
     def __init__(self, config=None):
         self.clock = clock = StillClock()
@@ -93,7 +93,7 @@ class Lone:
         return True
 
     def meet(self, member):
-        """Another replica's session begins."""
+        """Simulate the start of a session with another replica."""
         hello = Hello(PROTOCOL_VERSION, PROTOCOL_VERSION, "tested", member, member.encode().ljust(16), 400, MEMBERS, ())
         self.replica.peer_up(member, hashlib.sha256(member.encode()).digest(), hello)
 

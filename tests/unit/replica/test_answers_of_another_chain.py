@@ -1,4 +1,4 @@
-"""A hostile replica names one chain outside, and another one inside, of its answer."""
+"""Rollback detection when a malicious peer's reply has different chain IDs in its envelope and its body."""
 
 from msgspec.structs import replace
 
@@ -9,7 +9,7 @@ from tests.support.votes import CHAIN
 from tests.unit.replica.homes import activated_home
 
 
-def test_a_rollback_in_an_answer_for_another_chain_is_found(tmp_path):
+def test_rollback_is_detected_despite_mismatched_chain_id(tmp_path):
     home = activated_home(tmp_path)
     lone = home.start()
     lone.meet("node-1")

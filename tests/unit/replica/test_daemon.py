@@ -1,4 +1,4 @@
-"""Around a replica: how its process is hardened, and what it refuses before there is anything to run."""
+"""The daemon's process hardening, and the checks that it runs before starting a replica."""
 
 import os
 import subprocess
@@ -28,7 +28,7 @@ except OperatorError as error:
 
 
 def python(code, *arguments):
-    """Run code in a process of its own: what is hardened stays so."""
+    """Run code in a subprocess, because hardening cannot be undone."""
     done = subprocess.run(
         [sys.executable, "-c", code, *arguments],
         capture_output=True,
@@ -40,15 +40,15 @@ def python(code, *arguments):
     return done.stdout
 
 
-def test_a_hardened_process_leaves_no_core_is_not_dumpable_and_keeps_files_private():
+def test_hardening_disables_core_dumps_and_sets_private_umask():
     assert python(HARDENED).split() == ["(0,", "0)", "0", "0o77"]
 
 
-def test_a_run_for_a_chain_that_is_not_configured_is_refused(tmp_path):
+def test_never_signed_for_unconfigured_chain_is_refused(tmp_path):
     assert python(RUN, str(tmp_path), "other-1").startswith("refused: --never-signed other-1")
 
 
-def test_a_folder_that_others_can_write_to_is_refused(tmp_path):
+def test_directory_writable_by_others_is_refused(tmp_path):
     folder = tmp_path / "home"
     for directory in (folder, folder / "priv", folder / "data"):
         directory.mkdir(mode=0o700)

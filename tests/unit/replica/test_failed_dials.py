@@ -1,4 +1,4 @@
-"""Every failed dial renews the guard's doubt, because the node may next connect to any replica."""
+"""Every failed dial rechecks whether the guard needs verification, as the node may reconnect to any replica."""
 
 import pytest
 

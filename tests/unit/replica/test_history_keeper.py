@@ -1,4 +1,4 @@
-"""The history rebuilds a steady status rarely, and still records an outage and its end on time."""
+"""History sampling: a steady status is rebuilt rarely, yet outages and recoveries are recorded promptly."""
 
 import pytest
 from msgspec.structs import replace
@@ -14,7 +14,7 @@ UNABLE = replace(STATUS, chains=(replace(CHAIN, served=0, can_sign=False),))
 
 
 class Sampler:
-    """A keeper on a simulated clock. `builds` counts the statuses that it requests."""
+    """A `HistoryKeeper` on a simulated clock. `builds` counts how often it requests a status."""
 
     def __init__(self, folder):
         self.lone = activated_home(folder).start()
@@ -27,7 +27,7 @@ class Sampler:
         return self.status
 
     def sample(self, times):
-        """Return the newest entry after this many samples, if there is one."""
+        """Take `times` samples and return the newest history entry, if any."""
         for _ in range(times):
             self._now += HISTORY_SECONDS
             self._keeper.sample(self._now)

@@ -1,4 +1,4 @@
-"""The state of each key follows from `keys.json` and the heights of the guards."""
+"""The key lifecycle: deriving each key's state from `keys.json` and the heights of the guards."""
 
 import pytest
 
@@ -22,7 +22,7 @@ RETIRED, DELETED = RotatedKey(pub_key="00"), RotatedKey(is_deleted=True)
         pytest.param([None, FOREIGN], [9, 99], "signing discarded", "a", id="foreign"),
     ],
 )
-def test_states(entries, heights, states, in_use):
+def test_key_states_and_key_in_use(entries, heights, states, in_use):
     ids = ["a", "a#2", "a#3"]
     stored = {key_id: entry for key_id, entry in zip(ids, entries, strict=False) if entry} | {"b#2": NEW}
     live = {key_id: height for key_id, height in zip(ids, heights, strict=False) if height is not None}

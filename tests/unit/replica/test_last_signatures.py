@@ -1,4 +1,4 @@
-"""What any member says was released is verified before it is believed, and nothing that it says ends this process."""
+"""Last signatures reported by peers are verified before they are stored, and invalid ones are harmless."""
 
 import pytest
 from hypothesis import given
@@ -17,7 +17,7 @@ PLACE = HRS(5, 0, Step.PREVOTE)
 
 
 class Chain:
-    """A chain as far as releases know it: activated, with a key."""
+    """A fake active chain with just what `SignatureExchange` needs."""
 
     def __init__(self):
         self.roster = Roster(CHAIN, KEY_HASH, 2, bytes(32), (), 1)
@@ -41,14 +41,14 @@ def releases(chain):
     return SignatureExchange({CHAIN: chain})
 
 
-def test_a_signature_by_our_key_is_stored(chain, releases):
+def test_signature_by_our_key_is_stored(chain, releases):
     state = SignState(hrs(5, 0, 3), precommit(5), KEY.sign(precommit(5)), 1)
     assert releases.view.merge(View({CHAIN: state}))
     assert chain.signatures.last == state
 
 
-def test_a_future_roster_number_is_ignored_but_the_signature_counts(chain, releases):
-    """Else one member's word would go before all signatures to come. A guard that joins needs it for repeats."""
+def test_future_roster_number_is_clamped_but_signature_is_kept(chain, releases):
+    """Otherwise one member's report would outrank all later signatures. A joining guard needs it for repeats."""
     for height, roster_number, counts_as in [(5, 1, 1), (6, 2**40, 2), (7, 3, 2), (8, 2, 2)]:
         message = precommit(height)
         state = SignState(hrs(height, 0, 3), message, KEY.sign(message), roster_number)

@@ -1,4 +1,4 @@
-"""Who had better hold the lease: whoever reaches the guards of the most chains, of those that the cluster signs for."""
+"""Leader placement: leadership should move to the replica that can sign for the most chains."""
 
 from types import SimpleNamespace
 
@@ -13,7 +13,7 @@ def other(member, *armed, able=None):
 
 
 def fitter(own, *others, healthy=True, unserved=()):
-    """Whom a replica that signs for `own` leaves the lease to."""
+    """Return the replica to which a leader that signs for `own` would transfer leadership, or None."""
 
     class Known(list):
         quiet = 1.0
@@ -23,25 +23,25 @@ def fitter(own, *others, healthy=True, unserved=()):
     return LeaderPlacement(chains, Known(others), lambda: 0.0, lambda: 0, frozenset(unserved)).better_leader()
 
 
-def test_the_leader_stays_among_equals():
+def test_leader_stays_among_equals():
     assert fitter(("a",), other("node-1", "a"), other("node-2", "a")) is None
 
 
-def test_a_replica_with_a_disabled_guard_does_not_lead():
+def test_replica_with_disabled_guard_gives_up_leadership():
     assert fitter(("a",), other("node-1", "a"), other("node-2", "a"), healthy=False) == "node-1"
 
 
-def test_a_replica_that_could_not_open_a_chain_does_not_lead():
-    """The chain was refused at its start; the lease holder did not know it, and the others waited for ever."""
+def test_replica_that_could_not_open_a_chain_gives_up_leadership():
+    """If a leader that failed to load a chain kept the lease, the others would wait forever to sign for it."""
     assert fitter(("b",), other("node-1", "a", "b"), other("node-2", "a", "b")) == "node-1"
 
 
-def test_a_replica_that_reaches_only_a_better_one_does_not_lead():
-    """What stands in its own configuration was made up by nobody."""
+def test_one_better_peer_is_enough_for_a_locally_configured_chain():
+    """A chain in the replica's own configuration cannot have been invented by the peer."""
     assert fitter(("b",), other("node-1", "a", "b"), unserved=("a",)) == "node-1"
 
 
-def test_a_chain_without_guards_does_not_change_the_leader():
+def test_chain_without_guards_does_not_change_the_leader():
     assert fitter(("b",), other("node-1", "b"), other("node-2", "b"), unserved=("a",)) is None
 
 

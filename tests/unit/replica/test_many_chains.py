@@ -1,4 +1,4 @@
-"""Many chains on one replica: the cost grows linearly with their number, and a cluster enforces its limit."""
+"""Scaling to many chains: cost grows linearly, and a cluster enforces its key limit."""
 
 import pytest
 
@@ -92,7 +92,7 @@ def test_key_limit_matches_the_peer_protocol():
     assert MAX_CLUSTER_KEYS == MAX_GUARDS == MAX_CHAINS
 
 
-def test_check_counts_rotated_keys_towards_the_limit_of_a_cluster(tmp_path):
+def test_check_counts_rotated_keys_toward_the_cluster_limit(tmp_path):
     flags, text = Flags(home=str(tmp_path)), config_text(range(256), CLUSTER)
     resolve_config(flags, {}, text)
     Home(tmp_path).priv_dir.mkdir(mode=0o700)

@@ -1,4 +1,4 @@
-"""A guard that tells of less than before has forgotten what it may have answered for."""
+"""Rollback detection: a peer's guard that reports a lower sequence number may have forgotten accepted votes."""
 
 from types import SimpleNamespace
 
@@ -31,7 +31,7 @@ def watch(clock):
     return watch
 
 
-def test_invented_guard_files_do_not_fill_the_memory(watch):
+def test_invented_guard_files_cannot_exhaust_memory(watch):
     for number in range(1000):
         nonce = number.to_bytes(16)
         watch.check("node-2", CHAIN, nonce, 2)
@@ -42,8 +42,8 @@ def test_invented_guard_files_do_not_fill_the_memory(watch):
 
 
 @pytest.mark.parametrize(("sequence", "kept"), [(6, False), (7, True), (8, True)])
-def test_a_delayed_hello_is_no_rollback(watch, sequence, kept):
-    """It was made before, and came after: a sound guard was taken for one that forgets, and its fuse blown."""
+def test_delayed_hello_is_not_a_rollback(watch, sequence, kept):
+    """A hello can arrive after newer reports, and mistaking it for a rollback would disable a healthy guard."""
     claim = GuardStatus(CHAIN, bytes(32), GuardPhase.ARMED, FIRST, NONCE, sequence, hrs(5, 0, 3), UNKNOWN)
     other = GuardStatus("another-1", bytes(32), GuardPhase.ARMED, FIRST, NONCE, 1, hrs(1, 0, 3), UNKNOWN)
     hello = Hello(1, 1, "0", "node-1", bytes(16), 400, (), (claim, other))
@@ -57,7 +57,7 @@ def connect(watch, sequence, boot=bytes(16)):
     return watch.check("node-1", CHAIN, NONCE, sequence)
 
 
-def test_old_reports_on_a_crossed_connection_are_no_rollback(watch, clock):
+def test_old_reports_on_a_crossed_connection_are_not_a_rollback(watch, clock):
     assert [connect(watch, 7), connect(watch, 6)] == [None, None]
     assert not watch.trusts("node-1", CHAIN, NONCE)
     clock.now = 2 * CROSSED_SECONDS
@@ -71,5 +71,5 @@ def test_process_restored_with_its_memory_is_a_rollback_even_after_it_has_caught
     assert watch.check("node-1", CHAIN, NONCE, 9) == Rollback(NONCE, 7, 6)
 
 
-def test_lower_sequence_from_a_new_process_is_a_rollback_at_once(watch):
+def test_lower_sequence_from_a_new_process_is_a_rollback_immediately(watch):
     assert [connect(watch, 7), connect(watch, 6, boot=b"b" * 16)] == [None, Rollback(NONCE, 7, 6)]

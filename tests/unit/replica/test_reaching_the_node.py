@@ -1,4 +1,4 @@
-"""What of another replica's answer reaches a node, and what this replica does not answer from its own memory."""
+"""Forwarded requests: which refusals reach the node, which repeats are answered locally, and overload limits."""
 
 import pytest
 
@@ -20,11 +20,11 @@ FINAL = {
     RejectedBecause.HELD,
     RejectedBecause.CEILING,
 }
-"""What the guards decided; a node may be told so permanently."""
+"""Refusals that the guards decided, which are final and may be passed to a node."""
 
 
 class TestRefusals:
-    """A node never asks again for what it was refused."""
+    """A node never retries a refused request."""
 
     @pytest.mark.parametrize("because", [reason for reason in RejectedBecause if reason not in FINAL])
     def test_errors_between_replicas_are_retried_and_never_reach_the_node(self, because):
@@ -39,7 +39,7 @@ class TestRefusals:
         assert isinstance(asked.answer, Signed)
 
     @pytest.mark.parametrize("because", [reason for reason in RejectedBecause if reason in FINAL])
-    def test_a_decision_of_the_guards_is_passed_on_immediately(self, because):
+    def test_refusal_by_the_guards_is_passed_on_immediately(self, because):
         far = RoutedSigner(FAR)
         asked = far.ask(prevote())
         far.answer(Rejected(because, "so the guards say"))
@@ -47,7 +47,7 @@ class TestRefusals:
 
 
 class TestRepeats:
-    """`released` is the last signature that this replica knows of."""
+    """Requests that repeat the last signature known to this replica."""
 
     @staticmethod
     def knowing(request):
@@ -57,7 +57,7 @@ class TestRepeats:
         return routed
 
     def test_only_the_leader_signs_an_extension(self):
-        """Here it may be long past, and an extension that was not seen before must not be signed for what is past."""
+        """A follower's last signature may be stale, and a new extension must not be signed for a past height."""
         routed = self.knowing(precommit(extension=b"of before"))
         asked = routed.ask(precommit(extension=b"another"))
         assert asked.answers == []
@@ -69,7 +69,7 @@ class TestRepeats:
         [prevote(), precommit(block=NIL), precommit(extension=b"e", skip=True)],
         ids=["prevote", "nil", "skip"],
     )
-    def test_a_repeated_request_without_an_extension_is_answered_locally(self, request_):
+    def test_repeated_request_without_extension_is_answered_locally(self, request_):
         routed = self.knowing(request_)
         asked = routed.ask(request_)
         assert isinstance(asked.answer, Signed)
@@ -77,7 +77,7 @@ class TestRepeats:
         assert routed.forwards == []
 
     @pytest.mark.parametrize("request_", [prevote(), proposal()], ids=["vote", "proposal"])
-    def test_a_signature_that_arrives_while_the_guards_decide_overrules_their_refusal(self, request_):
+    def test_signature_that_arrives_while_guards_decide_overrides_their_refusal(self, request_):
         routed = RoutedSigner(LocalLeader())
         asked = routed.ask(request_)
         hrs, sign_bytes = hrs_and_sign_bytes(request_)
@@ -86,7 +86,7 @@ class TestRepeats:
         routed.quorum.decide()
         assert asked.answer.replayed
 
-    def test_the_leader_answers_a_repeated_request_with_an_extension(self):
+    def test_leader_answers_repeated_request_with_extension(self):
         routed = self.knowing(precommit(extension=b"of before"))
         routed.change_route(LocalLeader())
         assert isinstance(routed.ask(precommit(extension=b"another")).answer, Signed)
@@ -94,7 +94,7 @@ class TestRepeats:
 
 class TestManyForwarded:
     @pytest.mark.parametrize("before", [0, 10 * MAX_SERVED])
-    def test_many_requests_of_one_replica_do_not_block_another(self, before):
+    def test_flood_from_one_replica_does_not_block_another(self, before):
         here = RoutedSigner(LocalLeader())
         for rpc in range(10 * MAX_SERVED + 1):
             if rpc == before:
@@ -104,7 +104,7 @@ class TestManyForwarded:
         (answered,) = [reply.answer for member, reply in here.replies if member == "node-1"]
         assert isinstance(answered, Signed)
 
-    def test_of_too_many_requests_the_newest_are_signed(self):
+    def test_oldest_requests_are_dropped_at_the_limit(self):
         here = RoutedSigner(LocalLeader())
         for rpc in range(MAX_SERVED + 3):
             here.signer.serve("node-2", forward_of(encode_request(prevote(10)), rpc=rpc))

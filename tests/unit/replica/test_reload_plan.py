@@ -1,4 +1,4 @@
-"""What a new config.toml changes for a running replica."""
+"""Config reload planning: which chains are loaded, kept or dropped when `config.toml` changes."""
 
 import dataclasses
 from pathlib import Path
@@ -60,7 +60,7 @@ def test_retired_key_is_dropped_without_an_operator():
     assert plan_reload(running(A, ROTATED_A, ended={"a-1"}), config(ROTATED_A)).drop == {"a-1"}
 
 
-def test_chain_with_a_mistake_keeps_its_settings():
+def test_chain_with_a_config_error_keeps_its_settings():
     plan = plan_reload(running(A, B), config(A, faulty={"b-1": "a mistake"}))
     assert (plan.load, plan.config.faulty, plan.in_effect([]).chains) == ((), {"b-1": "a mistake"}, (A, B))
 

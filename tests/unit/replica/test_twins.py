@@ -1,4 +1,4 @@
-"""Two processes with one identity: a copied home, or a former life that was still in a socket's queue."""
+"""Duplicate process detection: telling a copied home from a dead process's messages that are still in flight."""
 
 import pytest
 
@@ -16,18 +16,18 @@ def lone():
 
 
 def disabled_at(lone):
-    """When node-1 was sent a DisableGuard."""
+    """Return the times at which a `DisableGuard` was sent to node-1."""
     assert all(to == "node-1" for _, to, _ in lone.of_kind(DisableGuard))
     return [at for at, _, _ in lone.of_kind(DisableGuard)]
 
 
-def test_one_message_of_an_earlier_process_is_no_duplicate(lone):
+def test_one_message_from_an_earlier_process_is_not_a_duplicate(lone):
     lone.replica.twin("node-1", BOOT)
     lone.clock.advance(600)
     assert disabled_at(lone) == []
 
 
-def test_a_running_duplicate_is_reported_once_a_minute(lone):
+def test_running_duplicate_is_reported_once_a_minute(lone):
     for _ in range(1300):
         lone.replica.twin("node-1", BOOT)
         lone.clock.advance(0.1)

@@ -1,4 +1,4 @@
-"""A replica whose guard cannot be used at its start: when the others are asked instead, and when it must not serve."""
+"""A replica that starts without its guard: it relies on its peers, unless its marker does not match."""
 
 import dataclasses
 
@@ -25,13 +25,13 @@ def activated(tmp_path):
 
 
 class TestTheRightKey:
-    def test_a_chain_is_served_without_its_lost_guard(self, activated):
+    def test_chain_is_served_without_its_lost_guard(self, activated):
         chain = activated.start().replica.chains[CHAIN]
         assert chain.guards.refusal.code == "guard-lost"
         assert chain.roster.members == activated.marker.members
         assert not activated.config.home.guard_file(CHAIN).exists()
 
-    def test_requests_are_forwarded_without_the_own_guard(self, activated):
+    def test_requests_are_forwarded_without_a_local_guard(self, activated):
         lone = activated.start()
         assert lone.replica.chains[CHAIN].guard.phase is GuardPhase.REFUSED
         lone.meet("node-1")
@@ -44,30 +44,30 @@ class TestTheRightKey:
 
 
 class TestAnothersMarker:
-    """Nothing under it may be served: the others would be asked about a key that is not theirs, or as somebody else."""
+    """The chain must be refused, or the replica would query its peers about the wrong key or under a wrong name."""
 
     def check_refused(self, activated, config=None):
         with pytest.raises(OperatorError, match="is lost"):
             activated.start(config)
 
-    def test_another_consensus_key(self, activated):
+    def test_different_consensus_key_is_refused(self, activated):
         activated.key_file.unlink()
         write_key_file(activated.key_file, OTHER_KEY)
         self.check_refused(activated)
 
-    def test_another_identity(self, activated):
+    def test_different_identity_is_refused(self, activated):
         activated.config.home.identity_file.unlink()
         create_identity(activated.config.home.identity_file)
         self.check_refused(activated)
 
-    def test_another_chain(self, activated):
+    def test_different_chain_is_refused(self, activated):
         activated.mark(marker_of(activated.marker.members[0].identity, chain_id="elsewhere-1"))
         self.check_refused(activated)
 
-    def test_another_replica_of_the_same_cluster(self, activated):
+    def test_different_replica_id_is_refused(self, activated):
         self.check_refused(activated, dataclasses.replace(activated.config, id=IDS[1]))
 
-    def test_a_hash_that_is_not_that_of_its_members(self, activated):
+    def test_hash_that_does_not_match_the_members_is_refused(self, activated):
         forged = replace(activated.marker.roster_id, hash=bytes(32))
         activated.mark(replace(activated.marker, roster_id=forged))
         self.check_refused(activated)

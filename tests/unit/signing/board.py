@@ -1,4 +1,4 @@
-"""A quorum of several guards. The test delivers every message, and may answer for a guard."""
+"""Harness for a quorum of in-memory guards. The test delivers every message and may reply in a guard's place."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ __all__ = [
 ME = "node-0"
 ACCEPTED = Accepted(advances=True)
 BEFORE = end_of(4)
-"""The guards' watermark: all tests request votes at height 5."""
+"""The guards' initial watermark. The tests request votes at height 5."""
 
 
 def member(number):
-    """Return member `number` of every roster."""
+    """Return the member with this number, which is the same in every roster."""
     name = f"node-{number}"
     return Member(name, hashlib.sha256(f"identity of {name}".encode()).digest(), bytes([number + 1]) * 16)
 
@@ -53,7 +53,7 @@ def roster_of(size):
 
 
 def granted(outcomes):
-    """Return the granted sign-bytes, after a check of each majority."""
+    """Return the granted sign-bytes, after checking that each outcome has a quorum."""
     assert all(outcome.has_quorum(KEY_HASH) for outcome in outcomes)
     return [outcome.sign_bytes for outcome in outcomes]
 
@@ -80,7 +80,7 @@ def record_of(member, size, at=BEFORE, sign_bytes=None):
 
 @dataclass(slots=True)
 class MemoryGuard:
-    """Implements `ServiceGuard`: the real decision on a record in memory."""
+    """A `ServiceGuard` that applies the real decision function to an in-memory record."""
 
     record: GuardRecord
     disabled: str = ""
@@ -96,7 +96,7 @@ class MemoryGuard:
         return verdict
 
     def hold(self, sign_bytes):
-        """Accept something for another leader."""
+        """Accept sign-bytes as if another leader had requested them."""
         self.record = self.record.advanced(request(sign_bytes).hrs, sign_bytes, NOW)
 
     def seal(self, at):
@@ -105,19 +105,19 @@ class MemoryGuard:
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """A question on its way to a guard."""
+    """A request in flight to a guard."""
 
     to: str
     message: Accept | Peek
 
     @property
     def sign_bytes(self):
-        """The requested sign-bytes; empty for a peek."""
+        """The requested sign-bytes, or empty bytes for a peek."""
         return self.message.sign_bytes if isinstance(self.message, Accept) else b""
 
 
 class Board:
-    """`quorum` is that of node-0."""
+    """The guards of a cluster, and node-0's `MajorityQuorum` as `quorum`."""
 
     def __init__(self, size=3):
         self.members = members_of(size)
@@ -141,7 +141,7 @@ class Board:
             on_blocked=lambda _: None,
         )
 
-    # -------------------------------------------------------------------------------------------- what the quorum asks
+    # ------------------------------------------------------------------------------------------------ outgoing requests
 
     def ask(self, member, message):
         if member in self.unreachable:
@@ -151,7 +151,7 @@ class Board:
         return True
 
     def asked(self, name):
-        """Return the sign-bytes of all questions to a guard, in order."""
+        """Return the sign-bytes of every `Accept` sent to a guard, in order."""
         return [sent.sign_bytes for sent in self.all_sent if sent.to == name and isinstance(sent.message, Accept)]
 
     @property
@@ -162,7 +162,7 @@ class Board:
     def peeks(self):
         return [sent for sent in self.sent if isinstance(sent.message, Peek)]
 
-    # --------------------------------------------------------------------------------------------------- what happens
+    # --------------------------------------------------------------------------------------------------------- delivery
 
     def all_up(self):
         for name in self.names:
@@ -170,7 +170,7 @@ class Board:
                 self.quorum.peer_up(name)
 
     def lead(self, term=1):
-        """Connect all, lead, and let every guard answer the peek."""
+        """Connect all peers, become leader and let every guard answer the peek."""
         self.all_up()
         self.quorum.lead(term)
         self.run()
@@ -182,38 +182,38 @@ class Board:
         return outcomes
 
     def run(self, *only):
-        """Let the guards (`only` these, if given) answer until there is no question."""
+        """Deliver requests until none are left, to the guards in `only` or by default to all."""
         while ready := [sent for sent in self.sent if not only or sent.to in only]:
             self.deliver(ready[0])
 
     def deliver(self, sent):
-        """Let a guard answer one question, and deliver the answer."""
+        """Deliver one request to its guard, and the reply to the quorum."""
         self.sent.remove(sent)
         self.receive(sent.to, self.answer(sent))
 
     def answer(self, sent):
-        """Return a guard's answer without delivering it."""
+        """Return a guard's reply without delivering it."""
         service = self.services[sent.to]
         if isinstance(sent.message, Accept):
             return service.accept(sent.message)
         return service.peek(sent.message)
 
     def receive(self, name, message, *, identity=None):
-        """Deliver a message from `name`, with this authenticated identity."""
+        """Deliver a message from `name`, optionally with a different authenticated identity."""
         known = next((member.identity for member in self.members if member.id == name), b"")
         self.quorum.answered(name, known if identity is None else identity, message)
 
-    # ------------------------------------------------------------------------------------------------- word by word
+    # ------------------------------------------------------------------------------------------------- scripted replies
 
     def question(self, name):
-        """Return the oldest unanswered question to `name`, and mark it as answered."""
+        """Remove and return the oldest pending `Accept` for `name`."""
         sent = next(sent for sent in self.accepts if sent.to == name)
         self.sent.remove(sent)
         assert isinstance(sent.message, Accept)
         return sent.message
 
     def echo(self, name, question, verdict):
-        """Return a correct answer of `name` to a question."""
+        """Return a well-formed reply from `name` to a request, with the given verdict."""
         record = self.guards[name].record
         return Answered(
             question.rpc,
@@ -227,5 +227,5 @@ class Board:
         )
 
     def say(self, name, verdict):
-        """Answer a guard's oldest question with this verdict."""
+        """Reply to a guard's oldest pending request with the given verdict."""
         self.receive(name, self.echo(name, self.question(name), verdict))

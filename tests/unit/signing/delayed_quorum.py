@@ -1,4 +1,4 @@
-"""A quorum, a clock and a key that the test controls."""
+"""Test doubles for the signer: a manually driven quorum and clock, and a key that records what it signs."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ _ROSTER = Roster(CHAIN, key_hash(KEY.type_name, KEY.pub_key), 1, NO_ROSTER.hash,
 
 
 def granted(sign_bytes):
-    """Return the outcome of a quorum with one guard."""
+    """Return a `Granted` outcome from a single-guard quorum."""
     hrs = AcceptRequest(_ROSTER.key_hash, _ROSTER.id, sign_bytes).hrs
     said = Answered(1, CHAIN, _ROSTER.id, hrs, digest_of(sign_bytes), _ONLY.nonce, 1, Accepted(advances=True))
     return Granted(sign_bytes, _ROSTER, (said,))
 
 
 class DelayedQuorum:
-    """Replaces `MajorityQuorum`: votes wait in `pending` until `decide` is called."""
+    """A fake `MajorityQuorum` that keeps votes in `pending` until `decide` is called."""
 
     def __init__(self, waiting_for=""):
         self.pending = []
@@ -53,18 +53,18 @@ class DelayedQuorum:
             self.decide()
 
     def forget(self, hrs):
-        """Record the call; a pending vote may still be decided."""
+        """Record the call. A pending vote may still be decided afterwards."""
         self.forgotten.append(hrs)
 
     def decide(self, index=0):
-        """Decide one pending vote, by what was accepted before."""
+        """Decide one pending vote against what was accepted earlier."""
         vote = self.pending.pop(index)
         outcome = self._outcome(vote)
         vote.decided(vote, outcome)
         return outcome
 
     def accept(self, sign_bytes):
-        """Accept something for another leader."""
+        """Accept sign-bytes as if another leader had requested them."""
         message = parse_sign_bytes(sign_bytes)
         self._hrs = HRS(message.height, message.round, Step.of(message.type))
         self._accepted = sign_bytes
@@ -87,7 +87,7 @@ class DelayedQuorum:
 
 @dataclass(eq=False, slots=True)
 class Alarm:
-    """One timer of a `StillClock`."""
+    """A timer scheduled on a `StillClock`."""
 
     due: float
     ring: Callable[[], None]
@@ -98,7 +98,7 @@ class Alarm:
 
 
 class StillClock:
-    """A clock that only `advance` moves."""
+    """A fake clock that moves only when `advance` is called."""
 
     def __init__(self):
         self.now = 0.0
@@ -111,11 +111,11 @@ class StillClock:
 
     @property
     def armed(self):
-        """Number of active timers."""
+        """The number of active timers."""
         return sum(not alarm.cancelled for alarm in self._alarms)
 
     def advance(self, seconds):
-        """Move the clock, and run all due timers in order."""
+        """Advance the clock and run all due timers in order."""
         end = self.now + seconds
         while due := [alarm for alarm in self._alarms if alarm.due <= end]:
             alarm = min(due, key=lambda waiting: waiting.due)
@@ -143,7 +143,7 @@ class CountingKey:
 
 @dataclass(slots=True)
 class Asked:
-    """A request to a signer, with its answers."""
+    """A request submitted to a signer, and the replies it has received."""
 
     pending: PendingRequest
     answers: list[Answer]
@@ -162,7 +162,7 @@ def ask(signer, request):
 
 
 class AlwaysHere:
-    """The routes of a single replica."""
+    """The routes of a standalone replica, which is always the leader."""
 
     def route(self):
         return LocalLeader()
@@ -178,7 +178,7 @@ ALONE = Routing(AlwaysHere(), lambda *_: False, lambda *_: False, lambda *_: Fal
 
 
 class Bench:
-    """The signer of a leader, with all its surroundings."""
+    """A leader's signer, wired to test doubles."""
 
     def __init__(self):
         self.quorum = DelayedQuorum()
@@ -200,5 +200,5 @@ class Bench:
         return ask(self.signer, request)
 
     def withdraw(self, asked):
-        """Let the node of a request hang up."""
+        """Withdraw a request, as when its node disconnects."""
         self.signer.withdraw(asked.pending)

@@ -1,4 +1,4 @@
-"""A signer whose routes, messages and answers the test controls."""
+"""Harness for request forwarding: a signer whose routes and peer messages the test controls."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def verify(sign_bytes, signature):
 
 @dataclass(slots=True)
 class FixedRoutes:
-    """Implements `Routes`."""
+    """A `Routes` implementation whose results the test sets."""
 
     to: Route = field(default_factory=LocalLeader)
     reached: set[str] = field(default_factory=lambda: {"node-1", "node-2"})
@@ -48,7 +48,7 @@ class FixedRoutes:
 
 
 class RoutedSigner:
-    """The signer of node-0. `sent`: its messages, the oldest first."""
+    """The signer of node-0. `sent` records its outgoing messages, oldest first."""
 
     def __init__(self, to, *, refuse_after=None):
         self.routes = FixedRoutes(to)
@@ -82,7 +82,7 @@ class RoutedSigner:
         return True
 
     def change_route(self, to):
-        """Change the route."""
+        """Switch to the route `to` and notify the signer."""
         self.routes.to = to
         self.signer.route_changed()
 
@@ -92,7 +92,7 @@ class RoutedSigner:
         self.asked.append(asked)
         return asked
 
-    # ------------------------------------------------------------------------------------------------- what was sent
+    # ---------------------------------------------------------------------------------------------------- sent messages
 
     @property
     def forwards(self):
@@ -107,13 +107,13 @@ class RoutedSigner:
         return self.forwards[-1][1]
 
     def answer(self, answer, *, member="node-1", rpc=None):
-        """Deliver the answer to the last forwarded request."""
+        """Deliver a reply to the last forwarded request."""
         forwarded = Forwarded(self.last.rpc if rpc is None else rpc, CHAIN, answer)
         self.signer.answered(member, forwarded)
 
 
 def answer_to(request, *, asked=None, replayed=False):
-    """Return an honest leader's signature of `request`, whose timestamp may differ from `asked`."""
+    """Return an honest leader's reply that signs `request`, with the extension of `asked` if that is given."""
     _, sign_bytes = hrs_and_sign_bytes(request)
     extension_signature = b""
     wanted = asked or request

@@ -1,4 +1,4 @@
-"""A replica remembers the last signature that the leader returned."""
+"""A follower caches the last signature that the leader returned."""
 
 import pytest
 
@@ -9,11 +9,11 @@ from tests.unit.signing.routed_signer import FAR, RoutedSigner, answer_to
 
 @pytest.fixture
 def far():
-    """Node-1 leads."""
+    """A follower whose leader is node-1."""
     return RoutedSigner(FAR)
 
 
-def test_a_repeated_request_gets_the_forwarded_signature(far):
+def test_repeated_request_gets_the_cached_signature(far):
     far.ask(prevote())
     far.answer(answer_to(prevote()))
     again = far.ask(prevote())
@@ -22,8 +22,8 @@ def test_a_repeated_request_gets_the_forwarded_signature(far):
     assert len(far.forwards) == 1
 
 
-def test_an_old_signature_does_not_count_for_the_current_roster(far):
-    """The guards started lower since. Stored as new, it would be above all later signatures."""
+def test_replayed_signature_is_not_attributed_to_the_current_roster(far):
+    """The watermark has been reset since, so storing it as current would rank it above every later signature."""
     far.signatures.roster_number = 2
     old = far.ask(prevote(1500))
     far.answer(answer_to(prevote(1500), replayed=True))

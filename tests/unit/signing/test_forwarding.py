@@ -1,4 +1,4 @@
-"""The route of a node's request: to this replica's signer, to the leader, through a third replica, or none for now."""
+"""Request routing: signing locally, forwarding to the leader directly or via a third replica, or holding."""
 
 import pytest
 from msgspec.structs import replace
@@ -15,7 +15,7 @@ NIL_PRECOMMIT = precommit(block=NIL)
 
 @pytest.fixture
 def far():
-    """Node-1 leads."""
+    """A follower whose leader is node-1."""
     return RoutedSigner(FAR)
 
 
@@ -30,7 +30,7 @@ def nowhere():
 
 
 class TestLocal:
-    def test_another_chain_is_refused_whichever_replica_leads(self, far):
+    def test_wrong_chain_is_refused_without_forwarding(self, far):
         asked = far.ask(prevote(chain="other-1"))
         assert isinstance(asked.answer, Rejected)
         assert asked.answer.because is RejectedBecause.UNKNOWN_CHAIN
@@ -38,14 +38,14 @@ class TestLocal:
 
 
 class TestForwarding:
-    def test_the_leader_gets_the_unchanged_request(self, far):
+    def test_leader_gets_the_request_unchanged(self, far):
         request = precommit(extension=b"prices")
         far.ask(request)
         ((member, forward),) = far.forwards
         assert (member, forward.target, forward.hops, forward.chain_id) == ("node-1", "node-1", 1, CHAIN)
         assert request_in(forward) == request
 
-    def test_the_signature_is_relayed(self, far):
+    def test_signature_is_relayed(self, far):
         asked = far.ask(precommit(extension=b"prices"))
         far.answer(answer_to(precommit(extension=b"prices")))
         assert isinstance(asked.answer, Signed)
@@ -53,7 +53,7 @@ class TestForwarding:
         assert is_signature(asked.answer.sign_bytes, asked.answer.signature)
         assert asked.answer.extension_signature
 
-    def test_a_vote_has_the_timestamp_that_was_signed(self, far):
+    def test_vote_carries_the_timestamp_that_was_signed(self, far):
         asked = far.ask(prevote(seconds=9))
         far.answer(answer_to(prevote(seconds=1)))
         assert isinstance(asked.answer, Signed)
@@ -61,7 +61,7 @@ class TestForwarding:
 
 
 class TestVerification:
-    """A forwarded answer is verified."""
+    """A follower verifies the leader's reply before passing it on."""
 
     FALSE = (
         ("another block", prevote(), answer_to(prevote(block=BLOCK_B))),
@@ -81,7 +81,7 @@ class TestVerification:
     )  # fmt: skip
 
     @pytest.mark.parametrize(("asked_for", "false"), [case[1:] for case in FALSE], ids=[case[0] for case in FALSE])
-    def test_a_wrong_answer_is_ignored_and_a_valid_one_still_counts(self, asked_for, false):
+    def test_invalid_reply_is_ignored_and_a_later_valid_one_is_used(self, asked_for, false):
         routed = RoutedSigner(FAR)
         asked = routed.ask(asked_for)
         routed.answer(false)
@@ -97,8 +97,8 @@ class TestVerification:
         far.answer(answer_to(precommit()))
         assert asked.answers == [answer_to(precommit(extension=b"x"))]
 
-    def test_a_refusal_that_the_guards_do_not_confirm_is_ignored(self, far):
-        """The node takes a refusal as final, and a sole validator would stop permanently."""
+    def test_refusal_that_the_guards_do_not_confirm_is_ignored(self, far):
+        """A node treats a refusal as final, so a sole validator would halt permanently."""
         far.barred = False
         asked = far.ask(prevote())
         far.answer(Rejected(RejectedBecause.CONFLICT, "it says"))
@@ -107,7 +107,7 @@ class TestVerification:
         far.answer(answer_to(prevote()))
         assert len(asked.answers) == 1
 
-    def test_a_repeated_answer_counts_once(self, far):
+    def test_duplicate_reply_is_delivered_once(self, far):
         asked = far.ask(prevote())
         far.answer(answer_to(prevote()))
         far.answer(answer_to(prevote()))
@@ -115,20 +115,20 @@ class TestVerification:
 
 
 class TestRouteChanges:
-    def test_a_new_leader_gets_the_request_immediately(self, far):
+    def test_new_leader_gets_the_request_immediately(self, far):
         asked = far.ask(prevote())
         far.change_route(ViaPeer("node-2", "node-2", 4))
         assert [member for member, _ in far.forwards] == ["node-1", "node-2"]
         far.answer(answer_to(prevote()), member="node-2")
         assert len(asked.answers) == 1
 
-    def test_this_replica_signs_when_it_becomes_the_leader(self, far):
+    def test_replica_signs_pending_request_when_it_becomes_leader(self, far):
         asked = far.ask(prevote())
         far.change_route(LocalLeader())
         far.quorum.decide()
         assert isinstance(asked.answer, Signed)
 
-    def test_a_former_leader_does_not_sign_a_vote_that_its_guards_still_grant(self, here):
+    def test_former_leader_does_not_sign_a_vote_granted_after_it_stepped_down(self, here):
         asked = here.ask(prevote())
         here.change_route(FAR)
         here.quorum.decide()
@@ -138,7 +138,7 @@ class TestRouteChanges:
 
 
 class TestADetour:
-    """The leader is connected, but does not answer."""
+    """The leader is connected but not responding."""
 
     @pytest.fixture
     def late(self, far):
@@ -147,7 +147,7 @@ class TestADetour:
         far.clock.advance(HANG_UP_AFTER_SECONDS)
         return far
 
-    def test_a_pending_request_is_also_sent_through_a_third_replica(self, late):
+    def test_pending_request_is_also_sent_through_a_third_replica(self, late):
         assert [(member, forward.target, forward.hops) for member, forward in late.forwards] == [
             ("node-1", "node-1", 1),
             ("node-2", "node-1", 2),
@@ -155,9 +155,9 @@ class TestADetour:
 
 
 class TestNoLeader:
-    """Temporary trouble is no answer."""
+    """A temporary outage must not become a refusal."""
 
-    def test_a_request_waits_for_a_leader(self, nowhere):
+    def test_request_is_held_until_there_is_a_leader(self, nowhere):
         asked = nowhere.ask(prevote())
         nowhere.clock.advance(1000)
         assert asked.answers == []
@@ -168,9 +168,9 @@ class TestNoLeader:
 
 
 class TestHangingUp:
-    """A replica that is cut off hangs up on its node, so that it tries another one."""
+    """A partitioned replica disconnects from its node, so that the node tries another replica."""
 
-    def test_after_three_tenths_of_a_second(self):
+    def test_disconnects_after_the_timeout(self):
         routed = RoutedSigner(CUT_OFF)
         routed.ask(prevote())
         routed.clock.advance(HANG_UP_AFTER_SECONDS - 0.01)
@@ -178,17 +178,17 @@ class TestHangingUp:
         routed.clock.advance(0.1)
         assert routed.disconnected == [prevote()]
 
-    def test_not_during_an_election(self, nowhere):
+    def test_stays_connected_during_an_election(self, nowhere):
         nowhere.ask(prevote())
         nowhere.clock.advance(60)
         assert nowhere.disconnected == []
 
 
 class TestRefusing:
-    """`on_outage = "refuse"`: an error after 2.5 s."""
+    """With `on_outage = "refuse"`, a held request fails after 2.5 s."""
 
     @pytest.mark.parametrize("to", [ELECTION, CUT_OFF])
-    def test_the_error_contains_the_reason(self, to):
+    def test_error_contains_the_reason(self, to):
         routed = RoutedSigner(to, refuse_after=REFUSE_AFTER_SECONDS)
         asked = routed.ask(prevote())
         routed.clock.advance(2.4)

@@ -1,4 +1,4 @@
-"""Only members of the roster count that accepted exactly these bytes, each once, by their authenticated identity."""
+"""Quorum counting: only authenticated roster members that accepted the exact sign-bytes count, each once."""
 
 import pytest
 from msgspec.structs import replace
@@ -43,7 +43,7 @@ class TestMajority:
         five.say("node-0", ACCEPTED)
         assert granted(outcomes) == [ASKED]
 
-    def test_a_repeated_acceptance_counts(self, board):
+    def test_repeated_acceptance_counts(self, board):
         outcomes = board.propose(ASKED)
         board.say("node-1", Accepted(advances=False))
         board.say("node-2", Accepted(advances=False))
@@ -57,7 +57,7 @@ class TestMajority:
 
 
 class TestNotCounted:
-    """Each answer would complete the majority. One more correct answer must still be needed."""
+    """Each of these replies would complete the quorum if it counted, so one more valid reply must be required."""
 
     @pytest.fixture
     def asked(self, board):
@@ -73,56 +73,56 @@ class TestNotCounted:
     def answer(self, board, name="node-2"):
         return board.echo(name, board.question(name), ACCEPTED)
 
-    def test_a_repeated_answer(self, board):
+    def test_duplicate_reply(self, board):
         self.outcomes = board.propose(ASKED)
         answer = self.answer(board, "node-1")
         board.receive("node-1", answer)
         board.receive("node-1", answer)
         self.assert_pending(board)
 
-    def test_an_answer_to_another_members_question(self, asked):
-        """node-1 answers node-2's question like node-2."""
+    def test_reply_to_another_members_request(self, asked):
+        """node-1 sends the reply that node-2 would have sent."""
         asked.receive("node-1", self.answer(asked))
         self.assert_pending(asked)
 
-    def test_a_copy_of_another_members_answer(self, board):
+    def test_copy_of_another_members_reply(self, board):
         self.outcomes = board.propose(ASKED)
         answer = self.answer(board, "node-1")
         board.receive("node-1", answer)
         board.receive("node-2", answer)
         self.assert_pending(board)
 
-    def test_a_replica_that_is_no_member(self, asked):
+    def test_reply_from_non_member(self, asked):
         asked.receive("node-9", self.answer(asked), identity=b"9" * 32)
         self.assert_pending(asked)
 
-    def test_a_members_name_with_another_identity(self, asked):
-        """The machine was replaced, and this replica is still connected to the old one."""
+    def test_reply_from_member_with_wrong_identity(self, asked):
+        """The host was replaced, and this replica is still connected to the old one."""
         asked.receive("node-2", self.answer(asked), identity=b"?" * 32)
         self.assert_pending(asked)
 
-    def test_another_guard_file_than_in_the_roster(self, asked):
-        """The file was lost, and the new one has forgotten what the old one accepted."""
+    def test_reply_from_guard_file_not_in_roster(self, asked):
+        """The file was lost, and its replacement has no record of what it accepted."""
         asked.receive("node-2", replace(self.answer(asked), nonce=bytes(16)))
         self.assert_pending(asked)
 
-    def test_another_roster(self, asked):
+    def test_reply_for_wrong_roster(self, asked):
         asked.receive("node-2", replace(self.answer(asked), roster_id=RosterId(2, bytes(32))))
         self.assert_pending(asked)
 
-    def test_another_digest(self, asked):
+    def test_reply_with_wrong_digest(self, asked):
         asked.receive("node-2", replace(self.answer(asked), digest=digest_of(precommit(5, number=2))))
         self.assert_pending(asked)
 
-    def test_another_height_round_or_step(self, asked):
+    def test_reply_for_wrong_hrs(self, asked):
         asked.receive("node-2", replace(self.answer(asked), hrs=hrs(5, 0, 2)))
         self.assert_pending(asked)
 
-    def test_another_chain(self, asked):
+    def test_reply_for_wrong_chain(self, asked):
         asked.receive("node-2", replace(self.answer(asked), chain_id="other-1"))
         self.assert_pending(asked)
 
-    def test_an_answer_about_an_earlier_vote_at_this_place(self, board):
+    def test_reply_for_earlier_vote_at_same_hrs(self, board):
         board.propose(precommit(5, number=2))
         old = self.answer(board)
         self.outcomes = board.propose(ASKED)
@@ -132,7 +132,7 @@ class TestNotCounted:
         self.assert_pending(board)
 
 
-def test_a_member_is_asked_again_after_a_wrong_answer(board):
+def test_request_is_resent_after_an_invalid_reply(board):
     outcomes = board.propose(ASKED)
     board.unreachable.add("node-1")
     board.receive("node-2", replace(board.echo("node-2", board.question("node-2"), ACCEPTED), digest=bytes(32)))

@@ -1,4 +1,4 @@
-"""A new leader first reads the guards' watermarks, and writes nothing before a majority has answered."""
+"""A new leader's peek: it reads the watermarks of a majority of guards before it asks any of them to write."""
 
 import pytest
 from msgspec.structs import replace
@@ -14,14 +14,14 @@ THEIRS = precommit(5, at=1)
 
 @pytest.fixture
 def board():
-    """All replicas are connected, and none leads."""
+    """A fully connected cluster with no leader."""
     board = Board(3)
     board.all_up()
     return board
 
 
 def peeked(board, name):
-    """Return the answer of `name` to its pending peek."""
+    """Return the reply of `name` to its pending peek."""
     sent = next(sent for sent in board.peeks if sent.to == name)
     board.sent.remove(sent)
     answer = board.answer(sent)
@@ -40,7 +40,7 @@ class TestBeforeAnyWrite:
         board.run("node-2")
         assert board.asked("node-1") == [OURS]
 
-    def test_a_majority_without_the_own_guard_is_not_enough(self, board):
+    def test_majority_without_the_local_guard_is_not_enough(self, board):
         board.quorum.lead(1)
         board.propose(OURS)
         board.run("node-1", "node-2")
@@ -48,7 +48,7 @@ class TestBeforeAnyWrite:
         board.run(ME)
         assert OURS in board.asked("node-1")
 
-    def test_a_pending_vote_adopts_the_variant_that_a_new_terms_peek_finds(self, board):
+    def test_pending_vote_adopts_variant_found_by_peek_in_new_term(self, board):
         board.quorum.lead(1)
         board.run()
         outcomes = board.propose(OURS)
@@ -60,7 +60,7 @@ class TestBeforeAnyWrite:
 
 
 class TestPeekAnswers:
-    """Each answer would complete the majority of the peek."""
+    """Replies that are needed to complete the peek's quorum."""
 
     @pytest.fixture
     def waiting(self, board):
@@ -69,11 +69,11 @@ class TestPeekAnswers:
         board.run(ME)
         return board
 
-    def test_an_answer_of_an_earlier_term_does_not_count(self, waiting):
+    def test_reply_from_earlier_term_does_not_count(self, waiting):
         waiting.receive("node-1", replace(peeked(waiting, "node-1"), term=0))
         assert waiting.accepts == []
 
-    def test_a_peek_that_was_lost_is_sent_again(self, waiting):
+    def test_lost_peek_is_resent(self, waiting):
         waiting.sent.clear()
         waiting.clock.advance(1)
         waiting.run()
@@ -81,10 +81,10 @@ class TestPeekAnswers:
 
 
 class TestAdoption:
-    """If a guard has accepted the vote with another timestamp, the leader asks for that variant."""
+    """If a guard has accepted the vote with a different timestamp, the leader proposes that variant."""
 
     @pytest.mark.parametrize("holder", ["node-0", "node-1"])
-    def test_an_accepted_variant_is_asked_for_from_the_start(self, board, holder):
+    def test_accepted_variant_is_proposed_from_the_start(self, board, holder):
         board.guards[holder].hold(THEIRS)
         board.quorum.lead(1)
         outcomes = board.propose(OURS)
@@ -92,7 +92,7 @@ class TestAdoption:
         assert granted(outcomes) == [THEIRS]
         assert all(sent.sign_bytes != OURS for sent in board.all_sent)
 
-    def test_a_blocked_height_is_not_adopted(self, board):
+    def test_blocked_hrs_is_not_adopted(self, board):
         board.guards["node-1"].seal(hrs(5, 0, 3))
         board.quorum.lead(1)
         outcomes = board.propose(OURS)
@@ -101,7 +101,7 @@ class TestAdoption:
 
 
 class TestBlocked:
-    """Something else that a guard accepted may still win with the connected guards. The requested vote cannot."""
+    """One guard has accepted a conflicting vote, so the requested one has no quorum among the connected guards."""
 
     BLOCK = precommit(5, number=2)
 
@@ -115,13 +115,13 @@ class TestBlocked:
         board.run()
         return outcomes
 
-    def test_a_blocked_vote_wins_when_the_missing_guard_is_back(self, board, blocked):
+    def test_blocked_vote_is_granted_when_the_missing_guard_returns(self, board, blocked):
         board.unreachable.clear()
         board.quorum.peer_up("node-2")
         board.run()
         assert granted(blocked) == [OURS]
 
-    def test_vote_is_refused_once_every_connected_guard_has_another_one_or_has_moved_on(self, board):
+    def test_vote_is_refused_once_every_connected_guard_conflicts_or_has_moved_on(self, board):
         board.quorum.peer_down("node-2")
         board.unreachable.add("node-2")
         board.guards["node-1"].hold(self.BLOCK)
@@ -132,8 +132,8 @@ class TestBlocked:
         assert outcomes == [Conflict(self.BLOCK)]
 
 
-def test_a_leader_keeps_its_variant_while_it_can_win():
-    """If two leaders changed to each other's variant immediately, neither would get a majority of five."""
+def test_leader_keeps_its_variant_while_it_can_reach_a_quorum():
+    """If two leaders each switched to the other's variant immediately, neither would get three of five guards."""
     board = Board(5)
     board.lead()
     board.guards["node-4"].hold(THEIRS)
@@ -145,9 +145,9 @@ def test_a_leader_keeps_its_variant_while_it_can_win():
 
 
 class TestFormerLeader:
-    """A guard that answered a newer leader's peek ignores the former leader."""
+    """A guard that has answered a newer leader's peek ignores the former leader."""
 
-    def test_a_late_question_of_a_former_leader_does_not_split_the_votes(self, board):
+    def test_late_request_from_former_leader_does_not_split_the_guards(self, board):
         board.quorum.lead(1)
         board.run()
         former = board.propose(OURS)

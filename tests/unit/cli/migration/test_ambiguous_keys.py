@@ -1,4 +1,4 @@
-"""`cmkms import` and `cluster begin --from` never choose silently between two keys, or two states."""
+"""Ambiguous input to `cmkms import` and `cluster activate --from`: neither silently picks a key or state."""
 
 import json
 import shlex
@@ -47,7 +47,7 @@ def in_yubihsm(name, device="", kind="consensus"):
 
 @pytest.fixture
 def container(tmp_path):
-    """A tmkms.toml with a container's paths, at which this machine has an unrelated key and state."""
+    """A tmkms.toml with container paths that, on this host, lead to an unrelated key and state."""
     host, volume = tmp_path / "host", tmp_path / "volume"
     softsign(host / "secrets" / "key", SECOND)
     state(host / "state" / "state.json", 7000)
@@ -56,7 +56,7 @@ def container(tmp_path):
     return write(volume / "tmkms.toml", chain("a-1", in_file("a-1", host / "secrets/key"), host / "state/state.json"))
 
 
-def test_two_keys_for_one_path_are_both_named_and_nothing_is_written(operator, container, tmp_path):
+def test_two_candidate_keys_are_both_reported_and_nothing_is_written(operator, container, tmp_path):
     refusal = operator.run("import", str(container), "--out", str(tmp_path / "homes")).refused
     for folder, key in (("host", SECOND), ("volume", FIRST)):
         assert f"{tmp_path / folder}/secrets/key (validator {key.address})" in refusal
@@ -64,7 +64,7 @@ def test_two_keys_for_one_path_are_both_named_and_nothing_is_written(operator, c
 
 
 @pytest.mark.parametrize(("folder", "key", "height"), [("volume", FIRST, 900), ("host", SECOND, 7000)])
-def test_named_key_wins_and_brings_the_state_beside_it(operator, container, tmp_path, folder, key, height):
+def test_explicit_key_wins_and_selects_the_adjacent_state(operator, container, tmp_path, folder, key, height):
     named = tmp_path / folder / "secrets" / "key"
     shown = operator.run("import", str(container), str(named)).out
     assert f"validator    {key.address}\nkey from     {named}\n" in shown
@@ -72,7 +72,7 @@ def test_named_key_wins_and_brings_the_state_beside_it(operator, container, tmp_
     assert read_last_signature([container], "a-1", key.pub_key).state.hrs.height == height
 
 
-def test_two_states_for_one_key_need_the_operator_to_name_one(container, tmp_path):
+def test_two_states_for_one_key_require_an_explicit_choice(container, tmp_path):
     (tmp_path / "host" / "secrets" / "key").unlink()
     with pytest.raises(OperatorError, match=r"host/state/state\.json and .*volume/state/state\.json differ"):
         read_last_signature([container], "a-1", FIRST.pub_key)
@@ -80,12 +80,12 @@ def test_two_states_for_one_key_need_the_operator_to_name_one(container, tmp_pat
     assert read_last_signature([container, named], "a-1", FIRST.pub_key).state.hrs.height == 900
 
 
-def test_copy_of_a_readable_home_counts_with_the_higher_state(container, tmp_path):
+def test_higher_state_wins_between_copies_with_the_same_key(container, tmp_path):
     softsign(tmp_path / "host" / "secrets" / "key", FIRST)
     assert read_last_signature([container], "a-1", FIRST.pub_key).state.hrs.height == 7000
 
 
-def test_named_key_overrides_the_configured_one_and_drops_its_state(operator, tmp_path):
+def test_explicit_key_overrides_configured_key_and_ignores_its_state(operator, tmp_path):
     softsign(tmp_path / "old" / "key", FIRST)
     state(tmp_path / "old" / "state.json", 900)
     config = write(tmp_path / "old" / "tmkms.toml", chain("a-1", in_file("a-1", "key")))
@@ -130,19 +130,19 @@ AMBIGUOUS = {
 
 
 @pytest.mark.parametrize(("name", "content", "expected"), AMBIGUOUS.values(), ids=AMBIGUOUS)
-def test_configuration_that_does_not_determine_one_key_is_refused(operator, tmp_path, name, content, expected):
+def test_configuration_without_a_unique_key_is_refused(operator, tmp_path, name, content, expected):
     softsign(tmp_path / "1", FIRST)
     softsign(tmp_path / "2", SECOND)
     assert expected in operator.run("import", str(write(tmp_path / name, content)), f"--out={tmp_path}/homes").refused
 
 
-def test_serial_number_is_kept_in_the_form_of_the_pkcs11_module(operator, tmp_path):
+def test_serial_number_is_converted_to_pkcs11_format(operator, tmp_path):
     config = write(tmp_path / "tmkms.toml", chain("a-1", in_yubihsm("a-1", 'serial_number = "0007654321"')))
     assert operator.run("import", str(config), f"--out={tmp_path}/homes").code == 0
     assert '\nserial = "07654321"\n' in (tmp_path / "homes" / "node-0" / "config.toml").read_text()
 
 
-def test_damaged_named_key_does_not_fall_back_to_the_device(operator, tmp_path):
+def test_corrupt_explicit_key_does_not_fall_back_to_the_device(operator, tmp_path):
     config = write(tmp_path / "tmkms.toml", chain("a-1", in_yubihsm("a-1")))
     damaged = write(tmp_path / "key.json", '{"priv_key": ')
     assert "is not valid JSON" in operator.run("import", str(config), str(damaged), f"--out={tmp_path}/homes").refused
@@ -157,11 +157,11 @@ def two_chains(tmp_path):
     return str(write(tmp_path / "tmkms.toml", chains))
 
 
-def test_named_key_is_not_given_to_every_chain(operator, two_chains, tmp_path):
+def test_explicit_key_is_refused_for_several_chains(operator, two_chains, tmp_path):
     assert "which of a-1, b 1 this key belongs to" in operator.run("import", two_chains, str(tmp_path / "2")).refused
 
 
-def test_each_chain_gets_its_rpc_by_the_advice_of_the_refusal(operator, two_chains, tmp_path):
+def test_rpc_is_assigned_per_chain_as_the_error_advises(operator, two_chains, tmp_path):
     words = "import", two_chains, *NODES, f"--out={tmp_path}/homes"
     assert "as in --rpc a-1=ADDRESS" in operator.run(*words, "--rpc", "http://127.0.0.1:1").refused
     rpcs = shlex.split("--rpc a-1=http://127.0.0.1:1/?key=x --rpc 'b 1=127.0.0.1:2,a-1=127.0.0.1:3'")
@@ -175,7 +175,7 @@ def test_each_chain_gets_its_rpc_by_the_advice_of_the_refusal(operator, two_chai
 
 
 @pytest.mark.parametrize("name", ["kms.yaml", "kms.json"])
-def test_configuration_in_json_is_not_taken_for_a_state(operator, tmp_path, name):
+def test_json_configuration_is_not_mistaken_for_a_state(operator, tmp_path, name):
     softsign(tmp_path / "key", FIRST)
     document = {"chains": [{"id": "a"}], "keys": [{"chain_ids": ["a"], "key_file": "key"}]}
     for path in (write(tmp_path / name, json.dumps(document)), tmp_path):
@@ -191,5 +191,5 @@ BOMBS = {
 
 
 @pytest.mark.parametrize(("name", "content", "expected"), BOMBS.values(), ids=BOMBS)
-def test_small_file_that_would_take_gigabytes_is_refused(operator, tmp_path, name, content, expected):
+def test_parser_bomb_is_refused(operator, tmp_path, name, content, expected):
     assert expected in operator.run("import", str(write(tmp_path / name, content))).refused

@@ -1,4 +1,4 @@
-"""What other signers go on from: written in their own forms."""
+"""Exporting the sign state in the formats of tmkms, cosmos/kms and CometBFT."""
 
 import json
 from functools import partial
@@ -14,11 +14,11 @@ from tests.support.guard_records import GOLDEN_CHAIN, GOLDEN_PUB_KEY, golden, hr
 LAST = parse_state(golden("cosmos-kms"), "state", GOLDEN_CHAIN, partial(signed_by, GOLDEN_PUB_KEY))
 
 
-def test_a_state_of_tmkms_is_written_back_unchanged():
+def test_tmkms_state_matches_golden_file():
     assert render_for(Signer.TMKMS, LAST) == golden("tmkms")
 
 
-def test_cosmos_kms_and_a_node_get_their_own_form():
+def test_cosmos_kms_and_cometbft_states_match_golden_file():
     for signer in (Signer.COSMOS_KMS, Signer.COMETBFT):
         assert json.loads(render_for(signer, LAST)) == json.loads(golden("cosmos-kms"))
 
@@ -28,6 +28,6 @@ def test_cosmos_kms_and_a_node_get_their_own_form():
     [(hrs(31, 0, 3), ("31", "1", 0)), (hrs(31, MAX_ROUND, 3), ("32", "0", 0)), (NEVER, ("0", "0", 0))],
 )
 def test_tmkms_starts_above_a_vote_without_sign_bytes(signed, begins):
-    """It would sign nil where it has no block."""
+    """Without a block ID in its state, tmkms would sign nil at that HRS."""
     found = json.loads(render_for(Signer.TMKMS, SignState(signed)))
     assert (found["height"], found["round"], found["step"]) == begins

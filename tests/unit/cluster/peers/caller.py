@@ -1,4 +1,4 @@
-"""One end of a peer connection, played by the test."""
+"""A scripted client for the peer protocol, and TLS contexts with missing or forged certificates."""
 
 import asyncio
 import ssl
@@ -20,7 +20,7 @@ class GoneError(Exception):
 
 
 class Caller:
-    """Connects to a replica's port."""
+    """A connection to a replica's peer port."""
 
     def __init__(self, reader, writer):
         self._reader = reader
@@ -29,18 +29,18 @@ class Caller:
 
     @classmethod
     async def connect(cls, replica, context=None):
-        """Connect with a TLS context, or without TLS."""
+        """Connect with the given TLS context, or in plaintext if there is none."""
         tls = {} if context is None else {"ssl": context, "server_hostname": ""}
         return cls(*await asyncio.open_connection(replica.address.host, replica.address.port, **tls))
 
     @classmethod
     async def with_identity(cls, identity, replica):
-        """Connect with an identity, as replicas do."""
+        """Connect over mTLS with `identity`, as a replica would."""
         return await cls.connect(replica, Credentials(identity).dialling(replica.identity.public_key))
 
     @classmethod
     async def greeted(cls, other, replica):
-        """Connect as `other`, which does not run, and exchange hellos."""
+        """Connect as the stopped replica `other` and exchange hellos."""
         caller = await cls.with_identity(other.identity, replica)
         await caller.send_message(other.hello())
         assert isinstance(await caller.next_message(), Hello)
@@ -50,7 +50,7 @@ class Caller:
         await self.send(with_length(encode(message)))
 
     async def send(self, data):
-        """Send bytes as they are. Raises GoneError."""
+        """Send raw bytes, or raise `GoneError` if the connection is closed."""
         try:
             self._writer.write(data)
             await self._writer.drain()
@@ -58,13 +58,13 @@ class Caller:
             raise GoneError from error
 
     async def next_message(self):
-        """Return the next message. Raises GoneError."""
+        """Return the next message, or raise `GoneError` if the connection is closed."""
         while (frame := self._frames.next_frame()) is None:
             self._frames.feed(await self.receive())
         return decode(frame)
 
     async def receive(self):
-        """Return received bytes. Raises GoneError."""
+        """Return the next bytes, or raise `GoneError` if the connection is closed."""
         try:
             async with asyncio.timeout(PATIENCE):
                 data = await self._reader.read(1 << 16)
@@ -93,7 +93,7 @@ def without_certificate():
 
 
 def issued_by_a_leaf(identity, folder):
-    """Return a client's context whose certificate was issued by a process key of a member."""
+    """Return a client context whose certificate was issued by a member's per-process leaf key."""
     leaf = make_leaf(identity).pem
     key = serialization.load_pem_private_key(leaf, None)
     certificate = x509.load_pem_x509_certificate(leaf)

@@ -1,4 +1,4 @@
-"""The product runs on uvloop, whose transports differ from asyncio's. So do these tests."""
+"""Run these tests on uvloop, as in production, because its transports differ from asyncio's."""
 
 import uvloop
 

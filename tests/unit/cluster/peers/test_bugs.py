@@ -1,4 +1,4 @@
-"""An error while a message is handled drops that message. In a guard, it ends the process."""
+"""Exceptions in peer message handlers: the message is dropped, unless the error is in a guard, which is fatal."""
 
 from types import SimpleNamespace
 
@@ -13,7 +13,7 @@ BAD, GOOD = Peek(1, 1, "testnet-1"), Peek(2, 1, "testnet-1")
 
 class _Broken(Guard):
     def __init__(self):
-        """It has nothing."""
+        """Skip initialization, since only `peek` is called."""
 
     def peek(self):
         raise ZeroDivisionError
@@ -24,7 +24,7 @@ def fail(_member, message):
         raise ZeroDivisionError
 
 
-async def test_the_message_is_dropped_and_the_next_one_is_handled():
+async def test_failing_message_is_dropped_and_next_one_is_handled():
     one, two = cluster()
     one.answers = fail
     async with meshed(one, two):
@@ -35,7 +35,7 @@ async def test_the_message_is_dropped_and_the_next_one_is_handled():
         assert one.count("up", two.me) == 1
 
 
-async def test_an_error_in_a_hello_starts_no_session():
+async def test_error_in_hello_starts_no_session():
     one, two = cluster()
     one.peer_up = lambda *_: 1 // 0
     async with meshed(two):
@@ -47,7 +47,7 @@ async def test_an_error_in_a_hello_starts_no_session():
     assert one.bugs == []
 
 
-async def test_inside_the_guard_it_ends_the_process():
+async def test_error_inside_guard_is_fatal():
     one, two = cluster()
     one.answers = lambda _member, message: _Broken().peek() if message == BAD else None
     async with meshed(one, two):
@@ -57,7 +57,7 @@ async def test_inside_the_guard_it_ends_the_process():
         one.bugs.clear()
 
 
-def test_a_repeated_bug_is_logged_once_with_its_cause():
+def test_repeated_bug_is_logged_once_with_its_exception():
     lines = []
     journal = PeerJournal(SimpleNamespace(error=lambda _event, **fields: lines.append(fields)))
     for _ in range(1000):

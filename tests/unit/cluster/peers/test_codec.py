@@ -1,4 +1,4 @@
-"""The bytes of protocol 1, which released replicas speak, and the size limits."""
+"""The wire format of peer protocol 1, which released replicas use, and its size limits."""
 
 import pytest
 from msgspec.structs import replace
@@ -67,7 +67,7 @@ VIEW = bytes.fromhex(
     "01000100000009746573746e65742d31000000000000000300000000000000090000000000000001020000000a7369676e2d62797465730000"
     "00097369676e617475726500020000000000000005000000066e6f64652d300000000000000004000000066e6f64652d31"
 )
-"""Written by the first release, with earlier leases."""
+"""A view as encoded by the first release, which also included earlier leases."""
 VERDICTS = (
     *(Accepted(advances=True), Accepted(advances=False), Held(SIGN_BYTES), Conflict(SIGN_BYTES)),
     *(Sealed(PLACE), Regression(PLACE), Outranked(7), *(Refused(because, "why") for because in RefusedBecause)),
@@ -130,9 +130,9 @@ def name_of(message):
 
 
 @pytest.mark.parametrize(("message", "frame"), [*zip(MESSAGES, FRAMES, strict=True)], ids=name_of)
-def test_each_message_has_the_bytes_of_the_first_release(message, frame):
+def test_every_message_matches_released_wire_format(message, frame):
     assert encode(message).hex() == frame
-    # Texts of several words are quoted when they are read.
+    # Decoding puts multi-word text in quotes.
     unquoted = repr(decode(bytes.fromhex(frame))).replace("'\"", "'").replace("\"'", "'")
     assert unquoted == repr(message)
 
@@ -140,14 +140,14 @@ def test_each_message_has_the_bytes_of_the_first_release(message, frame):
 @pytest.mark.parametrize(
     "message", [message for message in MESSAGES if not isinstance(message, RaftMessage | Forward)], ids=name_of
 )
-def test_a_message_of_another_length_is_refused(message):
+def test_truncated_or_padded_message_is_rejected(message):
     data = encode(message)
     for damaged in (*(data[:length] for length in range(len(data))), data + b"\0"):
         with pytest.raises(PeerError):
             decode(damaged)
 
 
-def test_a_number_without_a_successor_is_refused():
+def test_number_that_cannot_be_incremented_is_rejected():
     reported = next(message for message in MESSAGES if isinstance(message, Answered))
     for message in (DisableGuard(CHAIN, NONCE, 2**63), replace(reported, sequence=2**63)):
         with pytest.raises(PeerError, match="out of range"):
@@ -170,17 +170,17 @@ LONGEST_HELLO = Hello(1, 1, "r" * 32, LONGEST_ID, NONCE, 400, LONGEST_MEMBERS, (
     ],
     ids=name_of,
 )
-def test_the_longest_messages_fit_a_frame(message, limit):
+def test_longest_messages_fit_in_a_frame(message, limit):
     data = encode(message)
     assert len(data) <= limit
     assert decode(data) == message
 
 
-def test_a_view_of_the_first_release_is_read():
+def test_view_from_first_release_is_decoded():
     reported = View.decode(VIEW)
     assert reported.released(CHAIN) == SignState(PLACE, SIGN_BYTES, b"signature", 3)
     assert reported.lease == LeaseTaken(5, "node-0")
 
 
-def test_an_unknown_optional_message_is_skipped():
+def test_unknown_optional_message_is_skipped():
     assert decode(b"\xfeabc") is None

@@ -1,4 +1,4 @@
-"""A node's longest request grows when it is encoded again with omitted fields. It must still be forwarded."""
+"""Forwarding a maximum-size request, which grows when re-encoding adds the fields that the node omitted."""
 
 import pytest
 
@@ -15,7 +15,7 @@ LONGEST_CHAIN_ID = "c" * 50
 
 
 def longest_request(chain_id=CHAIN):
-    """Return a precommit of the maximum length, without a timestamp and a part set."""
+    """Return a maximum-size precommit request that omits the timestamp."""
 
     def of(extension):
         block_id = types_pb2.BlockID(hash=b"A" * 32, part_set_header=types_pb2.PartSetHeader(total=1, hash=b"a" * 32))
@@ -36,15 +36,15 @@ def rewritten(request):
 
 
 @pytest.mark.parametrize("chain_id", [CHAIN, LONGEST_CHAIN_ID])
-def test_the_longest_request_fits_a_forward_after_it_is_encoded_again(chain_id):
+def test_longest_request_fits_in_a_forward_after_reencoding(chain_id):
     request = rewritten(longest_request(chain_id))
     assert MAX_REQUEST_BYTES < len(request) <= MAX_FORWARDED_BYTES
     forward = Forward(1, chain_id, "node-1", 2, 5000, request)
     assert decode(encode(forward)) == forward
 
 
-async def test_it_is_forwarded_without_an_error():
-    """An error in `send` would end the process, so a node could end a replica."""
+async def test_longest_request_is_forwarded_without_error():
+    """An error in `send` is fatal, so a node could otherwise crash a replica."""
     forward = Forward(1, CHAIN, "node-1", 1, 5000, rewritten(longest_request()))
     one, other = cluster()
     async with meshed(one, other):

@@ -1,4 +1,4 @@
-"""Certificates authenticate replicas, and private keys do not leak."""
+"""mTLS between replicas: certificate validation and protection of private keys."""
 
 import copy
 import datetime as dt
@@ -23,47 +23,47 @@ def certificate_of(pem):
     return x509.load_pem_x509_certificate(pem).public_bytes(serialization.Encoding.DER)
 
 
-def test_a_leaf_proves_the_identity_that_issued_it():
+def test_leaf_certificate_proves_its_issuer():
     own = identity()
     assert issuer_of(certificate_of(make_leaf(own).pem)) == own.public_key
 
 
-def test_a_leaf_that_names_another_identity_proves_nothing():
+def test_leaf_with_forged_issuer_is_rejected():
     forged = make_leaf(replace(identity(), public_key=identity().public_key))
     with pytest.raises(PeerError, match="it was not signed by its issuer"):
         issuer_of(certificate_of(forged.pem))
 
 
-def test_an_anchor_is_no_proof():
+def test_trust_anchor_is_rejected_as_leaf():
     with pytest.raises(PeerError, match="it was not signed by its issuer"):
         issuer_of(anchor_for(identity().public_key))
 
 
 @pytest.mark.parametrize("data", [b"", b"\x30\x00", bytes(500)])
-def test_an_invalid_certificate_is_an_error_of_the_peer(data):
+def test_invalid_certificate_raises_peer_error(data):
     with pytest.raises(PeerError) as refused:
         issuer_of(data)
-    # Not the parser's own message.
+    # The parser's own message must not be exposed.
     assert str(refused.value) == (
         "the certificate does not belong to a cmkms replica: it is corrupt, or its issuer name is not a public key"
     )
 
 
-def test_a_certificate_that_the_parser_warns_of_is_refused_without_output_on_stderr():
-    """RFC 5280, 4.1.2.2 forbids a serial number below 1. The library still accepts it, with a warning."""
+def test_certificate_that_triggers_a_parser_warning_is_rejected():
+    """RFC 5280, section 4.1.2.2, requires a positive serial number, but the library only warns."""
     data = bytearray(certificate_of(make_leaf(identity()).pem))
-    serial = data.index(b"\x02\x01\x02\x02") + len(b"\x02\x01\x02\x02") + 1  # behind the version and a length
+    serial = data.index(b"\x02\x01\x02\x02") + len(b"\x02\x01\x02\x02") + 1  # after the version and a length byte
     data[serial] |= 0x80
     with pytest.raises(PeerError, match="it is corrupt"):
         issuer_of(bytes(data))
 
 
-def test_each_process_has_a_key_of_its_own():
+def test_each_process_has_its_own_key():
     own = identity()
     assert make_leaf(own).pem != make_leaf(own).pem
 
 
-def test_a_private_key_is_neither_printed_nor_copied():
+def test_private_key_cannot_be_printed_or_copied():
     leaf = make_leaf(identity())
     assert "PRIVATE" not in repr(leaf)
     for copying in (pickle.dumps, copy.copy, copy.deepcopy):
@@ -71,7 +71,7 @@ def test_a_private_key_is_neither_printed_nor_copied():
             copying(leaf)
 
 
-def test_two_replaced_identities_are_trusted_side_by_side():
+def test_several_identities_are_trusted_at_once():
     context = Credentials(identity()).accepting([identity().public_key for _ in range(4)])
     assert len(context.get_ca_certs()) == 4
 
@@ -93,16 +93,16 @@ def shake_hands(caller, called):
     return sides
 
 
-def test_replicas_authenticate_each_other_whatever_their_clocks_show(monkeypatch):
-    """A machine without a battery clock starts in 1970, before the certificate is valid."""
+def test_authentication_ignores_certificate_validity_period(monkeypatch):
+    """A host without a real-time clock boots in 1970, before the certificate is valid."""
     monkeypatch.setattr("cmkms.keys.certificate._FROM", dt.datetime(9998, 1, 1, tzinfo=dt.UTC))
     one, other = identity(), identity()
     caller, called = Credentials(one).dialling(other.public_key), Credentials(other).accepting([one.public_key])
     assert [proven_key(side) for side in shake_hands(caller, called)] == [other.public_key, one.public_key]
 
 
-def test_a_process_that_is_closed_to_debuggers_can_use_its_key():
-    """Its /proc/self belongs to root then, and the key is passed through it."""
+def test_non_dumpable_process_can_load_its_key():
+    """The key is passed through /proc/self, which is owned by root in such a process."""
     script = (
         "from cmkms.common.hardening import harden_process; harden_process()\n"
         "from cmkms.keys.identity import Identity; from cmkms.cluster.peers.tls import Credentials\n"

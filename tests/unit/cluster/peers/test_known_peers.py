@@ -1,4 +1,4 @@
-"""Which peers a replica connects to: by its own list, the rosters, and announcements."""
+"""Peer discovery: merging the local peer list, the rosters and announcements from other replicas."""
 
 import hashlib
 
@@ -45,7 +45,7 @@ def signing(**keys):
         pytest.param([typed("c", 9, K2)], {}, [announcement("b", 2, K2)], None, None, id="another one's key"),
     ],
 )
-def test_announcements_add_peers_and_never_change_fingerprints(own, signs, announced, addresses, keys):
+def test_announcements_add_peers_but_never_change_fingerprints(own, signs, announced, addresses, keys):
     found = known_peers(own, signs, announced).get("b")
     if addresses is None:
         assert found is None
@@ -54,16 +54,16 @@ def test_announcements_add_peers_and_never_change_fingerprints(own, signs, annou
 
 
 @pytest.mark.parametrize(("signs", "there"), [({}, False), (signing(b=K2), True)])
-def test_a_removed_peer_returns_only_as_a_member_of_a_roster(signs, there):
+def test_removed_peer_returns_only_as_roster_member(signs, there):
     assert ("b" in known_peers([typed("a", 1)], signs, [announcement("b", 2, K2)], removed={"b"})) == there
 
 
-def test_announcements_cannot_add_more_peers_than_a_cluster_has():
+def test_announcements_cannot_exceed_maximum_cluster_size():
     crowd = [announcement(f"n-{number}", number + 1, bytes([number]) * 32) for number in range(100)]
     assert len(known_peers([typed("a", 200, K1)], {}, crowd)) == MAX_MEMBERS
 
 
-def test_announcements_add_no_peer_if_a_key_has_shares():
+def test_announcements_add_no_peer_when_using_key_shares():
     own, announced = [typed("a", 1)], [announcement("b", 2, K2)]
     assert "b" not in known_peers(own, {}, announced, all_typed=True)
     assert "b" in known_peers(own, signing(b=K2), announced, all_typed=True)

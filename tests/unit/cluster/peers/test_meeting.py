@@ -1,4 +1,4 @@
-"""Replicas connect, exchange messages, disconnect and connect again."""
+"""The peer connection lifecycle: connecting, ordered delivery, graceful shutdown, timeouts and reconnection."""
 
 import hashlib
 import socket
@@ -24,7 +24,7 @@ async def test_three_members_are_fully_meshed():
             assert not replica.strangers
 
 
-async def test_a_peers_identity_is_the_one_that_tls_has_authenticated():
+async def test_peer_identity_comes_from_tls():
     one, two = cluster()
     async with meshed(one, two):
         [(member, proven, hello)] = one.hellos
@@ -32,7 +32,7 @@ async def test_a_peers_identity_is_the_one_that_tls_has_authenticated():
         assert proven == hashlib.sha256(two.identity.public_key).digest()
 
 
-async def test_messages_arrive_all_and_in_order():
+async def test_all_messages_arrive_in_order():
     one, two = cluster()
     async with meshed(one, two):
         for number in range(500):
@@ -41,7 +41,7 @@ async def test_messages_arrive_all_and_in_order():
         assert two.messages == [("node-0", RaftMessage(bytes(number))) for number in range(500)]
 
 
-async def test_an_invalid_message_is_ignored():
+async def test_invalid_message_is_ignored():
     one, two, three = cluster(3)
 
     def refuse(_member, _message):
@@ -57,7 +57,7 @@ async def test_an_invalid_message_is_ignored():
         assert three.count("down", "node-0") == 0
 
 
-async def test_a_stop_sends_a_goodbye_and_is_quick():
+async def test_shutdown_is_quick_and_sends_goodbye():
     one, two, three = cluster(3)
     async with meshed(one, two, three):
         before = time.monotonic()
@@ -70,7 +70,7 @@ async def test_a_stop_sends_a_goodbye_and_is_quick():
 
 
 @pytest.mark.parametrize("leaver", [0, 1])
-async def test_a_restarted_peer_connects_again(leaver):
+async def test_restarted_peer_reconnects(leaver):
     replicas = cluster()
     left = replicas[1 - leaver]
     async with meshed(*replicas):
@@ -82,7 +82,7 @@ async def test_a_restarted_peer_connects_again(leaver):
             assert left.hellos[-1][2].boot == back.boot
 
 
-async def test_a_silent_peer_is_disconnected(monkeypatch):
+async def test_silent_peer_is_disconnected(monkeypatch):
     one, two = cluster()
     async with meshed(one, two):
         before = time.monotonic()
@@ -92,7 +92,7 @@ async def test_a_silent_peer_is_disconnected(monkeypatch):
         assert one.has_reported("silent: nothing received for 1.0 s")
 
 
-async def test_a_replica_retries_to_listen(monkeypatch):
+async def test_listening_is_retried_while_port_is_in_use(monkeypatch):
     monkeypatch.setattr(network, "LISTEN_AGAIN_SECONDS", 0.05)
     one, two = cluster()
     another = socket.create_server((two.address.host, two.address.port))

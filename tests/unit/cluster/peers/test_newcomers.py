@@ -1,4 +1,4 @@
-"""All members connect to a machine that one operator has added."""
+"""Peer announcements: all members connect to a new host that was added on just one replica."""
 
 import asyncio
 import hashlib
@@ -13,7 +13,7 @@ from tests.unit.cluster.peers.caller import Caller
 
 ARMED = GuardStatus("testnet-1", bytes(32), GuardPhase.ARMED)
 _RECOGNISED_SECONDS = 0.1
-"""By then a caller's identity is known."""
+"""Long enough for a caller's TLS identity to be established."""
 
 
 def roster_of(*replicas):
@@ -22,7 +22,7 @@ def roster_of(*replicas):
 
 @pytest.fixture
 def three():
-    """node-2 is new: it knows only node-0, whose operator has added it. node-1 has not heard of it."""
+    """Three replicas, of which node-2 is new. It was added on node-0, and it and node-1 are unaware of each other."""
     first, second, new = cluster(3)
     first.guards = second.guards = (ARMED,)
     second.peers = tuple(peer for peer in second.peers if peer.id != new.me)
@@ -30,7 +30,7 @@ def three():
     return first, second, new
 
 
-async def test_a_replica_connects_to_an_announced_machine(three):
+async def test_replica_connects_to_announced_host(three):
     first, second, new = three
     async with running(*three):
         await eventually(lambda: second.connected() == {first.me, new.me})
@@ -38,8 +38,8 @@ async def test_a_replica_connects_to_an_announced_machine(three):
         await eventually(lambda: second.connected() == {new.me})
 
 
-async def test_any_member_of_the_roster_may_announce_it():
-    """It knows node-0, and node-1 has its line. The consensus key authenticates the others."""
+async def test_any_member_may_announce_a_host():
+    """The new host knows node-0, but was added on node-1. The consensus key authenticates the other links."""
     first, second, new = cluster(3, pinned=False)
     first.guards = second.guards = (ARMED,)
     first.peers = tuple(peer for peer in first.peers if peer.id != new.me)
@@ -49,7 +49,7 @@ async def test_any_member_of_the_roster_may_announce_it():
         await eventually(lambda: new.connected() == {first.me, second.me})
 
 
-async def test_it_is_forgotten_when_it_disconnects(three):
+async def test_announced_host_is_forgotten_when_it_disconnects(three):
     first, second, new = three
     async with running(*three):
         await eventually(lambda: second.connected() == {first.me, new.me})
@@ -57,7 +57,7 @@ async def test_it_is_forgotten_when_it_disconnects(three):
         await eventually(lambda: [status.id for status in second.net.statuses()] == [first.me])
 
 
-async def test_a_machine_that_was_forgotten_during_its_handshake_is_refused(three):
+async def test_host_forgotten_during_its_handshake_is_refused(three):
     first, second, new = three
     async with running(*three):
         await eventually(lambda: second.connected() == {first.me, new.me})
@@ -69,8 +69,8 @@ async def test_a_machine_that_was_forgotten_during_its_handshake_is_refused(thre
         await caller.wait_closed()
 
 
-async def test_under_a_known_id_it_is_accepted_once_it_is_in_the_roster(three):
-    """node-1 has another fingerprint for it, which an announcement does not overrule."""
+async def test_new_identity_for_known_id_is_accepted_once_in_roster(three):
+    """node-1 has a different fingerprint for this ID, which an announcement alone cannot override."""
     first, second, new = three
     line = next(peer for peer in first.peers if peer.id == new.me)
     second.peers += (replace(line, pin=identity().public_key.hex()),)
@@ -82,7 +82,7 @@ async def test_under_a_known_id_it_is_accepted_once_it_is_in_the_roster(three):
         await eventually(lambda: second.connected() == {first.me, new.me})
 
 
-async def test_members_of_the_roster_are_found_after_a_restart_without_announcements(three):
+async def test_roster_members_are_found_after_restart_without_announcements(three):
     first, second, new = three
     async with running(*three):
         for replica in three:
@@ -96,7 +96,7 @@ async def test_members_of_the_roster_are_found_after_a_restart_without_announcem
         await eventually(lambda: second.connected() == {new.me})
 
 
-async def test_a_former_member_of_the_roster_is_not_dialled(three):
+async def test_former_member_is_not_dialed(three):
     first, second, new = three
     async with running(*three):
         second.net.set_signers(roster_of(*three))

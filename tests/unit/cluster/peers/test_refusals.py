@@ -1,4 +1,4 @@
-"""Two replicas that do not agree both report it, in one sentence that names both."""
+"""Peer handshake refusals: mismatched settings, which both sides report, and duplicate processes."""
 
 import pytest
 from msgspec.structs import replace
@@ -28,11 +28,11 @@ DIFFERENCES = {
         "no protocol version in common: node-0 supports 1, but node-1 supports 2 to 3",
     ),
 }
-"""By field of node-1: its change, and the reports of node-0 and node-1."""
+"""For each field of node-1: how to change it, and the messages that node-0 and node-1 should report."""
 
 
 @pytest.mark.parametrize("field", DIFFERENCES)
-async def test_both_replicas_report_the_difference(field):
+async def test_both_replicas_report_the_mismatch(field):
     one, two = cluster()
     change, *texts = DIFFERENCES[field]
     setattr(two, field, change(getattr(two, field)))
@@ -47,7 +47,7 @@ async def test_both_replicas_report_the_difference(field):
 
 
 async def declined(hello, one, two):
-    """Send this hello to node-1 as node-0; returns why it is refused."""
+    """Send `hello` from `one` to `two`, and return the reason it is declined."""
     async with running(two):
         caller = await Caller.with_identity(one.identity, two)
         await caller.send_message(hello)
@@ -60,13 +60,13 @@ async def declined(hello, one, two):
         return answer.reason
 
 
-async def test_the_id_of_another_member_is_refused():
+async def test_claiming_another_members_id_is_refused():
     one, _, three = cluster(3)
     why = await declined(replace(one.hello(), member_id="node-1"), one, three)
     assert "the replica with the identity of node-0 claims to be node-1: either IDs or fingerprints are mixed up" in why
 
 
-async def test_other_fingerprints_are_refused():
+async def test_mismatched_fingerprints_are_refused():
     one, two = cluster()
     theirs = tuple(replace(member, pin="ab" * 32) for member in one.hello().members)
     why = await declined(replace(one.hello(), members=theirs), one, two)
@@ -76,17 +76,17 @@ async def test_other_fingerprints_are_refused():
     )
 
 
-async def test_a_newer_release_that_still_speaks_our_version_connects():
+async def test_newer_release_with_common_protocol_version_connects():
     one, two = cluster()
     two.versions = (1, 2)
     async with meshed(one, two):
         pass
 
 
-# --------------------------------------------------------------------------------------------------- one session a pair
+# ------------------------------------------------------------------------------------------------- one session per pair
 
 
-async def test_a_new_connection_replaces_the_old_one():
+async def test_new_connection_replaces_the_old_one():
     one, two = cluster()
     async with running(two):
         old = await Caller.greeted(one, two)
@@ -98,7 +98,7 @@ async def test_a_new_connection_replaces_the_old_one():
         new.close()
 
 
-async def test_a_replaced_process_that_speaks_again_is_reported_as_a_duplicate():
+async def test_replaced_process_that_reconnects_is_reported_as_duplicate():
     one, two = cluster()
     async with running(two):
         old = await Caller.greeted(one, two)
@@ -115,7 +115,7 @@ async def test_a_replaced_process_that_speaks_again_is_reported_as_a_duplicate()
         new.close()
 
 
-async def test_two_processes_with_one_identity_are_found():
+async def test_two_processes_with_one_identity_are_detected():
     one, two = cluster()
     async with meshed(one, two):
         twin = one.restarted()

@@ -1,4 +1,4 @@
-"""Unknown callers, port scanners and broken replicas lose their connection, are logged once, and harm nothing."""
+"""Unauthenticated callers, port scanners and misbehaving peers are disconnected and logged without causing harm."""
 
 import asyncio
 import contextlib
@@ -33,7 +33,7 @@ async def drip(caller, data):
 
 
 async def still_serves(one, two):
-    """A replica accepts its peer after an attack, and found no bug."""
+    """Assert that the replica still accepts its peer and has hit no internal error."""
     caller = await Caller.greeted(one, two)
     assert two.connected() == {one.me}
     caller.close()
@@ -41,10 +41,10 @@ async def still_serves(one, two):
     assert two.bugs == []
 
 
-# -------------------------------------------------------------------------------------------------------- without proof
+# ---------------------------------------------------------------------------------------------- unauthenticated callers
 
 
-async def test_a_caller_without_a_certificate_is_refused():
+async def test_caller_without_certificate_is_refused():
     one, two = cluster()
     async with running(two):
         caller = await Caller.connect(two, without_certificate())
@@ -53,7 +53,7 @@ async def test_a_caller_without_a_certificate_is_refused():
         await still_serves(one, two)
 
 
-async def test_a_certificate_that_a_member_did_not_issue_is_refused():
+async def test_certificate_not_issued_by_a_member_is_refused():
     one, two = cluster()
     forger = Identity(identity().seed, one.identity.public_key, "")
     async with running(two):
@@ -62,8 +62,8 @@ async def test_a_certificate_that_a_member_did_not_issue_is_refused():
         await eventually(lambda: two.strangers == [NO_MEMBER])
 
 
-async def test_a_leaf_issues_no_other_certificates(tmp_path):
-    """A compromised process must not create other replicas."""
+async def test_certificate_issued_by_a_leaf_is_refused(tmp_path):
+    """A compromised process must not be able to mint certificates for others."""
     one, two = cluster()
     async with running(two):
         caller = await Caller.connect(two, issued_by_a_leaf(one.identity, tmp_path))
@@ -83,7 +83,7 @@ async def test_garbage_instead_of_tls_is_refused(data):
         await still_serves(one, two)
 
 
-async def test_an_authenticated_caller_without_a_hello_times_out(monkeypatch):
+async def test_authenticated_caller_without_hello_times_out(monkeypatch):
     monkeypatch.setattr(session, "HELLO_SECONDS", 0.2)
     one, two = cluster()
     async with running(two):
@@ -95,10 +95,10 @@ async def test_an_authenticated_caller_without_a_hello_times_out(monkeypatch):
         await still_serves(one, two)
 
 
-# ----------------------------------------------------------------------------------------------- members that misbehave
+# -------------------------------------------------------------------------------------------------- misbehaving members
 
 
-async def test_a_frame_that_is_too_long_is_refused_by_its_header():
+async def test_oversized_frame_is_refused_from_its_header():
     one, two = cluster()
     async with running(two):
         caller = await Caller.greeted(one, two)
@@ -108,7 +108,7 @@ async def test_a_frame_that_is_too_long_is_refused_by_its_header():
         await still_serves(one, two)
 
 
-async def test_a_message_before_the_hello_is_refused():
+async def test_message_before_hello_is_refused():
     one, two = cluster()
     async with running(two):
         caller = await Caller.with_identity(one.identity, two)
@@ -118,7 +118,7 @@ async def test_a_message_before_the_hello_is_refused():
         assert two.messages == []
 
 
-async def test_a_peer_that_does_not_read_is_disconnected_and_costs_bounded_memory():
+async def test_peer_that_stops_reading_is_disconnected_with_bounded_memory():
     one, two = cluster()
     async with running(two):
         caller = await Caller.greeted(one, two)
@@ -126,7 +126,7 @@ async def test_a_peer_that_does_not_read_is_disconnected_and_costs_bounded_memor
         piece = RaftMessage(bytes(1 << 20))
         while two.net.send("node-0", piece):
             sent += 1
-            # Heartbeats, so that the session ends because of unread data, not because of silence.
+            # Send heartbeats, so that the session is closed for unread data rather than for silence.
             await caller.send_message(RaftMessage(b""))
             await asyncio.sleep(0.02)
             assert sent < 64
@@ -135,13 +135,13 @@ async def test_a_peer_that_does_not_read_is_disconnected_and_costs_bounded_memor
         await still_serves(one, two)
 
 
-# ------------------------------------------------------------------------------------------------------------ anything
+# -------------------------------------------------------------------------------------------------------------- fuzzing
 
 
 @settings(max_examples=25)
 @given(data=st.binary(min_size=1, max_size=3000))
 @example(data=b"\x16\x03\x01\x00\x00")
-def test_any_bytes_instead_of_tls(data):
+def test_replica_survives_arbitrary_bytes_instead_of_tls(data):
     async def send_then_connect():
         one, two = cluster()
         async with running(two):

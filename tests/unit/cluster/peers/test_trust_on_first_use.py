@@ -1,4 +1,4 @@
-"""Replicas without fingerprints authenticate each other by their consensus key, and by the first hello afterwards."""
+"""Trust on first use (TOFU): unpinned replicas authenticate with the consensus key, then pin each other."""
 
 import os
 
@@ -21,15 +21,15 @@ def new_key():
     return Ed25519Key(os.urandom(32))
 
 
-def test_all_releases_derive_the_same_authority():
-    """Also from a key that was put together from shares, which has no seed."""
+def test_derived_authority_is_stable_across_releases():
+    """This also holds for a key that was combined from shares and therefore has no seed."""
     key = Ed25519Key(bytes(range(32)))
     for signing_key in (key, Ed25519ScalarKey.from_scalar(key.scalar())):
         authority = authority_of(signing_key)
         assert authority.public_key.hex() == "97dabd2bab1fe9f2d0cff2459dca1fb6ab868a5f7ea51a20c79e34c15ff2ae1c"
 
 
-async def test_both_sides_report_another_consensus_key():
+async def test_both_sides_report_mismatched_consensus_key():
     one, two = cluster(pinned=False)
     two.keys = (new_key(),)
     async with running(one, two):
@@ -38,7 +38,7 @@ async def test_both_sides_report_another_consensus_key():
         assert not one.connected()
 
 
-async def test_replicas_of_the_same_chains_connect_in_whatever_order_they_list_them():
+async def test_replicas_connect_regardless_of_chain_order():
     one, two = cluster(pinned=False)
     one.keys += (new_key(),)
     two.keys = one.keys[::-1]
@@ -47,7 +47,7 @@ async def test_replicas_of_the_same_chains_connect_in_whatever_order_they_list_t
 
 
 @pytest.mark.parametrize("renewed", [0, 1], ids=["the one that dials", "the one that listens"])
-async def test_an_operator_has_to_confirm_a_new_identity_under_an_old_id(renewed):
+async def test_changed_identity_requires_operator_confirmation(renewed):
     replicas = cluster(pinned=False)
     new, left = replicas[renewed], replicas[1 - renewed]
     async with meshed(*replicas):
@@ -63,7 +63,7 @@ async def test_an_operator_has_to_confirm_a_new_identity_under_an_old_id(renewed
         assert left.home.known_peer_file(new.me).read_text() == new.pin + "\n"
 
 
-async def test_a_bound_identity_survives_a_restart():
+async def test_pinned_identity_survives_restart():
     one, two = cluster(pinned=False)
     async with meshed(one, two):
         pass
@@ -72,8 +72,8 @@ async def test_a_bound_identity_survives_a_restart():
         await eventually(lambda: two.has_reported("the identity of node-1 has changed"))
 
 
-async def test_replicas_that_have_met_connect_without_the_consensus_key():
-    """It may be in a device, or its store may be unreachable at start."""
+async def test_known_replicas_connect_without_the_consensus_key():
+    """The key may be in an HSM, or its store may be unreachable at startup."""
     one, two = cluster(pinned=False)
     async with meshed(one, two):
         pass
@@ -83,8 +83,8 @@ async def test_replicas_that_have_met_connect_without_the_consensus_key():
             pass
 
 
-async def test_a_replica_with_fingerprints_accepts_a_certified_peer():
-    """As the previous release does, whichever side dials."""
+async def test_replica_with_fingerprints_accepts_certified_peer():
+    """This matches the previous release, regardless of which side dials."""
     for newer in (0, 1):
         replicas = cluster()
         replicas[newer].keys = (new_key(),)
@@ -92,7 +92,7 @@ async def test_a_replica_with_fingerprints_accepts_a_certified_peer():
             pass
 
 
-async def test_a_fingerprint_takes_precedence_over_the_consensus_key():
+async def test_fingerprint_takes_precedence_over_consensus_key():
     one, two, three = cluster(3, pinned=False)
     one.peers = with_pin(one.peers, "node-2", identity().public_key.hex())
     async with running(one, two, three):
@@ -100,7 +100,7 @@ async def test_a_fingerprint_takes_precedence_over_the_consensus_key():
         await eventually(lambda: one.has_reported("does not match the fingerprint for node-2 in the peer list"))
 
 
-async def test_a_copied_home_is_named():
+async def test_copied_home_is_reported():
     one, two = cluster(pinned=False)
     two.identity = one.identity
     async with running(one, two):
@@ -111,7 +111,7 @@ async def test_a_copied_home_is_named():
         )
 
 
-async def test_mixed_up_addresses_are_named():
+async def test_swapped_addresses_are_reported():
     one, two, three = cluster(3, pinned=False)
     there = {"node-1": three.address, "node-2": two.address}
     one.peers = tuple(replace(peer, addr=there.get(peer.id, peer.addr)) for peer in one.peers)
@@ -119,7 +119,7 @@ async def test_mixed_up_addresses_are_named():
         await eventually(lambda: one.has_reported(f"node-2 responded at {three.address}, but the peer list has node-1"))
 
 
-async def test_the_first_bound_identity_stays_even_if_another_session_began_before():
+async def test_first_pinned_identity_wins_over_an_earlier_unfinished_session():
     one, two = cluster(pinned=False)
     async with running(one):
         slow = Session(one.net, "slow", dialled=True, called="node-1")
@@ -131,7 +131,7 @@ async def test_the_first_bound_identity_stays_even_if_another_session_began_befo
         assert one.events == []
 
 
-async def test_a_damaged_binding_is_refused_by_its_name():
+async def test_corrupt_pin_file_is_reported_with_its_remedy():
     one, _ = cluster(pinned=False)
     path = one.home.known_peer_file("node-1")
     path.parent.mkdir()

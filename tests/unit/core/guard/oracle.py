@@ -1,7 +1,7 @@
-"""A second opinion on what a guard must answer: the design's table and CometBFT's CheckHRS, written from the texts.
+"""A reference model of the guard, written from the design's decision table and CometBFT's `CheckHRS`.
 
-Shares nothing with the guard: it never parses bytes, but remembers *what* was asked as plain words, and it remembers
-everything that was ever accepted, not only the last.
+It shares no code with the guard. It works on structured requests instead of sign-bytes, and records every accepted
+request instead of only the last.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ STEPS = {"proposal": 1, "prevote": 2, "precommit": 3}
 
 
 class Asked(NamedTuple):
-    """One request in words. `block` 0 is nil; `pol` is a proposal's POL round, None for votes."""
+    """A structured request. `block` is 0 for nil, and `pol` is a proposal's POL round or None for a vote."""
 
     kind: str
     height: int
@@ -29,14 +29,14 @@ class Asked(NamedTuple):
 
 @dataclass
 class Oracle:
-    """What one guard has seen. `last` None and a point above zero: sealed there."""
+    """The model's state. If `last` is None and `point` is above zero, that HRS is blocked."""
 
     point: tuple[int, int, int] = (0, 0, 0)
     last: Asked | None = None
     accepted: dict[tuple[int, int, int], Asked] = field(default_factory=dict)
 
     def expect(self, asked):
-        """Say what the answer has to be, in the words of the design's table."""
+        """Return the name of the verdict that the decision table requires."""
         height, round_, step = self.point
         if asked.height < height:
             return "REGRESSION"  # height regression
@@ -51,7 +51,7 @@ class Oracle:
         return "ACCEPTED"
 
     def take(self, asked):
-        """Note that `asked` was ACCEPTED."""
+        """Record that `asked` was accepted."""
         assert self.accepted.setdefault(asked.point, asked) == asked, "two different messages at one height/round/step"
         assert asked.point >= self.point, "an acceptance below the watermark"
         self.point, self.last = asked.point, asked

@@ -1,4 +1,4 @@
-"""The decision table, cell by cell and then exhaustively over small worlds against an oracle of its own."""
+"""The guard's decision table, case by case and then exhaustively against an independent reference model."""
 
 from itertools import product
 
@@ -47,20 +47,20 @@ class TestTheTable:
         [prevote(6), proposal(6), precommit(5, 2), proposal(5, 2), prevote(6, 2**31 - 1)],
         ids=["height", "height, lower step", "round", "round, lower step", "the very top"],
     )
-    def test_a_higher_vote_is_accepted_and_has_to_become_durable(self, above):
+    def test_higher_vote_is_accepted_and_requires_a_write(self, above):
         assert decide(STORED, request(above)) == Accepted(advances=True)
 
     def test_identical_bytes_are_accepted_again_without_a_write(self):
         assert decide(STORED, request(HELD_BYTES)) == Accepted(advances=False)
 
-    def test_another_timestamp_returns_the_stored_bytes(self):
+    def test_different_timestamp_returns_the_stored_bytes(self):
         assert decide(STORED, request(precommit(5, 1, at=7))) == Held(HELD_BYTES)
 
     @pytest.mark.parametrize("other", [precommit(5, 1, 2), precommit(5, 1, 0), precommit(5, 1, 2, at=7)])
-    def test_another_block_at_the_same_height_is_a_conflict(self, other):
+    def test_different_block_at_same_hrs_is_a_conflict(self, other):
         assert decide(STORED, request(other)) == Conflict(HELD_BYTES)
 
-    def test_another_pol_round_of_a_proposal_is_a_conflict(self):
+    def test_proposal_with_different_pol_round_is_a_conflict(self):
         stored = record(hrs(5, 1, 1), proposal(5, 1, pol_round=-1))
         assert isinstance(decide(stored, request(proposal(5, 1, pol_round=0))), Conflict)
 
@@ -69,22 +69,22 @@ class TestTheTable:
         [precommit(4, 9), prevote(5, 1), proposal(5, 1), precommit(5, 0)],
         ids=["height", "step", "two steps", "round"],
     )
-    def test_a_lower_vote_is_a_regression_and_names_the_watermark(self, below):
+    def test_lower_vote_is_a_regression_that_reports_the_watermark(self, below):
         assert decide(STORED, request(below)) == Regression(AT)
 
     @pytest.mark.parametrize("asked", [HELD_BYTES, precommit(5, 1, at=7), precommit(5, 1, 2), precommit(5, 1, 0)])
-    def test_nothing_is_accepted_at_a_blocked_height(self, asked):
+    def test_nothing_is_accepted_at_a_blocked_hrs(self, asked):
         assert decide(replace(STORED, sign_bytes=None), request(asked)) == Sealed(AT)
 
-    def test_above_a_blocked_height_votes_are_accepted(self):
+    def test_votes_above_a_blocked_hrs_are_accepted(self):
         assert decide(replace(STORED, sign_bytes=None), request(proposal(5, 2))) == Accepted(advances=True)
 
-    def test_the_first_vote_is_accepted(self):
+    def test_first_vote_is_accepted(self):
         assert decide(record(NEVER, None), request(proposal(1))) == Accepted(advances=True)
 
 
 class TestRefusals:
-    """Each stands before the watermark is looked at: even the bytes that the guard holds are refused."""
+    """These checks precede the watermark comparison, so even the stored bytes are refused."""
 
     REFUSING = (
         (RefusedBecause.CHAIN, replace(STORED, chain_id="other-1")),
@@ -96,12 +96,12 @@ class TestRefusals:
 
     @pytest.mark.parametrize("asked", [HELD_BYTES, precommit(6), precommit(5, 1, 2), precommit(5, 1, at=7)])
     @pytest.mark.parametrize(("because", "refusing"), REFUSING)
-    def test_the_guard_does_not_answer(self, because, refusing, asked):
+    def test_mismatched_or_inactive_guard_refuses_every_request(self, because, refusing, asked):
         verdict = decide(refusing, request(asked))
         assert isinstance(verdict, Refused)
         assert verdict.because is because
 
-    def test_an_impossible_leap_needs_the_operators_permission(self):
+    def test_implausible_height_jump_requires_operator_approval(self):
         far = 5 + MAX_HEIGHT_JUMP
         assert decide(STORED, request(precommit(far))) == Accepted(advances=True)
         refused = decide(STORED, request(proposal(far + 1)))
@@ -119,12 +119,12 @@ class TestAKeyThatHasLeft:
     def test_signs_nothing_above_its_watermark(self, asked):
         assert decide(self.EXPORTED, request(asked)) == Sealed(end_of(request(asked).hrs.height))
 
-    def test_repeats_what_it_has_signed(self):
+    def test_repeats_its_last_signature(self):
         assert decide(self.EXPORTED, request(HELD_BYTES)) == Accepted(advances=False)
 
 
 class TestWhatARequestIs:
-    def test_height_and_round_are_read_from_the_bytes(self):
+    def test_chain_id_and_hrs_are_parsed_from_the_bytes(self):
         made = AcceptRequest(KEY_HASH, ROSTER, prevote(9, 2, chain="elsewhere"))
         assert (made.chain_id, made.hrs) == ("elsewhere", hrs(9, 2, 2))
 
@@ -133,12 +133,12 @@ class TestWhatARequestIs:
         [b"", b"\x00", HELD_BYTES[:-1], HELD_BYTES + b"\x00", extension_sign_bytes("guarded-1", 5, 1, b"extension")],
         ids=["empty", "zero", "cut", "longer", "an extension"],
     )
-    def test_bytes_that_are_not_canonical_are_refused(self, data):
+    def test_non_canonical_bytes_are_rejected(self, data):
         with pytest.raises(SignBytesError):
             AcceptRequest(KEY_HASH, ROSTER, data)
 
     @pytest.mark.parametrize(("height", "round_"), [(-1, 0), (1, -1), (1, 2**31), (-(2**63), 0)])
-    def test_a_height_or_round_out_of_range_is_refused(self, height, round_):
+    def test_height_or_round_out_of_range_is_rejected(self, height, round_):
         with pytest.raises(SignBytesError, match="out of range"):
             AcceptRequest(KEY_HASH, ROSTER, prevote(height, round_))
 
@@ -162,7 +162,7 @@ REQUESTS = {asked: request(data) for asked, data in BYTES.items()}
 
 
 def step(guard, oracle, asked):
-    """Ask guard and oracle, compare, and return the guard as it is afterwards."""
+    """Check that the guard and the oracle agree on a request, and return the guard's new state."""
     expected = oracle.expect(asked)
     verdict = decide(guard, REQUESTS[asked])
     assert name_of(verdict) == expected, (oracle, asked)
@@ -178,15 +178,15 @@ class TestExhaustively:
     def test_every_message_has_unique_bytes(self):
         assert len(set(BYTES.values())) == len(WORLD)
 
-    def test_every_request_after_every_state(self):
-        """A guard's whole memory is its last record, so all pairs are all there is: sequences add nothing."""
+    def test_guard_matches_oracle_for_every_state_and_request(self):
+        """A guard's only state is its last record, so checking all pairs also covers longer sequences."""
         for held in WORLD:
             for asked in WORLD:
                 step(record(REQUESTS[held].hrs, BYTES[held]), Oracle(held.point, held), asked)
                 step(record(REQUESTS[held].hrs, None), Oracle(held.point, None), asked)
 
 
-def test_a_later_key_of_a_validator_signs_for_the_same_chain_and_for_no_other():
+def test_rotated_key_signs_only_for_its_own_chain():
     later = replace(STORED, chain_id=f"{CHAIN}#2")
     assert decide(later, request(prevote(6))) == Accepted(advances=True)
     for other in (f"{CHAIN}#2", f"{CHAIN}#3", "other-1"):

@@ -1,4 +1,4 @@
-"""What becomes of a vote while a guard is in doubt: each line of the table."""
+"""Guard verification: whether an unverified guard accepts, holds or skips a vote, rule by rule."""
 
 import pytest
 from msgspec.structs import replace
@@ -47,21 +47,21 @@ def verdict(nodes, mark=GAP, doubt=None, waited=PATIENCE_SECONDS, *, opened=Fals
         ([OWN, NONE], ACCEPTED),
     ],
 )
-def test_the_observations_of_nodes_decide(nodes, expected, mark):
+def test_node_observations_determine_the_verdict(nodes, expected, mark):
     assert verdict(nodes, mark) is expected
 
 
 @pytest.mark.parametrize(
     ("mark", "forgot", "expected"), [(LAST, False, ACCEPTED), (GAP, False, WAITS), (LAST, True, WAITS)]
 )
-def test_a_vote_of_the_other_replicas_is_no_sign_of_another_signer(mark, forgot, expected):
-    """A restarted guard sees their vote on the chain before they raise it. The next height must not wait for that."""
+def test_vote_by_other_replicas_is_not_mistaken_for_another_signer(mark, forgot, expected):
+    """A restarted guard can see that vote on chain before it catches up. This must not delay the next height."""
     doubt = Doubt(SINCE, forgot=forgot, seen=LAST)
     assert verdict([node(made=SINCE + 1)], mark, doubt, waited=0.0) is expected
 
 
 @pytest.mark.parametrize("silent", [None, node(), node(0)])
-def test_a_silent_or_late_sentry_is_waited_for(silent):
+def test_vote_waits_for_unresponsive_or_lagging_sentry(silent):
     nodes = [OWN, NONE, silent]
     assert verdict(nodes, waited=0.0) is WAITS
     assert verdict(nodes, LAST, waited=DAY) is WAITS
@@ -70,26 +70,26 @@ def test_a_silent_or_late_sentry_is_waited_for(silent):
     assert verdict([*nodes, VOTE], LAST, opened=True) is SKIPPED
 
 
-def test_after_a_short_absence_a_silent_sentry_delays_votes_briefly():
-    """The chain goes on, and the next height is signed. A node that was set back has to catch up first."""
+def test_unresponsive_sentry_delays_votes_only_briefly_after_short_downtime():
+    """The chain moves on and the next height is signed. A node that was rolled back must catch up first."""
     for may_wait, expected in ((True, WAITS), (False, SKIPPED)):
         before = known(LAST, rested=False, may_wait=may_wait)
         result, after = judge(Doubt(SINCE), before, ASKED, [None], DAY, opened=False)
         assert (result, after.skipped) == (expected, 0)
 
 
-def test_a_chain_that_needs_this_key_is_not_refused():
+def test_vote_is_held_rather_than_skipped_if_chain_needs_this_key():
     needed = [None, replace(OWN, needs_key=True)]
     assert judge(Doubt(SINCE), known(LAST, may_wait=False), ASKED, needed, DAY, opened=False)[0] is WAITS
 
 
-def test_a_vote_waits_only_briefly_if_only_the_node_was_away():
+def test_vote_waits_only_briefly_if_only_the_node_was_down():
     assert verdict([None], LAST, Doubt(SINCE, forgot=False), 0.0) is WAITS
     assert verdict([None], LAST, Doubt(SINCE, forgot=False)) is ACCEPTED
 
 
 @pytest.mark.parametrize("nodes", [[], [OWN]])
-def test_without_a_sentry_the_last_block_counts(nodes):
+def test_without_a_sentry_only_the_height_after_the_watermark_is_accepted(nodes):
     assert verdict(nodes, LAST) is ACCEPTED
     assert verdict(nodes, NEVER) is ACCEPTED
     assert verdict(nodes, GAP) is SKIPPED
@@ -99,7 +99,7 @@ def test_without_a_sentry_the_last_block_counts(nodes):
 
 
 @pytest.mark.parametrize("nodes", [[], [OWN], [None]])
-def test_one_height_is_skipped(nodes):
+def test_only_one_height_is_skipped(nodes):
     before = Doubt(SINCE)
     result, after = judge(before, known(GAP, rested=False), ASKED, nodes, 60.0, opened=False)
     assert (result, after.skipped) == (SKIPPED, 8)
@@ -107,15 +107,15 @@ def test_one_height_is_skipped(nodes):
 
 
 @pytest.mark.parametrize(("first", "rested", "skipped"), [(8, False, 8), (6, False, 0), (6, True, 8)])
-def test_a_node_restored_with_the_guard_has_to_catch_up_first(first, rested, skipped):
-    """It began with the height after the guard's."""
+def test_node_restored_with_the_guard_must_catch_up_first(first, rested, skipped):
+    """Such a node's first request is for the height right after the guard's watermark."""
     assert (
         judge(Doubt(SINCE, first=first), known(GAP, rested=rested), ASKED, [None], 60.0, opened=False)[1].skipped
         == skipped
     )
 
 
-def test_a_new_block_proves_nothing_while_another_signer_may_be_active():
+def test_new_block_proves_nothing_while_another_signer_may_be_active():
     new = [node(made=SINCE + 1, newest=8)]
     assert verdict(new, doubt=Doubt(SINCE, seen=LAST)) is SKIPPED
     assert verdict(new, doubt=Doubt(SINCE, seen=HRS(6, 0, Step.PRECOMMIT))) is ACCEPTED
@@ -126,7 +126,7 @@ class WithSentry(Offline):
     node_names = ("sentry",)
 
 
-def test_a_sentry_is_waited_for_again_after_its_answer_was_dropped():
+def test_sentry_is_awaited_again_after_its_observation_was_discarded():
     now = [1000.0]
     doubts, held = Doubts(GuardClocks(wall=lambda: now[0], monotonic=lambda: now[0]), WithSentry()), record(GAP)
     doubts.check_for_doubt(held, is_served=True)
@@ -140,7 +140,7 @@ def test_a_sentry_is_waited_for_again_after_its_answer_was_dropped():
 
 @pytest.mark.parametrize("watermark", [NEVER, GAP], ids=["a new key", "a key that has signed"])
 def test_first_vote_is_verified_against_the_sentry_even_if_the_process_created_the_guard(watermark):
-    """A snapshot that includes memory restores the process too, so nothing that it remembers proves a key unused."""
+    """A snapshot that includes memory also restores the process, so its state cannot prove that a key is unused."""
     doubts = Doubts(GuardClocks(wall=lambda: SINCE, monotonic=lambda: SINCE), WithSentry())
     doubts.start_new()
     held, asked = record(watermark), request(prevote(8))

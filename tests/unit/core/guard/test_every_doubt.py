@@ -1,7 +1,8 @@
-"""Every state of one guard, its node, the chain and two sentries, with all that operators do to them.
+"""Exhaustive model check of guard verification, with one guard, its node, the chain and up to two sentries.
 
-The guard's own rule decides each vote. Of each height there is one vote, for a block or for none. Time is counted in
-blocks: a height begins at its own number. A sentry may be silent or behind at any moment, for any time.
+The real `judge` function decides each vote, while operators reboot, migrate and restore hosts. Each height has one
+vote, for a block or nil. Time is measured in blocks, so height N starts at time N. A sentry may be unresponsive or
+lagging at any moment and for any duration.
 """
 
 import inspect
@@ -20,15 +21,20 @@ from cmkms.core.votes.hrs import HRS, NEVER, Step
 HEIGHTS = 3
 BLOCK, NIL = "block", "none"
 NODES = {"none": (), "own": ("own",), "sentry": ("sentry",), "two": ("sentry", "new"), "both": ("own", "sentry")}
-"""Whose RPC is asked. A new sentry was set up a moment ago, and has not received older votes."""
+"""The RPC endpoints in each configuration. A "new" sentry has just been set up and has not seen earlier votes."""
 HONEST, MOVED, RESTORED = "honest", "moved", "restored"
-"""Machines are rebooted; another signer has the key for a while; machines are restored as well."""
+"""Cumulative fault models: hosts reboot, another signer uses the key for a while, and hosts are restored."""
 
 
 class World(NamedTuple):
-    """`head`: the height that the chain decides. `signed`: by this key, for each height. `node`: where its node is.
+    """One state of the model.
 
-    `mark`: the last height that the guard accepted, `holds` what.
+    Attributes:
+        head: The height that the chain is deciding.
+        signed: What this key has signed at each height.
+        node: The height of the validator's node.
+        mark: The last height that the guard accepted.
+        holds: The vote that the guard accepted at `mark`.
     """
 
     head: int = 1
@@ -45,12 +51,12 @@ def place(height):
 
 
 def own(world, *, is_right=True):
-    """What the validator's own node shows. Where a clock is wrong, no block is known to be new."""
+    """Return what the validator's own node reports. With a wrong clock, no block is recognized as new."""
     return ChainObservation("testnet-1", world.node, world.node - 1, float(world.node * is_right), is_own=True)
 
 
 def sentry(world, at):
-    """What one shows that is at this height; None: nothing."""
+    """Return what a sentry at height `at` reports, or None if `at` is None."""
     if at is None:
         return None
     height, is_there = world.node, at == world.node == world.head
@@ -60,7 +66,7 @@ def sentry(world, at):
 
 
 def all_shown(world, rpc):
-    """All that the nodes may show. It does not depend on the guard."""
+    """Return every combination of observations that the nodes may report, which is independent of the guard."""
     return _all_shown(World(world.head, world.signed, world.node), rpc)
 
 
@@ -74,12 +80,12 @@ def _all_shown(world, rpc):
 
 @lru_cache(maxsize=100_000)
 def judged(rule, doubt, known, height, nodes):
-    """The rule is pure, and many states differ only in what it cannot see."""
+    """Cache the rule's result, since it is pure and many states differ only in what it cannot see."""
     return rule(doubt, known, place(height), nodes, PATIENCE_SECONDS, opened=False)
 
 
 def answer(world, vote, nodes, *, rested=True, may_wait=True):
-    """Ask for a vote at the node's height; what becomes of it, and the world after it."""
+    """Request a vote at the node's height, and return the verdict and the next state."""
     height, doubt = world.node, world.doubt
     if doubt is not None and height == world.mark:
         world = world._replace(doubt=replace(doubt, repeated=height))
@@ -99,18 +105,19 @@ def put(world, height, vote):
 
 
 def what_may_happen(world, operators, *, needs_key):
-    """All that may come next but a vote.
+    """Yield every successor state that does not involve a vote.
 
-    A node that is behind takes all blocks from others, or asks for a vote at each height. It is not set back to another
-    moment than the guard, nor is the guard started again while it catches up: without a sentry nobody knows then.
+    A lagging node either syncs all blocks from its peers or requests a vote at each height. The model does not restore
+    the node to a different point than the guard, or restart the guard while the node is catching up, because neither
+    can be detected without a sentry.
     """
     former = world.doubt or Doubt(0.0, forgot=False)
-    doubt = Doubt(float(world.head), elsewhere=former.elsewhere)  # that is on disk
+    doubt = Doubt(float(world.head), elsewhere=former.elsewhere)  # `elsewhere` is persisted
     if world.head < HEIGHTS and (world.signed[world.head - 1] or not needs_key):
         yield world._replace(head=world.head + 1, node=world.node + (world.node == world.head))
     yield world._replace(node=world.head)
     if world.node in {world.head, world.mark, world.mark + 1}:
-        yield world._replace(doubt=doubt)  # the machine is rebooted
+        yield world._replace(doubt=doubt)  # the host reboots
     yield world._replace(doubt=replace(doubt, forgot=former.forgot, first=former.first * former.forgot))
     for mark in range(world.mark if operators == RESTORED else 0):
         restored = world._replace(mark=mark, holds=world.signed[mark - 1] if mark else "", doubt=doubt)
@@ -122,18 +129,18 @@ def what_may_happen(world, operators, *, needs_key):
 
 
 def search(rpc, operators, *, needs_key=False):
-    """Return every state that can come about, and one in which the key signs twice, if there is one."""
+    """Return all reachable states, and a double-signing state if one exists."""
     return _search(judge, rpc, operators, needs_key)
 
 
 @lru_cache(maxsize=8)
 def _search(_rule, rpc, operators, needs_key):
-    """`_rule` only separates the cached results, because a test may replace `judge`."""
+    """`_rule` is only part of the cache key, because a test may replace `judge`."""
     seen, waiting = {World()}, [World()]
     while waiting:
         world = waiting.pop()
         after = {*what_may_happen(world, operators, needs_key=needs_key)}
-        # A node that catches up is as fast as the chain was: after that time it is where the chain then was.
+        # A node catches up at the chain's original pace, so once the wait is over it has reached `doubt.since`.
         is_rested = world.doubt is not None and world.node >= world.doubt.since
         shown = all_shown(world, rpc) if world.doubt else [()]
         for vote in (BLOCK, NIL):
@@ -152,12 +159,12 @@ def _search(_rule, rpc, operators, needs_key):
 
 
 def shown_later(world, rpc, at, *, is_right=True):
-    """What the nodes show whose sentries are all at one height."""
+    """Return what the nodes report if all sentries are at height `at`."""
     return [own(world, is_right=is_right) if kind == "own" else sentry(world, at) for kind in NODES[rpc]]
 
 
 def why_missed(rpc):
-    """Return a state after which a healthy validator whose node is at the chain's end misses too many heights."""
+    """Return a state after which a healthy, synced validator misses too many heights, or None."""
     for world in search(rpc, HONEST)[0]:
         for vote, mode, is_right in product((BLOCK, NIL), (None, 1, "there"), (True, False)):
             now, verdicts = world._replace(node=world.head, signed=world.signed + ("",) * HEIGHTS), []
@@ -174,10 +181,10 @@ def why_missed(rpc):
 
 
 def why_halted(rpc):
-    """Return a state in which a chain that waits for this key is refused, or waits although the sentries answer."""
+    """Return a state in which a chain that needs this key is refused, or held although the sentries respond."""
     for world in search(rpc, HONEST, needs_key=True)[0]:
         now = world._replace(node=world.head)
-        # Where the signers ran on, an upgraded chain does not wait for sentries that are upgraded last.
+        # If the signers kept running through a chain upgrade, it must not wait for sentries that are upgraded last.
         forgot = world.doubt is not None and world.doubt.forgot
         for at in () if world.signed[world.head - 1] else (None, 1, now.head) if forgot else (None,):
             result, now = answer(now, BLOCK, shown_later(now, rpc, at, is_right=False))
@@ -187,7 +194,7 @@ def why_halted(rpc):
 
 
 def why_held(rpc):
-    """Return a state in which a node that is behind waits, although a sentry shows that the chain is further."""
+    """Return a state in which a lagging node's vote is held although a sentry shows that the chain has moved on."""
     for world in search(rpc, RESTORED)[0] if rpc == "sentry" else ():
         if world.node < world.head:
             result, _ = answer(world, BLOCK, shown_later(world, rpc, world.head))
@@ -200,21 +207,21 @@ def why_held(rpc):
     ("rpc", "operators"),
     [("sentry", RESTORED), ("two", RESTORED), ("both", RESTORED), ("own", MOVED), ("none", MOVED)],
 )
-def test_nothing_is_signed_twice(rpc, operators):
-    """With sentries whatever was restored. Without one as long as no disk was set back."""
+def test_no_reachable_state_double_signs(rpc, operators):
+    """With a sentry this holds after any restore. Without one it holds as long as no disk is rolled back."""
     seen, twice = search(rpc, operators)
     assert twice is None
     assert len(seen) > 100
 
 
-def test_without_a_sentry_a_restored_guard_signs_twice():
-    """So the search would see it."""
+def test_restored_guard_double_signs_without_a_sentry():
+    """This shows that the search can find a double-sign."""
     assert search("own", RESTORED)[1]
 
 
 @pytest.mark.parametrize("why", [why_missed, why_halted, why_held])
 @pytest.mark.parametrize("rpc", [*NODES])
-def test_a_healthy_validator_misses_one_height_at_most_and_halts_no_chain(rpc, why):
+def test_healthy_validator_misses_at_most_one_height_and_halts_no_chain(rpc, why):
     assert why(rpc) is None
 
 
@@ -236,14 +243,14 @@ PARTS = (
 
 
 @pytest.mark.parametrize(("part", "without"), PARTS)
-def test_the_search_detects_each_missing_part(monkeypatch, part, without):
+def test_search_detects_each_mutation_of_the_rules(monkeypatch, part, without):
     source = inspect.getsource(doubt_rules)
     assert source.count(part) == 1
     names = {"__name__": doubt_rules.__name__}
-    exec(source.replace(part, without), names)  # noqa: S102 - the product's own source
+    exec(source.replace(part, without), names)  # noqa: S102 - our own source code
 
     def judge(doubt, known, *more, **options):
-        """Its classes are others, with the same fields."""
+        """Convert to and from the mutated module's own copies of the classes."""
         result, after = names["judge"](names["Doubt"](*astuple(doubt)), known, *more, **options)
         return Verdict(result.value), Doubt(*astuple(after))
 

@@ -1,4 +1,4 @@
-"""One guard over its file: what it answers, what it writes, and what it reports."""
+"""A guard and its file: a disk error disables the guard, and an invalid record is never written."""
 
 import pytest
 from msgspec.structs import replace
@@ -12,7 +12,7 @@ from tests.support.guard_records import hrs, precommit
 
 
 class TestTheFuse:
-    def test_it_is_reported_once_with_its_reason(self):
+    def test_disk_error_disables_guard_and_is_reported_once(self):
         lives = Lives(hrs(5, 0, 3), precommit(5))
         reasons = lives.host.reasons
         lives.disk.sync_error = disk_error()
@@ -27,7 +27,7 @@ class TestTheFuse:
 
 
 class TestTheFile:
-    def test_a_record_that_does_not_follow_is_a_bug_and_is_not_written(self):
+    def test_invalid_successor_record_raises_and_is_not_written(self):
         lives = Lives(hrs(5, 0, 3), precommit(5))
         file = lives.guard._file
         before = bytes(lives.disk.media[GUARD].platter)

@@ -1,4 +1,4 @@
-"""The last released signature, in its small file beside the guard."""
+"""Storing and loading the last issued signature, which is kept in a file next to the guard."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from cmkms.keys.state_file import SignState, render_state
 from tests.support.guard_records import CHAIN, OTHER_KEY, make_guard_files, precommit, signed
 
 
-def test_it_is_read_back(tmp_path):
+def test_last_signature_round_trips(tmp_path):
     files = make_guard_files(tmp_path)
     files.path.parent.mkdir()
     store_released(files, Disk(), signed(precommit(5)))
@@ -28,7 +28,7 @@ def test_it_is_read_back(tmp_path):
     ],
     ids=["absent", "empty", "no fields", "no bytes", "another key", "another chain"],
 )
-def test_an_invalid_file_counts_as_missing(tmp_path, content):
+def test_invalid_file_is_treated_as_missing(tmp_path, content):
     files = make_guard_files(tmp_path)
     files.path.parent.mkdir()
     if content is not None:

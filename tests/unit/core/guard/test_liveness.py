@@ -1,4 +1,4 @@
-"""What this machine's memory says of a guard's file: it vouches for the next start, and for nothing else."""
+"""The liveness marker, kept in the host's memory, which vouches for an unchanged guard file at the next start."""
 
 import pytest
 
@@ -13,8 +13,8 @@ def vouches(folder, sequence):
 
 
 @pytest.mark.parametrize(("found", "expected"), [(7, True), (8, True), (6, False), (9, False)])
-def test_the_note_confirms_an_unchanged_file(tmp_path, found, expected):
-    """Killed between the two writes, the file is one further."""
+def test_marker_vouches_for_unchanged_file(tmp_path, found, expected):
+    """If the process is killed between the two writes, the file is one sequence number ahead."""
     note = LivenessMarker(NONCE, 7, tmp_path)
     assert not note.vouches
     note.write(7)
@@ -22,7 +22,7 @@ def test_the_note_confirms_an_unchanged_file(tmp_path, found, expected):
     assert vouches(tmp_path, found) is expected
 
 
-def test_the_note_confirms_nothing_after_a_doubt(tmp_path):
+def test_cleared_marker_vouches_for_nothing(tmp_path):
     note = LivenessMarker(NONCE, 7, tmp_path)
     note.write(7)
     note.clear()
@@ -30,7 +30,7 @@ def test_the_note_confirms_nothing_after_a_doubt(tmp_path):
     assert not vouches(tmp_path, 7)
 
 
-def test_the_note_does_not_confirm_a_copy(tmp_path):
+def test_marker_in_use_does_not_vouch_for_a_copy(tmp_path):
     note = LivenessMarker(NONCE, 7, tmp_path)
     note.write(7)
     assert not LivenessMarker(NONCE, 7, tmp_path).vouches

@@ -1,4 +1,4 @@
-"""The small files beside a guard: its marker, its fuse, and the last released signature."""
+"""A guard's marker files: the activation marker, and the file that records that it is disabled."""
 
 import json
 
@@ -40,13 +40,13 @@ NASTY = [
 
 
 class TestTheBornMarker:
-    def test_it_is_read_back_as_it_was_written(self, tmp_path):
+    def test_marker_round_trips(self, tmp_path):
         path = tmp_path / "marker.json"
         path.write_bytes(render_expected_guard(MARKER, CHAIN))
         assert read_expected_guard(path) == MARKER
         assert json.loads(path.read_bytes())["chain_id"] == CHAIN
 
-    def test_it_fits_its_guard(self):
+    def test_marker_matches_its_guard(self):
         assert MARKER.mismatch(RECORD) is None
         assert MARKER.member("node-0") == MEMBER
         assert MARKER.member("node-1") is None
@@ -62,11 +62,11 @@ class TestTheBornMarker:
         ],
         ids=["nonce", "number", "hash", "chain", "key"],
     )
-    def test_it_fits_no_other(self, other, why):
+    def test_marker_matches_no_other_guard(self, other, why):
         assert why in str(MARKER.mismatch(other))
 
     @pytest.mark.parametrize("data", NASTY)
-    def test_an_unreadable_marker_is_an_error(self, tmp_path, data):
+    def test_unreadable_marker_is_an_error(self, tmp_path, data):
         path = tmp_path / "marker.json"
         path.write_bytes(data)
         with pytest.raises(ExpectedGuardError, match=r"marker\.json"):
@@ -74,7 +74,7 @@ class TestTheBornMarker:
 
 
 class TestTheFuse:
-    def test_a_disabled_guard_stays_disabled_after_a_restart(self, tmp_path):
+    def test_guard_stays_disabled_after_restart(self, tmp_path):
         path = tmp_path / "fuse.json"
         assert DisabledState(Disk(), path).disable("the disk failed", 12.5)
         found = DisabledState(Disk(), path).disabled
@@ -82,7 +82,7 @@ class TestTheFuse:
         assert (found.reason, found.since) == ("the disk failed", 12.5)
 
     @pytest.mark.parametrize("data", NASTY)
-    def test_an_unreadable_file_disables_the_guard(self, tmp_path, data):
+    def test_unreadable_file_disables_the_guard(self, tmp_path, data):
         path = tmp_path / "fuse.json"
         path.write_bytes(data)
         assert read_disabled(path) is not None

@@ -1,4 +1,4 @@
-"""The record: what fits it, what does not, and that nothing but its own bytes is ever read back as one."""
+"""The on-disk format of a guard record: field limits, corruption detection and stability."""
 
 import zlib
 from hashlib import sha256
@@ -56,7 +56,7 @@ ENCODED = encode_record(PLAIN)
         *(PLAIN.in_custody(custody) for custody in Custody),
     ],
 )
-def test_every_field_survives_a_round_trip_at_its_limits(one):
+def test_every_field_round_trips_at_its_limits(one):
     encoded = encode_record(one)
     assert len(encoded) == RECORD_BYTES
     assert decode_record(encoded) == one
@@ -72,12 +72,12 @@ def test_every_field_survives_a_round_trip_at_its_limits(one):
     ],
     ids=["chain id", "chain id in bytes, not letters", "member id", "sign-bytes"],
 )
-def test_a_value_that_is_too_long_is_refused_and_never_cut(one):
+def test_oversized_value_is_rejected_instead_of_truncated(one):
     with pytest.raises(RecordTooLargeError, match="record allows at most"):
         encode_record(one)
 
 
-def test_every_changed_bit_is_detected():
+def test_every_bit_flip_is_detected():
     for bit in range(8 * RECORD_BYTES):
         damaged = bytearray(ENCODED)
         damaged[bit // 8] ^= 1 << bit % 8
@@ -85,8 +85,8 @@ def test_every_changed_bit_is_detected():
             decode_record(bytes(damaged))
 
 
-def test_the_form_on_disk_is_fixed():
-    """A new layout needs a new version number: guards of this one lie on disks."""
+def test_on_disk_format_is_stable():
+    """Existing guard files use this layout, so changing it requires a new version number."""
     assert sha256(ENCODED).hexdigest() == "8b7dd2556d74c75775d274dacc10e2b47e23aa1f2e4c5504439d27272a7a3054"
 
 

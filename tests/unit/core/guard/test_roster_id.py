@@ -1,4 +1,4 @@
-"""What tells two rosters apart: everything that they are made of."""
+"""Roster hashes and activation digests: every input affects them, and the roster hash is stable."""
 
 import pytest
 from msgspec.structs import replace
@@ -31,12 +31,12 @@ PLAIN = roster_hash("chain-1", KEY, bytes(32), (ONE, TWO))
     ],
     ids=["chain", "key", "previous", "members", "id", "identity", "nonce"],
 )
-def test_each_part_changes_the_hash(other):
+def test_every_input_changes_the_hash(other):
     assert other != PLAIN
 
 
-def test_the_hash_never_changes():
-    """Guards on disk carry it: a change of its making would orphan them all."""
+def test_hash_is_stable():
+    """Guard files store this hash, so changing how it is computed would invalidate all of them."""
     assert PLAIN.hex() == "aa00699e1e9252ef98a235aef08d7cd1c4fd609f9c409872e9c321862b739b8b"
     assert KEY.hex() == "927a0cbbf0845931879c7728f9d4f3dc7b1a9219422479629715ff4f1a07f080"
 
@@ -58,6 +58,6 @@ ACTIVATION = activation_digest(RosterId(1, b"g" * 32), hrs(5, 0, 3), b"bytes", 7
         activation_digest(RosterId(1, b"g" * 32), hrs(5, 0, 3), b"bytes", 8),
     ],
 )
-def test_each_part_of_an_activation_changes_its_digest(other):
+def test_every_input_changes_the_activation_digest(other):
     assert other != ACTIVATION
     assert len(other) == 32

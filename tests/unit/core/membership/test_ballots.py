@@ -1,4 +1,4 @@
-"""What members sign to choose who signs next: what counts, what a closed guard keeps, and what proves a roster."""
+"""Paxos ballots for membership changes: signed statements, promises, operator approvals and membership proofs."""
 
 import hashlib
 
@@ -45,7 +45,7 @@ AT = Watermark(hrs(5, 0, 3), precommit(5))
 
 
 def following(before, names, begins=AT, **more):
-    """The roster of these members after `before`."""
+    """Return the successor of `before` with the named members."""
     return replace(
         before, number=before.number + 1, previous=before.id.hash, members=members(names), begins=begins, **more
     )
@@ -58,7 +58,7 @@ CHOICE = Choice(2, ABD)
 class TestASignedStatement:
     SIGNED = sign("a")(Agreement(ABC.id.hash, 2, ABD.id.hash))
 
-    def test_is_read_back(self):
+    def test_round_trips(self):
         assert read(self.SIGNED, Agreement, ABC.id.hash) == Agreement(ABC.id.hash, 2, ABD.id.hash)
         assert self.SIGNED.identity == member("a").identity
 
@@ -74,24 +74,24 @@ class TestASignedStatement:
             {"body": b""},
         ],
     )
-    def test_is_void_after_any_change(self, forged):
+    def test_is_invalid_after_any_change(self, forged):
         with pytest.raises(RosterError):
             read(replace(self.SIGNED, **forged), Agreement, ABC.id.hash)
 
-    def test_is_void_for_another_roster_or_kind(self):
+    def test_is_invalid_for_another_roster_or_kind(self):
         with pytest.raises(RosterError):
             read(self.SIGNED, Agreement, ABD.id.hash)
         with pytest.raises(RosterError):
             read(self.SIGNED, MembershipVote, ABC.id.hash)
 
-    def test_differs_from_other_signatures_of_the_same_key(self):
+    def test_signature_is_domain_separated(self):
         key = SigningKey(hashlib.sha256(b"identity of a").digest())
         bare = SignedStatement(self.SIGNED.body, self.SIGNED.key, key.sign(self.SIGNED.body).signature)
         with pytest.raises(RosterError):
             read(bare, Agreement, ABC.id.hash)
 
 
-def test_the_longest_statement_fits_and_no_list_is_longer_than_a_roster():
+def test_longest_statement_fits_and_oversized_fields_are_rejected():
     names = [f"{number:02}" + 30 * "m" for number in range(MOST_MEMBERS)]
     before = replace(ABC, members=tuple(map(member, names)), needed=MOST_MEMBERS)
     choice = Choice(2**60, following(before, names, Watermark(AT.hrs, bytes(MAX_SIGN_BYTES)), epoch=bytes(32)))
@@ -107,7 +107,7 @@ def test_the_longest_statement_fits_and_no_list_is_longer_than_a_roster():
 
 
 class TestWhoIsCounted:
-    def test_only_members_count_and_each_once(self):
+    def test_only_members_count_and_each_only_once(self):
         said = (*agrees("aad", CHOICE), replace(agrees("b", CHOICE)[0], signature=bytes(64)))
         assert len(for_choice(said, Agreement, ABC, CHOICE)) == 1
 
@@ -118,32 +118,32 @@ class TestWhoIsCounted:
 
 
 class TestWhatAClosingGuardStates:
-    def test_its_watermark_and_its_last_vote(self):
+    def test_includes_watermark_and_last_vote(self):
         voted = LastVote(CHOICE, agrees("ab", CHOICE))
         (said,) = statements([closes("a", ABC, 3, AT, voted=voted)], ABC, 3)
         assert (said.member_id, said.ballot, said.stand, said.voted, said.forgot) == ("a", 3, AT, CHOICE, False)
 
-    def test_a_vote_cannot_be_invented(self):
+    def test_vote_without_enough_agreements_is_rejected(self):
         for agreed in ("a", "ad", ""):
             voted = LastVote(CHOICE, agrees(agreed, CHOICE))
             assert statements([closes("a", ABC, 3, AT, voted=voted)], ABC, 3) == []
 
-    def test_a_roster_cannot_be_exchanged_under_its_hash(self):
+    def test_different_roster_with_the_same_hash_is_rejected(self):
         for false in (replace(ABD, number=99), replace(ABD, begins=None, previous=ABD.link, needed=1)):
             assert false.id.hash == ABD.id.hash
             voted = LastVote(Choice(2, false), agrees("ab", CHOICE))
             assert statements([closes("a", ABC, 3, AT, voted=voted)], ABC, 3) == []
 
-    def test_a_move_of_an_older_release_has_no_agreements(self):
+    def test_vote_from_earlier_release_needs_no_agreements(self):
         voted = LastVote(Choice(OLD_BALLOT, replace(ABD, begins=None)))
         (said,) = statements([closes("a", ABC, 2, AT, voted=voted)], ABC, 2)
         assert said.voted == voted.choice
 
-    def test_a_new_file_is_known_by_its_number(self):
+    def test_new_guard_file_is_flagged_as_having_lost_its_state(self):
         (said,) = statements([closes("a", ABC, 2, Watermark(NEVER), file=1)], ABC, 2)
         assert said.forgot
 
-    def test_a_repeated_old_statement_has_no_effect(self):
+    def test_replayed_old_statement_has_no_effect(self):
         old, new = closes("a", ABC, 2, AT, voted=LastVote(CHOICE, agrees("ab", CHOICE))), closes("a", ABC, 3, AT)
         b = closes("b", ABC, 3, AT)
         with pytest.raises(RosterError):
@@ -151,7 +151,7 @@ class TestWhatAClosingGuardStates:
         for said in ([old, new, b], [new, old, b]):
             assert [statement.ballot for statement in statements(said, ABC, 3)] == [3, 3]
 
-    def test_bytes_that_are_not_signed_there_block_its_place(self):
+    def test_invalid_sign_bytes_block_their_hrs(self):
         for junk in (b"junk", precommit(6), precommit(5, chain="other"), precommit(5) + bytes(200)):
             (said,) = statements([closes("a", ABC, 2, Watermark(AT.hrs, junk))], ABC, 2)
             assert said.stand == Watermark(AT.hrs)
@@ -164,27 +164,27 @@ class TestAClosedGuard:
         with pytest.raises(RosterError):
             self.GUARD.promise(7, None).promise(7, None)
 
-    def test_climbs_in_steps_if_it_is_far_behind(self):
+    def test_advances_in_bounded_steps_when_far_behind(self):
         guard, asked, far = self.GUARD, 0, 2 * MOST_BALLOTS_AT_ONCE + 10
         while guard.promised < far:
             guard, asked = guard.promise(far, None), asked + 1
         assert (guard.promised, asked) == (far, 3)
 
-    def test_agrees_to_one_roster_in_a_ballot(self):
+    def test_agrees_to_one_roster_per_ballot(self):
         guard = self.GUARD.promise(2, None).agree(CHOICE)
         assert guard.agree(CHOICE) == guard
         with pytest.raises(RosterError):
             guard.agree(Choice(2, ACD))
         assert guard.promise(3, None).agree(Choice(3, ACD)).agreed == Choice(3, ACD)
 
-    def test_votes_only_for_a_roster_that_enough_members_agreed_to(self):
+    def test_votes_only_with_a_quorum_of_agreements(self):
         guard = self.GUARD.promise(2, None)
         for too_few in ("a", "ad"):
             with pytest.raises(RosterError):
                 guard.vote(CHOICE, agrees(too_few, CHOICE))
         assert guard.vote(CHOICE, agrees("ab", CHOICE)).voted.choice == CHOICE
 
-    def test_does_not_take_part_in_an_earlier_ballot(self):
+    def test_rejects_earlier_ballots(self):
         guard = self.GUARD.promise(3, None)
         with pytest.raises(RosterError):
             guard.agree(CHOICE)
@@ -197,7 +197,7 @@ class TestAClosedGuard:
 
 
 def approved(names, *, by, needed=2, at=NOW, epoch=b"", of=ABC, lowers_to=None, stand=None, join=True):
-    """A plan, approved at the replicas `by`, for which every new guard is there."""
+    """Return a plan that was approved on the replicas in `by`, with a join statement from every new guard."""
     said = Approval(of.id.hash, machines(names), needed, at, lowers_to, stand)
     new = [member for member in members(names) if epoch != of.epoch or not of.has(member)]
     plan = Plan(members(names), needed, epoch, lowers_to)
@@ -214,41 +214,41 @@ class TestAnApproval:
         with pytest.raises(RosterError, match=why):
             self.check(what, **more)
 
-    def test_alone_is_enough_if_each_replica_has_the_whole_key(self):
+    def test_one_approval_is_enough_with_whole_keys(self):
         self.check(approved("abd", by="a"))
         self.refuses("0 of 1 approvals", approved("abd", by=""))
 
-    def test_of_a_stranger_or_for_another_roster_is_none(self):
+    def test_approval_by_non_member_or_for_another_roster_is_ignored(self):
         self.refuses("0 of 1 approvals", approved("abd", by="d"))
         self.refuses("0 of 1 approvals", approved("abd", by="a", of=ABD), of=ABC)
 
-    def test_counts_for_these_machines_only(self):
+    def test_approval_applies_only_to_the_approved_hosts(self):
         other = approved("acd", by="a")
         self.refuses("0 of 1 approvals", replace(approved("abd", by=""), approvals=other.approvals))
 
-    def test_is_void_after_ten_minutes_and_so_is_one_from_the_future(self):
+    def test_expired_or_future_approval_is_ignored(self):
         for at in (NOW - APPROVED_SECONDS - 1, NOW + APPROVED_SECONDS + 1):
             self.refuses("0 of 1 approvals", approved("abd", by="a", at=at))
             self.check(approved("abd", by="a", at=at), now=None)
 
-    def test_is_needed_at_as_many_replicas_as_sign_together_before_others_get_key_shares(self):
+    def test_dealing_shares_to_new_hosts_needs_threshold_of_approvals(self):
         plan = {"needed": 4, "epoch": b"two", "of": self.SHARES}
         self.refuses("3 of 4 approvals", approved("abcdf", by="abc", **plan), of=self.SHARES)
         self.refuses("1 of 4 approvals", approved("abcdf", by="aaaa", **plan), of=self.SHARES)
         self.check(approved("abcdf", by="abcd", **plan), of=self.SHARES)
 
-    def test_is_enough_for_the_same_machines_unless_fewer_shares_would_sign(self):
+    def test_one_approval_is_enough_for_same_hosts_unless_threshold_drops(self):
         same = machines("abcde")
         assert approvals_needed(self.SHARES, same, 4, lowers=False) == 1
         assert approvals_needed(self.SHARES, same, 3, lowers=False) == 4
 
-    def test_to_lower_a_guard_is_needed_everywhere_and_void_once_it_has_accepted_more(self):
+    def test_watermark_reset_needs_every_approval_and_an_unchanged_watermark(self):
         lower = {"lowers_to": NEVER, "stand": AT.hrs}
         self.refuses("2 of 3 approvals", approved("abc", by="ab", **lower))
         self.check(approved("abc", by="abc", **lower))
         self.refuses("2 of 3 approvals", approved("abc", by="abc", **lower), now=None, stand=hrs(6, 0, 3))
 
-    def test_names_no_guard_that_its_machine_does_not_have(self):
+    def test_new_guard_needs_a_valid_join_statement(self):
         plan = approved("abd", by="a", join=False)
         self.refuses("d: not ready", plan)
         invented = sign("a")(JoinStatement(ABC.id.hash, member("d")))
@@ -256,7 +256,7 @@ class TestAnApproval:
         self.refuses("d: not ready", replace(plan, joins=joins(ABC, member("d", 1))))
         self.refuses("d: not ready", replace(plan, joins=joins(ABC, member("d"), epoch=b"other")))
 
-    def test_makes_no_roster_of_machines_that_share_an_id(self):
+    def test_duplicate_replica_id_is_rejected(self):
         d = replace(member("d"), id="b")
         self.refuses(
             "proposed membership is invalid",
@@ -271,7 +271,7 @@ def elected(roster, before, by="ab", ballot=2):
 class TestTheProof:
     THIRD = following(ABD, "abd", Watermark(hrs(7, 0, 3), precommit(7)))
 
-    def test_is_as_many_votes_of_one_ballot_as_members_sign_together(self):
+    def test_requires_a_quorum_of_votes_in_one_ballot(self):
         elected(ABD, ABC).check(ABC)
         for too_few in ("a", "aa", "ad"):
             with pytest.raises(RosterError, match="too few votes"):
@@ -280,7 +280,7 @@ class TestTheProof:
         with pytest.raises(RosterError, match="too few votes"):
             MembershipProof(ABC, ABD, 2, mixed).check(ABC)
 
-    def test_takes_a_guard_that_missed_rosters_to_the_last_one(self):
+    def test_brings_a_lagging_guard_to_the_latest_roster(self):
         last, next_one = elected(self.THIRD, ABD), elected(ABD, ABC)
         assert follow(ABC, [last, next_one]) == (next_one, last)
         above = Watermark(hrs(9, 0, 3), precommit(9))
@@ -291,8 +291,8 @@ class TestTheProof:
             with pytest.raises(RosterError, match="no successor of"):
                 follow(known, [elected(ABD, ABC), elected(self.THIRD, ABD)])
 
-    def test_is_checked_against_the_roster_that_the_guard_knows(self):
-        """The hash of a first roster does not cover how many are needed."""
+    def test_is_checked_against_the_guards_own_roster(self):
+        """The hash of an initial roster does not cover the quorum size."""
         alone = replace(ABC, needed=1)
         assert alone.id == ABC.id
         with pytest.raises(RosterError, match="too few votes"):

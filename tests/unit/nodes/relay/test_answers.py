@@ -1,4 +1,4 @@
-"""A replica's answer passes to the node only if it is valid, for every request and key type."""
+"""The relay's validation of replica replies, for every request type and key type."""
 
 import pytest
 from msgspec.structs import replace
@@ -39,7 +39,7 @@ def key(request):
 
 
 def sign(key, request, *, over=None, extension=None):
-    """Return a replica's answer, perhaps with a signature `over` another request, or a wrong `extension`."""
+    """Return a replica's reply, optionally signed `over` another request or with a wrong `extension` signature."""
     _, asked = hrs_and_sign_bytes(request)
     _, signed = hrs_and_sign_bytes(over or request)
     if extension is None:
@@ -51,12 +51,12 @@ def sign(key, request, *, over=None, extension=None):
 
 
 @pytest.mark.parametrize("request_", [*VOTES, proposal()], ids=lambda request: type(request).__name__)
-def test_a_valid_signature_passes_unchanged(key, request_):
+def test_valid_signature_passes_unchanged(key, request_):
     message = sign(key, request_)
     assert read_answer(request_, message, ValidatorKey.of(key.pub_key)) == message
 
 
-def test_a_vote_may_have_been_signed_at_an_earlier_time(key):
+def test_vote_signed_with_earlier_timestamp_passes(key):
     earlier = replace(prevote(), vote=replace(prevote().vote, timestamp=at(-3)))
     message = sign(key, prevote(), over=earlier)
     assert read_answer(prevote(), message, ValidatorKey.of(key.pub_key)) == message
@@ -75,12 +75,12 @@ def test_a_vote_may_have_been_signed_at_an_earlier_time(key):
         (proposal(), {"over": proposal(seconds=1)}),
     ],
 )
-def test_every_other_answer_is_refused(key, request_, changes):
+def test_reply_that_does_not_match_the_request_is_rejected(key, request_, changes):
     with pytest.raises(PeerError):
         read_answer(request_, sign(key, request_, **changes), ValidatorKey.of(key.pub_key))
 
 
-def test_a_public_key_and_raw_bytes_are_checked_too(key):
+def test_public_key_and_raw_bytes_replies_are_verified(key):
     asked = PubKeyRequest(CHAIN)
     message = encode_pub_key_response(key.type_name, key.pub_key)
     assert read_answer(asked, message, ValidatorKey.of(key.pub_key)) == message
@@ -93,6 +93,6 @@ def test_a_public_key_and_raw_bytes_are_checked_too(key):
 
 
 @pytest.mark.parametrize("request_", [prevote(), proposal(), PubKeyRequest(CHAIN), RAW])
-def test_an_error_is_passed_on_as_an_error(key, request_):
+def test_refusal_is_passed_on(key, request_):
     refusal = Refusal("conflicting data")
     assert read_answer(request_, encode_refusal(request_, refusal), ValidatorKey.of(key.pub_key)) == refusal

@@ -1,4 +1,4 @@
-"""A relay sends the state of the chain to its replicas if a vote is not answered at once."""
+"""The relay sends its replicas an observation of the chain when a vote is not answered promptly."""
 
 import asyncio
 import base64
@@ -14,7 +14,7 @@ from tests.support.votes import KEY, prevote
 from tests.unit.nodes.vote_rpc import node
 
 
-async def test_a_relay_asks_its_node_about_the_height_of_a_slow_vote(tmp_path):
+async def test_relay_queries_its_node_for_the_height_of_a_slow_vote(tmp_path):
     replica = key_of("kms-0").public_key.hex()
     with node(newest=9) as witness:
         flags = RelayFlags(
@@ -33,7 +33,7 @@ async def test_a_relay_asks_its_node_about_the_height_of_a_slow_vote(tmp_path):
         relay._dispatcher._on_slow(prevote(10))
         await eventually(lambda: reported[-1].height == 10 and reported[-1].made)
 
-        # SIGTERM may cancel the task in the same iteration of the event loop in which a slow vote wakes it.
+        # SIGTERM may cancel the task in the same event loop iteration in which a slow vote wakes it.
         await asyncio.sleep(0)
         relay._dispatcher._on_slow(prevote(11))
         await asyncio.sleep(0)

@@ -1,4 +1,4 @@
-"""One example of every control message, and the JSON that `tests/data/control-protocol.json` pins for it."""
+"""An example of every control message, and its pinned JSON from `tests/data/control-protocol.json`."""
 
 import json
 from pathlib import Path
@@ -208,5 +208,5 @@ def tag_of(request):
 
 
 def golden_reply(tag):
-    """Return the pinned reply to a request as a line."""
+    """Return the pinned reply to a request, encoded as a line."""
     return encode_line(GOLDEN["current"][tag]["reply"])

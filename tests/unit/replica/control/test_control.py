@@ -1,4 +1,4 @@
-"""The control socket: one line asked, one line answered, for the home's owner only; real sockets."""
+"""The control socket, over real sockets: line-based requests and replies, error handling and owner-only access."""
 
 import asyncio
 import os
@@ -17,7 +17,7 @@ from cmkms.replica.control.server import ControlServer, respond
 
 
 class Served:
-    """A server that records its requests, and fails or refuses if the chain has such a name."""
+    """A server that records its requests, and fails or refuses if the chain is named "fail" or "refuse"."""
 
     def __init__(self, path):
         self.path = path
@@ -50,12 +50,12 @@ async def served(tmp_path):
 
 
 @pytest.mark.parametrize("name", ["ü", "\udcff"], ids=["unicode", "undecodable argument"])
-async def test_a_request_is_answered(served, name):
+async def test_request_is_answered(served, name):
     assert await served.ask(HandOver(to=name)) == Done()
     assert served.asked == [HandOver(to=name)]
 
 
-async def test_a_missing_field_of_another_release_is_a_clear_error(served):
+async def test_field_missing_from_another_release_is_a_clear_error(served):
     with pytest.raises(UnavailableError, match="from a different release and does not report 'status'"):
         await served.ask(GetStatus())
 
@@ -88,7 +88,7 @@ async def test_only_the_owner_can_use_the_socket(served):
     assert stat.S_IMODE(served.path.stat().st_mode) == 0o600
 
 
-async def test_a_path_longer_than_a_socket_address_holds(tmp_path):
+async def test_path_longer_than_the_socket_address_limit_works(tmp_path):
     folder = tmp_path / ("x" * 120)
     folder.mkdir()
     served = Served(folder / "@control")
@@ -104,7 +104,7 @@ async def test_error_in_a_command_is_reported_and_the_next_command_is_served(ser
     assert await served.ask(Reopen()) == Done()
 
 
-async def test_without_a_running_replica_the_error_says_that(tmp_path, monkeypatch):
+async def test_missing_or_stale_socket_reports_that_no_replica_is_running(tmp_path, monkeypatch):
     monkeypatch.setattr("cmkms.replica.control.client.TIMEOUT_SECONDS", 0.3)
     with pytest.raises(UnavailableError, match="no replica is running in this home"):
         call(tmp_path / "@control", Reopen())
@@ -133,7 +133,7 @@ async def test_another_user_is_not_answered(served):
     assert served.asked == []
 
 
-async def test_a_request_waits_for_a_restart_within_the_process(served):
+async def test_request_waits_through_an_in_process_restart(served):
     await served.server.stop(is_restarting=True)
     answer = asyncio.create_task(served.ask(Reopen()))
     await asyncio.sleep(0.2)

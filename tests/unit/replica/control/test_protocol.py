@@ -1,4 +1,4 @@
-"""The control protocol keeps its JSON, interoperates with earlier releases, and has one handler for each request."""
+"""The control protocol: stable JSON, compatibility with earlier releases, and one handler per request type."""
 
 from collections import Counter
 from typing import get_type_hints
@@ -27,7 +27,7 @@ def decode_earlier(case):
 
 
 class EarliestReplica:
-    """Replies as the first release does."""
+    """A fake replica that replies like the first release."""
 
     def call(self, request):
         known = {case["do"]: case["reply"] for case in EARLIER if case["release"] == "3aa9721"}
@@ -74,13 +74,13 @@ def test_reply_of_an_earlier_release_decodes(case):
 
 
 @pytest.mark.parametrize("case", [case for case in EARLIER if "lacks" in case], ids=earlier_id)
-def test_reply_without_an_indispensable_field_names_the_field(case):
+def test_reply_without_a_required_field_names_the_field(case):
     with pytest.raises(UnavailableError, match=repr(case["lacks"])):
         decode_earlier(case)
 
 
 @pytest.mark.parametrize("refusal", GOLDEN["unknown_request_refusals"])
-def test_unknown_request_is_recognised_with_and_without_a_code(refusal):
+def test_unknown_request_is_recognized_with_and_without_a_code(refusal):
     with pytest.raises(UnknownRequestError):
         decode_reply(encode_line(refusal), Done)
 
@@ -98,5 +98,5 @@ def test_replica_without_the_keys_request_reports_its_single_key():
     assert compat.served_keys(EarliestReplica()) == [ServedKey("net#2")]
 
 
-def test_approval_check_passes_on_a_replica_that_lacks_it():
+def test_approval_check_passes_on_a_replica_that_does_not_support_it():
     compat.check_approvals(EarliestReplica(), CheckApprovals())

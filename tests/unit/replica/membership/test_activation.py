@@ -1,4 +1,4 @@
-"""What a replica reports about an activation of several that waits, or cannot be finished."""
+"""How a replica reports a cluster activation that is still waiting or cannot be completed."""
 
 import hashlib
 
@@ -71,17 +71,17 @@ def waiting(done):
     return done.why
 
 
-def test_if_no_replica_knows_the_last_signature_a_command_is_named():
+def test_unknown_last_signature_requires_operator_activation():
     assert waiting(step(*(unbound(name, UNKNOWN) for name in NAMES))) == NotActivated("guarded-1")
 
 
 class TestWhatCannotBeFinished:
-    def test_a_replica_that_returned_with_another_file(self):
+    def test_replica_returned_with_a_different_guard_file(self):
         for known in ((), MEMBERS):
             problem = stuck(step(bound("node-0"), bound("node-1"), with_new_file(unbound("node-2")), known=known))
             assert problem == ActivationFailed(GuardFileChanged(), ("node-0", "node-1"), "guarded-1")
 
-    def test_two_that_are_bound_to_different_activations(self):
+    def test_guards_are_bound_to_different_activations(self):
         elsewhere = bound("node-1", roster_id=RosterId(1, bytes(32)))
         problem = stuck(step(bound("node-0"), elsewhere, unbound("node-2")))
         assert (problem.code, problem.cause.member, problem.cause.theirs) == (
@@ -90,12 +90,12 @@ class TestWhatCannotBeFinished:
             RosterId(1, bytes(32)),
         )
 
-    def test_two_that_are_bound_to_begin_at_different_points(self):
+    def test_guards_are_bound_to_different_initial_watermarks(self):
         problem = stuck(step(bound("node-0"), bound("node-1", hrs(50, 0, 3), precommit(50)), bound("node-2")))
         assert (problem.code, problem.cause) == ("activation-failed", OtherStart("node-1", hrs(50, 0, 3)))
 
-    def test_no_restart_is_advised_while_a_missing_guard_may_be_armed(self):
-        """An armed one would let this guard arm; to set its file aside would lose a member permanently."""
+    def test_restart_is_not_advised_while_an_offline_guard_may_be_active(self):
+        """An active guard would let this one activate, and discarding its file would lose a member for good."""
         done = step(bound("node-0"), with_new_file(unbound("node-1")), known=MEMBERS)
         assert AwaitingMembers(("node-2 (not connected)",)) in waiting(done).causes
         assert (
@@ -106,12 +106,12 @@ class TestWhatCannotBeFinished:
     @pytest.mark.parametrize(
         "mine", [with_new_file(unbound("node-0")), bound("node-0", roster_id=RosterId(1, bytes(32)))]
     )
-    def test_a_guard_that_an_armed_roster_does_not_name_is_lost(self, mine):
+    def test_guard_missing_from_active_roster_is_not_a_member(self, mine):
         problem = stuck(step(mine, armed("node-1"), armed("node-2")))
         assert (problem.code, problem.members, problem.local) == ("guard-not-member", ("node-1", "node-2"), "node-0")
 
 
 class TestWhoCannotBeMembersTogether:
-    def test_the_same_identity_is_a_copied_home(self):
+    def test_duplicate_identity_is_reported_as_copied_home(self):
         copied = replace(unbound("node-2"), identity=identity("node-1"))
         assert stuck(step(unbound("node-0"), unbound("node-1"), copied)) == CopiedHome(("node-1", "node-2"), "identity")

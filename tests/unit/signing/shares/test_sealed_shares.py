@@ -1,4 +1,4 @@
-"""Shares in encrypted files."""
+"""Encryption of key shares at rest."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.store import KeyMarker, ShareStore
 
 
-def test_a_share_is_encrypted_if_a_passphrase_is_configured(tmp_path):
+def test_share_is_encrypted_if_a_passphrase_is_configured(tmp_path):
     home, passphrase = Home(tmp_path), tmp_path / "passphrase"
     passphrase.write_text("correct horse")
     passphrase.chmod(0o600)

@@ -1,4 +1,4 @@
-"""Sessions of several replicas in memory: their shares, and who is blamed for an error."""
+"""DKG and resharing sessions, run in memory: the resulting shares, and who is blamed for a failure."""
 
 import itertools
 from random import Random
@@ -29,7 +29,7 @@ def secret_of(epochs, *ids):
     return interpolate(ED25519, {epochs[name].index: epochs[name].secret_share for name in ids})
 
 
-def test_two_of_three_shares_of_a_new_key_reveal_it_and_one_does_not():
+def test_any_two_of_three_shares_yield_the_key_but_one_does_not():
     epochs = epochs_of(run(plan_first(CONTEXT, 0, ["a", "b", "c"], 2)))
     key = {epoch.group_key for epoch in epochs.values()}
     for pair in itertools.combinations("abc", 2):
@@ -37,7 +37,7 @@ def test_two_of_three_shares_of_a_new_key_reveal_it_and_one_does_not():
     assert all(ED25519.base(epochs[name].secret_share) not in key for name in "abc")
 
 
-def test_a_key_stays_the_same_on_other_machines():
+def test_resharing_to_other_hosts_preserves_the_key():
     seed = SigningKey.generate()
     scalar = seed.to_curve25519_private_key().encode()
     old = split_key(ED25519, ED25519._reduce(scalar + bytes(32)), 2, ["a", "b", "c"])
@@ -49,13 +49,13 @@ def test_a_key_stays_the_same_on_other_machines():
     assert [new[name].index for name in "def"] == [4, 5, 6]
     with pytest.raises(ValueError, match="requires 4"):
         plan_next(CONTEXT, 0, six["f"], 3, [*"def"], [*"def"], 2)
-    # Shares of two epochs cannot be combined.
+    # Shares from different epochs cannot be combined.
     mixed = {six["d"].index: six["d"].secret_share, new["e"].index: new["e"].secret_share}
     assert ED25519.base(interpolate(ED25519, mixed)) != seed.verify_key.encode()
 
 
 @pytest.mark.parametrize("at", [40, 70, 110, -1])
-def test_an_altered_share_ends_the_session_and_names_the_dealer(at):
+def test_tampered_share_aborts_the_session_and_blames_the_dealer(at):
     def tamper(sender, to, data):
         if (sender, to, data[0]) != ("b", "c", 2):
             return data
@@ -66,7 +66,7 @@ def test_an_altered_share_ends_the_session_and_names_the_dealer(at):
     assert len(outcomes) == 3
 
 
-def test_a_damaged_epoch_is_refused():
+def test_corrupt_epoch_is_rejected():
     epoch = split_key(ED25519, ED25519.random_scalar(), 2, ["a", "b", "c"])["b"]
     data = encode_epoch(epoch)
     assert decode_epoch(data) == epoch
@@ -76,7 +76,7 @@ def test_a_damaged_epoch_is_refused():
             decode_epoch(damaged)
 
 
-def test_an_impossible_plan_is_refused():
+def test_invalid_plan_is_rejected():
     plan = plan_first(CONTEXT, 0, ["a", "b", "c"], 2)
     first = plan.members[0]
     for fault in (
@@ -105,7 +105,7 @@ def test_an_impossible_plan_is_refused():
         (lambda: dealing_session._Blame("two words", "x"), "b", "a"),
     ],
 )
-def test_a_message_that_cannot_be_computed_with_names_its_sender(step, sender, to):
+def test_malformed_message_is_blamed_on_its_sender(step, sender, to):
     said = dealing_session._MESSAGES.write(step())
 
     def tamper(one, other, data):
@@ -115,8 +115,8 @@ def test_a_message_that_cannot_be_computed_with_names_its_sender(step, sender, t
     assert sender in {outcome.who for outcome in outcomes.values() if isinstance(outcome, Failed)}
 
 
-def test_a_share_of_another_replica_is_checked():
-    """The file may contain anything, with a valid checksum."""
+def test_share_of_another_replica_is_validated():
+    """The file may have arbitrary content and still have a valid checksum."""
     random, epoch = Random(1), split_key(ED25519, ED25519.random_scalar(), 2, ["a", "b", "c"])["b"]
     for _ in range(300):
         try:

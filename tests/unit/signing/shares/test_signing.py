@@ -1,4 +1,4 @@
-"""Signing with key shares: the RFC's vectors, the threshold, errors of replicas, and single use of nonces."""
+"""FROST threshold signing: RFC 9591 vectors, thresholds, faulty signers and single-use nonces."""
 
 import itertools
 from copy import copy
@@ -28,7 +28,7 @@ def verify(epoch):
     return check
 
 
-def test_the_vectors_of_rfc_9591():
+def test_signing_matches_rfc_9591_vectors():
     """Appendix E.1, FROST(Ed25519, SHA-512)."""
     key = "15d21ccd7ee42959562fc8aa63224c8851fb3ec85a3faf66040d380fb9738673"
     shares = {
@@ -68,7 +68,7 @@ def test_the_vectors_of_rfc_9591():
 
 
 class Holders:
-    """The holders of a key's shares, and a leader."""
+    """The holders of a key's shares, with "a" as the leader."""
 
     def __init__(self, count, threshold):
         self.epochs = split_key(ED25519, ED25519.random_scalar(), threshold, "abcdefg"[:count])
@@ -86,7 +86,7 @@ class Holders:
 
 
 @pytest.mark.parametrize(("count", "threshold"), [(3, 2), (5, 4)])
-def test_exactly_the_threshold_of_holders_signs(count, threshold):
+def test_every_threshold_subset_of_holders_can_sign(count, threshold):
     holders = Holders(count, threshold)
     for members in itertools.combinations(holders.epochs, threshold):
         collection = holders.collect(MESSAGE)
@@ -99,7 +99,7 @@ def test_exactly_the_threshold_of_holders_signs(count, threshold):
         VerifyKey(holders.epoch.group_key).verify(MESSAGE, signature)
 
 
-def test_too_few_shares_make_no_signature():
+def test_too_few_shares_yield_no_valid_signature():
     holders = Holders(3, 2)
     nonces = draw_nonces(holders.epoch.secret_share)
     signing = Signing(holders.epoch.group_key, MESSAGE, (Signatory(1, nonces.commitment),))
@@ -107,7 +107,7 @@ def test_too_few_shares_make_no_signature():
     assert not verify(holders.epoch)(MESSAGE, alone)
 
 
-def test_a_wrong_share_names_its_replica_and_others_sign():
+def test_invalid_share_is_blamed_on_its_replica_and_others_sign():
     holders, strange = Holders(3, 2), Holders(3, 2)
     collection = holders.collect(MESSAGE)
     attempt = collection.ask("abc")
@@ -121,7 +121,7 @@ def test_a_wrong_share_names_its_replica_and_others_sign():
 
 
 ORDER_OF_TWO = b"\xec" + b"\xff" * 30 + b"\x7f"
-"""The point (0, -1) of the curve, which is its own negative."""
+"""The curve point (0, -1), which is its own negative."""
 
 
 @pytest.mark.parametrize(
@@ -133,7 +133,7 @@ ORDER_OF_TWO = b"\xec" + b"\xff" * 30 + b"\x7f"
     ],
     ids=["order 4", "order 2", "partly of order 2"],
 )
-def test_a_commitment_that_is_not_of_prime_order_names_its_replica(hiding):
+def test_commitment_not_of_prime_order_is_blamed_on_its_replica(hiding):
     holders = Holders(3, 2)
     holders.stock.forget("b")
     holders.stock.add("b", [Commitment(hiding, ED25519.base(ED25519.scalar(5)))])
@@ -144,7 +144,7 @@ def test_a_commitment_that_is_not_of_prime_order_names_its_replica(hiding):
     assert {*collection.ask("abc").members} == {"a", "c"}
 
 
-def test_others_replace_a_silent_replica():
+def test_unresponsive_replica_is_replaced_by_another():
     holders = Holders(3, 2)
     collection = holders.collect(MESSAGE)
     first = collection.ask("abc")
@@ -152,20 +152,20 @@ def test_others_replace_a_silent_replica():
     second = collection.ask("abc")
     assert (first.members, second.members) == (("a", "b"), ("a", "c"))
     assert collection.ask("abc") is None
-    # A late share counts for its own attempt.
+    # A late share still completes the attempt that it belongs to.
     collection.take(first, "b", holders.shares(first, "b"))
     assert collection.signatures
 
 
 class TestNonces:
-    def test_a_repeated_request_gets_the_same_shares(self):
+    def test_repeated_request_gets_the_same_shares(self):
         holders = Holders(3, 2)
         attempt = holders.collect(MESSAGE, OTHER).ask("ab")
         first = holders.shares(attempt, "b")
         assert len(first) == 2
         assert holders.shares(attempt, "b") == first
 
-    def test_a_pair_of_nonces_signs_one_message_with_one_list_of_signatories(self):
+    def test_nonce_pair_is_bound_to_one_message_and_signer_list(self):
         holders = Holders(3, 2)
         attempt = holders.collect(MESSAGE).ask("ab")
         assert holders.shares(attempt, "b")
@@ -177,13 +177,13 @@ class TestNonces:
         ):
             assert holders.cosigners["b"].shares("a", holders.epochs["b"], [signing]) == ()
 
-    def test_a_pair_of_nonces_does_not_sign_two_messages_together(self):
+    def test_nonce_pair_cannot_sign_two_messages_in_one_request(self):
         holders = Holders(3, 2)
         (signatories,) = holders.collect(MESSAGE).ask("ab").signatories
         both = [Signing(holders.epoch.group_key, message, signatories) for message in (MESSAGE, OTHER)]
         assert holders.cosigners["b"].shares("a", holders.epochs["b"], both) == ()
 
-    def test_they_belong_to_one_leader_and_one_session(self):
+    def test_nonces_are_bound_to_one_leader_and_session(self):
         holders = Holders(3, 2)
         attempt = holders.collect(MESSAGE).ask("ab")
         cosigner, epoch = holders.cosigners["b"], holders.epochs["b"]
@@ -193,7 +193,7 @@ class TestNonces:
         cosigner.deal("a", epoch)
         assert cosigner.shares("a", epoch, attempt.signings) == ()
 
-    def test_nonces_drawn_ahead_are_deleted_with_a_session(self):
+    def test_pregenerated_nonces_are_discarded_when_a_session_ends(self):
         epoch, cosigner = Holders(3, 2).epoch, Cosigner()
         cosigner.draw_ahead(epoch)
         before = copy(cosigner._ahead)
@@ -208,6 +208,6 @@ class TestNonces:
         assert len(cosigner.deal("a", epoch)) == 2
         assert len(cosigner.deal("c", epoch)) == DEALT
 
-    def test_they_are_hidden_in_repr(self):
+    def test_nonces_are_hidden_in_repr(self):
         epoch = Holders(3, 2).epoch
         assert repr(draw_nonces(epoch.secret_share)) == "Nonces()"
